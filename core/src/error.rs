@@ -292,12 +292,12 @@ impl Error {
     pub(crate) fn invalid_duration(
         option: &'static str,
         value: Duration,
-        expected: &'static str,
+        expected: impl Into<String>,
     ) -> Self {
         let details = InvalidDuration {
             option,
             value,
-            expected,
+            expected: expected.into(),
         };
         let mut error = Self::invalid_argument(details.message(option, format_args!("{value:?}")));
         error.0.invalid_duration = Some(details);
@@ -346,13 +346,13 @@ impl std::error::Error for Error {
 }
 
 /// A duration that is out of range. Bindings use it to report the error in their own units.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct InvalidDuration {
     /// The Rust name of the option.
     pub option: &'static str,
     /// The rejected value.
     pub value: Duration,
-    expected: &'static str,
+    expected: String,
 }
 
 impl InvalidDuration {

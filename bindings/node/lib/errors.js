@@ -73,25 +73,14 @@ const withCode = (error, code) => Object.assign(error, { code })
 const typeError = (message) => withCode(new TypeError(message), 'ERR_INVALID_ARG_TYPE')
 const rangeError = (message) => withCode(new RangeError(message), 'ERR_OUT_OF_RANGE')
 
-/** Matches Rust option names in a message, except inside a path or a longer word. */
-const RUST_OPTION =
-  /(?<=^|[ (`])(?:keep_alive|max_hold|release_after_disconnect|(?:secret|ca|cert|key)_file|server_name)(?=[ ,;:)?`]|$)/g
-
-function toOptionName(name) {
-  if (name === 'max_hold') return 'maxHoldMs'
-  if (name === 'release_after_disconnect') return 'releaseAfterDisconnectMs'
-  return name.replace(/_(.)/g, (_, letter) => letter.toUpperCase())
-}
-
 /** Converts an error that the addon threw or queued to its public class. */
 function fromNative(info) {
-  const { code, serverCode, reason, keyBytes, holder, position, isRetryable = false } = info
-  const message = info.message.replace(RUST_OPTION, toOptionName)
+  const { code, message, serverCode, reason, keyBytes, holder, position } = info
   if (code === 'ERR_INVALID_ARG_TYPE') return typeError(message)
   if (code === 'ERR_OUT_OF_RANGE') return rangeError(message)
   const Class = classByCode.get(code) ?? FairlockError
   const error = new Class(message)
-  error.isRetryable = isRetryable
+  error.isRetryable = info.isRetryable ?? false
   if (serverCode !== undefined) error.serverCode = serverCode
   if (reason !== undefined) error.reason = reason
   if (holder !== undefined) error.holder = serializable(holder)

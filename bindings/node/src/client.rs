@@ -3,9 +3,10 @@
 use crate::convert::{
     Key, Keys, key_bytes, owned_key_bytes, to_count, to_duration, to_limit, to_token,
 };
-use crate::error::{ErrorInfo, Result};
+use crate::error::{ErrorInfo, Result, option_name};
 use crate::queue::{CallId, CompletionQueue, Value};
 use crate::types::{HeldLock, Holders, Leader, LockPage, Status, Waiters};
+use fairlock::__internal::spell_options_with;
 use fairlock::{Acquire, FollowRedirects, KeyState};
 use napi::bindgen_prelude::{BigInt, Either, Null, Uint8Array};
 use napi_derive::napi;
@@ -40,6 +41,7 @@ pub(crate) struct Client {
 impl Client {
     #[napi(constructor, catch_unwind)]
     pub fn new(queue: &CompletionQueue, options: ClientOptions) -> Result<Self> {
+        spell_options_with(option_name);
         Ok(Self {
             inner: build_client(options, queue.clone())?,
             queue: queue.clone(),

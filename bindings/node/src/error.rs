@@ -80,10 +80,7 @@ impl From<Error> for ErrorInfo {
         Self {
             code,
             message,
-            server_code: error
-                .code()
-                .filter(|_| code == "ERR_REFUSED")
-                .map(str::to_owned),
+            server_code: error.code().map(str::to_owned),
             reason,
             key_bytes: error.key_bytes().map(to_bytes),
             is_retryable: error.is_retryable(),
@@ -106,6 +103,14 @@ impl From<ServerError> for ErrorInfo {
 impl From<ErrorInfo> for JsError<&'static str> {
     fn from(error: ErrorInfo) -> Self {
         napi::Error::new(error.code, error.message).into()
+    }
+}
+
+/// Returns the JavaScript name of a client's or an acquire's option, for the core's messages.
+pub(crate) fn option_name(name: &str) -> String {
+    match name {
+        "max_hold" => "maxHoldMs".to_owned(),
+        _ => camel_case(name),
     }
 }
 

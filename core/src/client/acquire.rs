@@ -7,6 +7,7 @@ use super::lock::Lock;
 use super::session::{AcquireOptions, Command, Outcome};
 use super::validate;
 use crate::error::{Error, LostReason};
+use crate::option_name::option;
 use crate::protocol::{Key, Mode, Permits, Token, Value, Wait};
 use std::fmt;
 use std::sync::Arc;
@@ -339,7 +340,7 @@ impl<T: Send + 'static> Acquire<T> {
         let keep_alive = self.keep_alive || (self.scoped && self.lease.is_none());
         let lease = self.lease.unwrap_or(DEFAULT_LEASE);
         if keep_alive && lease < MIN_KEEP_ALIVE_LEASE {
-            let expected = "at least 1 s with keep_alive";
+            let expected = format!("at least 1 s with {}", option("keep_alive"));
             return Err(Error::invalid_duration("lease", lease, expected));
         }
         let keys = self.keys.clone()?;
@@ -366,7 +367,8 @@ impl<T: Send + 'static> Acquire<T> {
             log: self.log,
         };
         if self.max_hold.is_some() && !keep_alive {
-            return Err(Error::invalid_argument("max_hold requires keep_alive"));
+            let message = format!("{} requires {}", option("max_hold"), option("keep_alive"));
+            return Err(Error::invalid_argument(message));
         }
         let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
             && options.min_hold.is_none()

@@ -9,6 +9,7 @@ use crate::error::Error;
 #[cfg(feature = "tls")]
 use crate::net::tls::{ClientFiles, ClientTls, Connector};
 use crate::net::{Address, Dialer};
+use crate::option_name::option;
 use crate::protocol::limits;
 use crate::reload::Loaded;
 use crate::secret_file::read_secrets;
@@ -174,7 +175,7 @@ impl Options {
             (Some(false), Some(tls)) => {
                 return Err(Error::invalid_argument(format!(
                     "{} is set, but fairlock:// is plain TCP; use fairlocks://",
-                    tls.first_set().unwrap_or("tls")
+                    option(tls.first_set().unwrap_or("tls"))
                 )));
             }
             _ => {}
@@ -220,7 +221,10 @@ fn resolve_secret(
 ) -> Result<Option<SecretSource>, Error> {
     let (secret, file) = match (secret, file) {
         (Some(_), Some(_)) => {
-            let message = "secret and secret_file are mutually exclusive";
+            let message = format!(
+                "secret and {} are mutually exclusive",
+                option("secret_file")
+            );
             return Err(Error::invalid_argument(message));
         }
         (None, None) => (
@@ -263,8 +267,8 @@ impl TlsOptions {
     fn resolve(mut self, env: Env<'_>) -> Result<Option<Self>, Error> {
         let enabled = match (self.enabled, self.first_set()) {
             (Some(false), None) => return Ok(None),
-            (Some(false), Some(option)) => {
-                let message = format!("{option} is set, but tls is disabled");
+            (Some(false), Some(name)) => {
+                let message = format!("{} is set, but tls is disabled", option(name));
                 return Err(Error::invalid_argument(message));
             }
             (Some(true), _) => true,
@@ -296,16 +300,17 @@ impl TlsOptions {
     #[cfg(feature = "tls")]
     fn load(self) -> Result<ClientTls, Error> {
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err(Error::invalid_argument(
-                "cert_file and key_file must be set together",
-            ));
+            let (cert_file, key_file) = (option("cert_file"), option("key_file"));
+            let message = format!("{cert_file} and {key_file} must be set together");
+            return Err(Error::invalid_argument(message));
         }
         let files = ClientFiles {
             root_certs: self.ca_file.map(absolute),
             identity: (self.cert_file.map(absolute)).zip(self.key_file.map(absolute)),
         };
         let server_name = self.server_name.map(|name| {
-            let message = format!("server_name must be a host name or IP address, got {name:?}");
+            let server_name = option("server_name");
+            let message = format!("{server_name} must be a host name or IP address, got {name:?}");
             name.try_into()
                 .map_err(|_| Error::invalid_argument(message))
         });

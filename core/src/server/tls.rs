@@ -21,8 +21,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 1 << 20;
 /// The first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
-const PLAINTEXT_REPLY: &[u8] =
-    b"E ? - syntax this port requires TLS; set the client's ca_file or tls option\n";
+const PLAINTEXT_REPLY: &[u8] = b"E ? - syntax this port requires TLS\n";
 
 /// Loads the configuration for incoming connections, if TLS is enabled.
 pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, ConfigError> {

@@ -194,10 +194,7 @@ fn detects_plaintext_client() {
     socket.write_all(b"A k 30 5\n").unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
-    assert_eq!(
-        answer,
-        "E ? - syntax this port requires TLS; set the client's ca_file or tls option\n"
-    );
+    assert_eq!(answer, "E ? - syntax this port requires TLS\n");
     fixture.client(&server).connected().block().unwrap();
 }
 

@@ -11,6 +11,7 @@ use super::pool::Pool;
 use super::recovery;
 use super::time::Micros;
 use super::types::{ConnectionId, Slot};
+use crate::option_name::option;
 use crate::protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
@@ -68,9 +69,11 @@ impl Inbound<'_> {
             // The sender may turn out to be in another cluster. If not, it will redirect.
             Reply::ActiveChanged { .. } if cx.router.pool[self.slot].state == State::Answered => {}
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
-            Reply::Error { code, text, .. } => {
-                return Err(rejected(code, tls_hint(text, cfg!(feature = "tls"))));
+            // The hello is well formed, so the server expected a TLS handshake instead.
+            Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
+                return Err(rejected(code, &format!("{text}; {}", tls_hint())));
             }
+            Reply::Error { code, text, .. } => return Err(rejected(code, text)),
             _ => return Err(unexpected(self.line)),
         }
         Ok(())
@@ -259,25 +262,11 @@ fn rejected(code: &str, text: &str) -> Failure {
     }
 }
 
-/// Replaces a server's advice to set TLS options if this build does not have them.
-fn tls_hint(text: &str, has_tls: bool) -> &str {
-    if !has_tls && text.contains("TLS") {
-        "this port requires TLS, but fairlock was built without the `tls` feature"
+/// Advises what to do about a port that requires TLS, which depends on the client.
+fn tls_hint() -> String {
+    if cfg!(feature = "tls") {
+        format!("set the client's {} or tls option", option("ca_file"))
     } else {
-        text
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::tls_hint;
-
-    #[test]
-    fn tls_hint_names_missing_feature() {
-        let text = "this port requires TLS; set ca_file";
-        assert_eq!(tls_hint(text, true), text);
-        assert!(tls_hint(text, false).contains("the `tls` feature"));
-        assert!(!tls_hint(text, false).contains("ca_file"));
-        assert_eq!(tls_hint("wrong secret", false), "wrong secret");
+        "fairlock was built without the `tls` feature".to_owned()
     }
 }

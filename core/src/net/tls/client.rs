@@ -1,6 +1,7 @@
 //! TLS for outgoing connections.
 
 use super::pem::{self, CertUsage, ConfigError};
+use crate::option_name::option;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::sys::socket::Socket;
 use rustls::ClientConfig;
@@ -108,7 +109,8 @@ impl Connector {
             Some(name) => name.clone(),
             None => {
                 ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
-                    io::Error::other(format!("{host:?} is not a valid TLS name; set server_name"))
+                    let option = option("server_name");
+                    io::Error::other(format!("{host:?} is not a valid TLS name; set {option}"))
                 })?
             }
         };

@@ -1,5 +1,6 @@
 //! Translates rustls errors into messages that point to the misconfiguration.
 
+use crate::option_name::option;
 use crate::text::format_duration;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use std::time::Duration;
@@ -11,7 +12,8 @@ pub(crate) fn describe_client_error(error: &Error) -> String {
             "the server does not use TLS on this port".to_owned()
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "the server requires a client certificate; set cert_file and key_file".to_owned()
+            let (cert_file, key_file) = (option("cert_file"), option("key_file"));
+            format!("the server requires a client certificate; set {cert_file} and {key_file}")
         }
         _ => describe(error, "client", "server"),
     }
@@ -71,9 +73,10 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         } => {
             let names: Vec<_> = presented.iter().map(|name| strip_name_type(name)).collect();
             format!(
-                "valid for {}, not for {}; check the address or set server_name",
+                "valid for {}, not for {}; check the address or set {}",
                 names.join(", "),
-                expected.to_str()
+                expected.to_str(),
+                option("server_name")
             )
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
