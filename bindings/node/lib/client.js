@@ -75,7 +75,8 @@ class Client {
   #native
   /** The options that `toJSON` and `util.inspect` show. Never add a secret. */
   #summary
-  #closed = false
+  /** Shared with the locks and elections. */
+  #state = { closed: false }
 
   constructor(config, unexpected) {
     if (unexpected !== undefined) {
@@ -123,7 +124,7 @@ class Client {
     const timeLeft = validate.timeLeft(options)
     const start = (id) =>
       this.#native.acquire(id, key, packOptions(options), timeLeft, scoped, logsLocks())
-    return new Lock(internal, await call(start, signal), onLost)
+    return new Lock(internal, this.#state, await call(start, signal), onLost, signal)
   }
 
   tryAcquire(key, options) {
@@ -139,7 +140,7 @@ class Client {
     const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
     const start = (id) => this.#native.tryAcquire(id, key, packOptions(options), logsLocks())
     const grant = await call(start, signal)
-    return grant && new Lock(internal, grant, onLost)
+    return grant && new Lock(internal, this.#state, grant, onLost, signal)
   }
 
   async attach(key, token, options = {}) {
@@ -147,7 +148,7 @@ class Client {
     token = validate.token(token)
     const { onLost, signal } = validate.options(options, ATTACH_OPTIONS)
     const start = (id) => this.#native.attach(id, key, token, packOptions(options), logsLocks())
-    return new Lock(internal, await call(start, signal), onLost)
+    return new Lock(internal, this.#state, await call(start, signal), onLost, signal)
   }
 
   withLock(key, options, body) {
@@ -185,7 +186,7 @@ class Client {
   }
 
   election(key) {
-    return new Election(internal, this.#native, validate.key(key))
+    return new Election(internal, this.#native, this.#state, validate.key(key))
   }
 
   async inspect(key, options) {
@@ -250,7 +251,7 @@ class Client {
   }
 
   async close() {
-    this.#closed = true
+    this.#state.closed = true
     await call((id) => this.#native.close(id))
     flushLogs(getQueue(), false)
   }
@@ -260,7 +261,7 @@ class Client {
   }
 
   toJSON() {
-    return { ...this.#summary, closed: this.#closed }
+    return { ...this.#summary, closed: this.#state.closed }
   }
 
   [customInspect](...args) {

@@ -22,11 +22,13 @@ const CAMPAIGN_OPTIONS = {
 /** Documented in index.d.ts. */
 class Election {
   #client
+  #clientState
   #key
 
-  constructor(guard, nativeClient, key) {
+  constructor(guard, nativeClient, clientState, key) {
     if (guard !== internal) throw typeError('illegal constructor; use client.election()')
     this.#client = nativeClient
+    this.#clientState = clientState
     // A copy, so that the caller can reuse its buffer.
     this.#key = typeof key === 'string' ? key : new Uint8Array(key)
   }
@@ -37,7 +39,7 @@ class Election {
     const timeLeft = validate.timeLeft(options)
     const start = (id) =>
       this.#client.campaign(id, this.#key, value, packOptions(options), timeLeft, logsLocks())
-    return new Lock(internal, await call(start, signal), onLost)
+    return new Lock(internal, this.#clientState, await call(start, signal), onLost, signal)
   }
 
   leader(options) {

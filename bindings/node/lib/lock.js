@@ -20,14 +20,20 @@ class Lock {
   #handle
   /** `[key, token, ...]`, with each byte of a key as one Latin-1 character. */
   #keysAndTokens
+  /** `{ closed }`, shared with the client. */
+  #clientState
   #released = false
   #leaseMsAtRelease
   /** Created on first use, because most locks are never watched. */
   #lostController
 
-  constructor(guard, grant, onLost) {
+  constructor(guard, clientState, grant, onLost, acquireSignal) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
+    this.#clientState = clientState
     this.#handle = grant.shift()
+    // The batch that delivered the grant may also have aborted the signal, if that is a `lostSignal`.
+    if (acquireSignal?.aborted) native().lockDiscard(this.#handle)
+    throwIfAborted(acquireSignal)
     this.#keysAndTokens = grant
     unreleased.register(this, this.#handle, this)
     if (onLost === undefined) return
@@ -102,6 +108,10 @@ class Lock {
   async renew(options) {
     const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
     throwIfAborted(signal)
+    // Without a handle, the core cannot report these errors.
+    if (this.#released && this.#clientState.closed) {
+      throw fromNative({ code: 'ERR_CLOSED', message: 'client is closed', keyBytes: this.keyBytes })
+    }
     if (this.#released) throw rangeError('cannot renew a released lock')
     await call((id) => native().lockRenew(id, this.#handle, leaseMs), signal)
   }

@@ -81,6 +81,14 @@ pub fn lock_finish(id: CallId, handle: Handle) -> Result<()> {
     Ok(())
 }
 
+/// Undoes an acquire or attach whose result the caller never receives, and frees the handle.
+#[napi(catch_unwind)]
+pub fn lock_discard(handle: Handle) {
+    if let Some((lock, _)) = take_lock(handle) {
+        lock.discard();
+    }
+}
+
 /// Frees the handle of a lock that was garbage collected. The lock stays held.
 #[napi(catch_unwind)]
 pub fn lock_collected(handle: Handle) {

@@ -164,6 +164,19 @@ test('abort after the grant has no effect', async (t) => {
   assert.equal(await lock.release(), true)
 })
 
+test('a loss aborts an acquire that is granted in the same batch', async (t) => {
+  const client = newClient(t, server)
+  const outer = await client.acquire(newKey(), { leaseMs: 500 })
+  const key = newKey()
+  const inner = rejection(client.acquire(key, { signal: outer.lostSignal, leaseMs: 600_000 }))
+  // Block the event loop until the grant and the loss are both queued.
+  const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
+  while (outer.held) block(10)
+  block(100)
+  assert.equal(await inner, outer.lostSignal.reason)
+  await eventually(async () => !(await client.locked(key)))
+})
+
 test('mass abort leaves no waiters', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

@@ -111,6 +111,8 @@ test('a released lock retains its properties', async (t) => {
   await first[Symbol.asyncDispose]()
   for (const lock of later) assert.equal(lock.held, true)
   for (const lock of later) assert.equal(await lock.release(), true)
+  await client.close()
+  await assert.rejects(first.renew(), { name: 'ClientClosed', key: first.key })
 })
 
 test('a released set retains its keys and tokens, byte for byte', async (t) => {
