@@ -180,9 +180,17 @@ impl Scope {
         let mut enclosing = open_blocks(&variable)?;
         enclosing.push(block.clone_ref(py));
         variable.call_method1(intern!(py, "set"), (PyTuple::new(py, enclosing)?,))?;
-        if let Some(active) = &*guard(&block.get().0) {
-            active.open.bind(py).set_item(&block, active.task)?;
-            active.handle.get().enter_scope(owner);
+        // Without the GIL, a dict can wait for another thread, so the mutex is unlocked first.
+        let active = guard(&block.get().0).as_ref().map(|active| {
+            (
+                active.open.clone_ref(py),
+                active.handle.clone_ref(py),
+                active.task,
+            )
+        });
+        if let Some((open, handle, task)) = active {
+            open.bind(py).set_item(&block, task)?;
+            handle.get().enter_scope(owner);
         }
         guard(&slf.get().blocks).push(block);
         Ok(())
