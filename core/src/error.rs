@@ -125,10 +125,10 @@ impl ErrorKind {
 ///
 /// The message is one line, in which unprintable characters are escaped.
 #[derive(Clone)]
-pub struct Error(Box<Inner>);
+pub struct Error(Box<ErrorDetails>);
 
 #[derive(Clone)]
-struct Inner {
+struct ErrorDetails {
     kind: ErrorKind,
     message: String,
     key: Option<Vec<u8>>,
@@ -217,7 +217,7 @@ impl Error {
 
     #[doc(hidden)]
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self(Box::new(Inner {
+        Self(Box::new(ErrorDetails {
             kind,
             // A message may quote a server, and applications print it.
             message: escape_line(&message.into()),

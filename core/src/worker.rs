@@ -88,11 +88,11 @@ pub(crate) fn try_join_all() -> bool {
 /// A thread that runs actions one at a time, in order.
 pub(crate) struct Worker {
     name: &'static str,
-    shared: PerProcess<(Mutex<Queue>, Condvar)>,
+    shared: PerProcess<(Mutex<ActionQueue>, Condvar)>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct ActionQueue {
     actions: VecDeque<Action>,
     state: ThreadState,
     thread: Option<JoinHandle<()>>,
@@ -156,7 +156,7 @@ impl Worker {
         let mut queue = self.lock();
         if queue.actions.is_empty() {
             queue.state = ThreadState::Idle;
-            let idle = |queue: &mut Queue| queue.state == ThreadState::Idle;
+            let idle = |queue: &mut ActionQueue| queue.state == ThreadState::Idle;
             let woken = self.condvar().wait_timeout_while(queue, IDLE_TIMEOUT, idle);
             (queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
         }
@@ -188,7 +188,7 @@ impl Worker {
         joined
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, ActionQueue> {
         let (queue, _) = self.shared.get_or_init(Default::default);
         queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

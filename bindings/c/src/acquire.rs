@@ -36,7 +36,7 @@ pub unsafe extern "C" fn fairlock_acquire(
     // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
     // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, waiting);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -55,8 +55,8 @@ pub unsafe extern "C" fn fairlock_try_acquire(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, unlimited)
-            .map(Request::without_waiting);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, unlimited)
+            .map(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -85,7 +85,7 @@ pub unsafe extern "C" fn fairlock_attach(
         let attach = |client: &Client, key, options: &_| {
             limit_wait(client.attach(key, token).into_acquire(), options)
         };
-        let request = Request::new(client, bytes(key, key_length, "key"), options, attach);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, attach);
         acquire_blocking(request, lock)
     })
 }
@@ -102,7 +102,7 @@ pub unsafe extern "C" fn fairlock_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, waiting);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -119,21 +119,21 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = Request::new(client, bytes(key, key_length, "key"), options, unlimited)
-            .map(Request::without_waiting);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, unlimited)
+            .map(LockRequest::without_waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
 
 /// An acquire that has not started yet.
-pub(crate) struct Request {
+pub(crate) struct LockRequest {
     acquire: Acquire,
     convert_error: fn(Error) -> Error,
     listener: LossListener,
     callbacks: WaitGroup,
 }
 
-impl Request {
+impl LockRequest {
     /// Makes one attempt. Unlike `try_acquire`, a deadline yields an error that names the holder.
     pub(crate) fn without_waiting(self) -> Self {
         Self {
@@ -217,7 +217,7 @@ fn unlimited(client: &Client, key: &[u8], _: &fairlock_options) -> Result<Acquir
 }
 
 pub(crate) fn acquire_blocking(
-    request: Result<Request>,
+    request: Result<LockRequest>,
     out: Option<&mut *mut fairlock_lock>,
 ) -> Result<()> {
     let (request, out) = (request?, required(out, "lock")?);
@@ -230,7 +230,7 @@ pub(crate) fn acquire_blocking(
 ///
 /// `callback` must be safe to call with `data` on any thread.
 pub(crate) unsafe fn acquire_async(
-    request: Result<Request>,
+    request: Result<LockRequest>,
     callback: fairlock_acquire_callback,
     data: UserData,
 ) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Leader election.
 
 use crate::acquire::{
-    Request, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
+    LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
 };
 use crate::admin::query;
 use crate::args::{self, bytes, output, required};
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn fairlock_campaign(
     catch(|| unsafe {
         let key = bytes(key, key_length, "key");
         let entry = key.and_then(|key| Ok((key, bytes(value, value_length, "value")?)));
-        let request = Request::new(client, entry, options, campaign);
+        let request = LockRequest::new(client, entry, options, campaign);
         acquire_blocking(request, output(lock))
     })
 }
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn fairlock_campaign_async(
     catch(|| unsafe {
         let key = bytes(key, key_length, "key");
         let entry = key.and_then(|key| Ok((key, bytes(value, value_length, "value")?)));
-        let request = Request::new(client, entry, options, campaign);
+        let request = LockRequest::new(client, entry, options, campaign);
         acquire_async(request, callback, UserData(data))
     })
 }

@@ -1,7 +1,7 @@
 //! Lock sets.
 
 use crate::acquire::{
-    Request, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
+    LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
 };
 use crate::args::{NUL_TERMINATED, bytes, output, required};
 use crate::callback::UserData;
@@ -37,7 +37,10 @@ pub unsafe extern "C" fn fairlock_acquire_all(
     // SAFETY: as in `fairlock_acquire`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
-        acquire_blocking(Request::new(client, keys, options, waiting), output(lock))
+        acquire_blocking(
+            LockRequest::new(client, keys, options, waiting),
+            output(lock),
+        )
     })
 }
 
@@ -55,7 +58,8 @@ pub unsafe extern "C" fn fairlock_try_acquire_all(
     catch(|| unsafe {
         let unlimited = |client: &Client, keys: Vec<_>, _: &_| Ok(client.acquire_all(keys));
         let keys = read_keys(keys, key_lengths, count);
-        let request = Request::new(client, keys, options, unlimited).map(Request::without_waiting);
+        let request =
+            LockRequest::new(client, keys, options, unlimited).map(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -74,7 +78,7 @@ pub unsafe extern "C" fn fairlock_acquire_all_async(
     // SAFETY: as in `fairlock_acquire_async`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
-        let request = Request::new(client, keys, options, waiting);
+        let request = LockRequest::new(client, keys, options, waiting);
         acquire_async(request, callback, UserData(data))
     })
 }

@@ -128,7 +128,7 @@ class Lock {
     await this.#runRelease((id) => native().lockFinish(id, this.#handle))
   }
 
-  /** Runs a release, and resolves with whether the lock was held. See `Value` in src/queue.rs. */
+  /** Runs a release, and resolves with whether the lock was held. See `CallValue` in src/queue.rs. */
   #runRelease(start) {
     if (this.#released) return Promise.resolve(true)
     return call(start, undefined, (result) => {

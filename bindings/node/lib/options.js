@@ -5,7 +5,7 @@
 
 const { boolean, number } = require('./validate')
 
-/** In the order of `AcquireOptions::unpack` in src/client.rs. */
+/** In the order of `PackedOptions::unpack` in src/client.rs. */
 const FIELDS = [
   { name: 'leaseMs', check: number },
   { name: 'keepAlive', check: boolean },

@@ -4,7 +4,7 @@ use crate::convert::{
     Key, Keys, key_bytes, owned_key_bytes, to_count, to_duration, to_limit, to_token,
 };
 use crate::error::{ErrorInfo, Result, option_name};
-use crate::queue::{CallId, CompletionQueue, Value};
+use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::{HeldLock, Holders, Leader, LockPage, Status, Waiters};
 use fairlock::__internal::spell_options_with;
 use fairlock::{Acquire, FollowRedirects, KeyState};
@@ -68,7 +68,7 @@ impl Client {
         scoped: bool,
         log: bool,
     ) -> Result<()> {
-        let options = AcquireOptions::unpack(options);
+        let options = PackedOptions::unpack(options);
         let mut acquire = options.apply_with_wait(
             time_left_ms,
             match &keys {
@@ -81,7 +81,7 @@ impl Client {
             acquire = acquire.scoped();
         }
         self.queue
-            .submit_with(id, acquire.log_locks(log).into(), Value::grant);
+            .submit_with(id, acquire.log_locks(log).into(), CallValue::grant);
         Ok(())
     }
 
@@ -93,14 +93,14 @@ impl Client {
         options: &[f64],
         log: bool,
     ) -> Result<()> {
-        let acquire = AcquireOptions::unpack(options).apply(match &keys {
+        let acquire = PackedOptions::unpack(options).apply(match &keys {
             Keys::A(text) => self.inner.try_acquire(text),
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
             Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
         })?;
         self.queue
             .submit_with(id, acquire.log_locks(log).into(), |lock: Option<_>| {
-                lock.map_or_else(|| Value::new(|| Null), Value::grant)
+                lock.map_or_else(|| CallValue::new(|| Null), CallValue::grant)
             });
         Ok(())
     }
@@ -114,13 +114,13 @@ impl Client {
         options: &[f64],
         log: bool,
     ) -> Result<()> {
-        let attach = AcquireOptions::unpack(options).apply(
+        let attach = PackedOptions::unpack(options).apply(
             self.inner
                 .attach(key_bytes(&key), to_token(&token)?)
                 .into_acquire(),
         )?;
         self.queue
-            .submit_with(id, attach.log_locks(log).into(), Value::grant);
+            .submit_with(id, attach.log_locks(log).into(), CallValue::grant);
         Ok(())
     }
 
@@ -134,12 +134,12 @@ impl Client {
         time_left_ms: Option<f64>,
         log: bool,
     ) -> Result<()> {
-        let options = AcquireOptions::unpack(options);
+        let options = PackedOptions::unpack(options);
         let election = self.inner.election(key_bytes(&key));
         let campaign =
             options.apply_with_wait(time_left_ms, election.campaign(key_bytes(&value)))?;
         self.queue
-            .submit_with(id, campaign.log_locks(log).into(), Value::grant);
+            .submit_with(id, campaign.log_locks(log).into(), CallValue::grant);
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl Client {
 }
 
 /// Documented in `index.d.ts`.
-struct AcquireOptions {
+struct PackedOptions {
     lease_ms: Option<f64>,
     keep_alive: Option<bool>,
     min_hold_ms: Option<f64>,
@@ -251,7 +251,7 @@ struct AcquireOptions {
     weight: Option<f64>,
 }
 
-impl AcquireOptions {
+impl PackedOptions {
     /// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
     fn unpack(packed: &[f64]) -> Self {
         let mut pairs = packed.chunks_exact(2);

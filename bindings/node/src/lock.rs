@@ -2,7 +2,7 @@
 
 use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result};
-use crate::queue::{CallId, CompletionQueue, Value, find_lock, take_lock};
+use crate::queue::{CallId, CallValue, CompletionQueue, find_lock, take_lock};
 use crate::table::Handle;
 use crate::types::{LogRecord, to_millis};
 use fairlock::{Error, LockEnd, LostReason};
@@ -70,14 +70,18 @@ pub fn lock_renew(id: CallId, handle: Handle, lease_ms: Option<f64>) -> Result<(
 #[napi(catch_unwind)]
 pub fn lock_release(id: CallId, handle: Handle) -> Result<()> {
     let (lock, queue) = get(handle)?;
-    queue.submit_with(id, lock.release(), move |held| Value::Release(handle, held));
+    queue.submit_with(id, lock.release(), move |held| {
+        CallValue::Release(handle, held)
+    });
     Ok(())
 }
 
 #[napi(catch_unwind)]
 pub fn lock_finish(id: CallId, handle: Handle) -> Result<()> {
     let (lock, queue) = get(handle)?;
-    queue.submit_with(id, lock.finish(), move |()| Value::Release(handle, true));
+    queue.submit_with(id, lock.finish(), move |()| {
+        CallValue::Release(handle, true)
+    });
     Ok(())
 }
 

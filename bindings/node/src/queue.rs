@@ -49,7 +49,7 @@ type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
 type Convert = Box<dyn FnOnce(&Env) -> napi::Result<Unknown<'_>> + Send>;
 
 /// A result that is converted once it reaches the JavaScript thread.
-pub(crate) enum Value {
+pub(crate) enum CallValue {
     /// Becomes `[handle, key, token, ...]`, with each byte of a key as one Latin-1 character.
     Grant(Undelivered),
     /// Becomes the lock's lease in milliseconds if this has freed the handle, or else the flag,
@@ -59,7 +59,7 @@ pub(crate) enum Value {
     Failure(Box<ErrorInfo>),
 }
 
-impl Value {
+impl CallValue {
     pub(crate) fn new<V: ToNapiValue>(convert: impl FnOnce() -> V + Send + 'static) -> Self {
         Self::Other(Box::new(|env| convert().into_unknown(env)))
     }
@@ -113,23 +113,23 @@ impl Drop for Undelivered {
 #[napi]
 #[derive(Clone)]
 pub(crate) struct CompletionQueue {
-    shared: Arc<Shared>,
+    shared: Arc<EnvironmentQueue>,
 }
 
-struct Shared {
-    /// Never cancel a call or drop a [`Value`] under this mutex: both can push a completion.
-    state: Mutex<State>,
+struct EnvironmentQueue {
+    /// Never cancel a call or drop a [`CallValue`] under this mutex: both can push a completion.
+    state: Mutex<QueueContents>,
     waker: Mutex<Waker>,
     /// The held locks of this environment that no longer have a handle.
     locks: LockRegistry,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueContents {
     /// The calls that JavaScript is waiting for. Other results are discarded.
     pending: FxHashMap<CallId, Option<CancelHandle>>,
     /// At most one entry per call.
-    completed: Vec<(CallId, Value)>,
+    completed: Vec<(CallId, CallValue)>,
     logs: VecDeque<LogRecord>,
     dropped_logs: u64,
     /// Set when the environment exits.
@@ -146,7 +146,7 @@ impl CompletionQueue {
             .weak::<true>()
             .build_callback(|_| Ok(()))?;
         let queue = Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(EnvironmentQueue {
                 state: Mutex::default(),
                 waker: Mutex::new(waker),
                 locks: LockRegistry::new(),
@@ -182,7 +182,7 @@ impl CompletionQueue {
         }
         let mut array = env.create_array(3 * batch.len() as u32)?;
         for (index, (id, value)) in (0..).step_by(3).zip(batch) {
-            let is_error = matches!(value, Value::Failure(_));
+            let is_error = matches!(value, CallValue::Failure(_));
             array.set(index, id)?;
             array.set(
                 index + if is_error { 1 } else { 2 },
@@ -239,7 +239,7 @@ impl CompletionQueue {
         call: Call<T>,
         convert: impl FnOnce(T) -> V + Send + 'static,
     ) {
-        self.submit_with(id, call, |value| Value::new(|| convert(value)));
+        self.submit_with(id, call, |value| CallValue::new(|| convert(value)));
     }
 
     /// Like `submit`, but `wrap` runs on completion, even if the result is never delivered.
@@ -247,11 +247,12 @@ impl CompletionQueue {
         &self,
         id: CallId,
         call: Call<T>,
-        wrap: impl FnOnce(T) -> Value + Send + 'static,
+        wrap: impl FnOnce(T) -> CallValue + Send + 'static,
     ) {
         let queue = self.clone();
-        let handle = call
-            .submit_inline(move |result| queue.push(id, result.map_or_else(Value::failure, wrap)));
+        let handle = call.submit_inline(move |result| {
+            queue.push(id, result.map_or_else(CallValue::failure, wrap))
+        });
         // The call may have completed already, but only this thread drains the queue.
         self.state().pending.insert(id, Some(handle));
     }
@@ -287,11 +288,11 @@ impl CompletionQueue {
         state.logs.push_back(record);
         if state.logs.len() == 1 {
             drop(state);
-            self.push(LOG_ID, Value::new(|| ()));
+            self.push(LOG_ID, CallValue::new(|| ()));
         }
     }
 
-    fn push(&self, id: CallId, result: Value) {
+    fn push(&self, id: CallId, result: CallValue) {
         let is_first = {
             let mut state = self.state();
             if state.closed {
@@ -336,7 +337,7 @@ impl CompletionQueue {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, QueueContents> {
         lock(&self.shared.state)
     }
 }
@@ -355,7 +356,7 @@ pub(crate) struct Completer {
 
 impl Completer {
     pub(crate) fn complete<V: ToNapiValue + Send + 'static>(self, result: Result<V>) {
-        let value = result.map_or_else(Value::failure, |value| Value::new(|| value));
+        let value = result.map_or_else(CallValue::failure, |value| CallValue::new(|| value));
         self.queue.push(self.id, value);
     }
 }

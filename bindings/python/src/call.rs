@@ -1,9 +1,9 @@
 //! A client operation that Python can either block on or submit to a completion queue.
 
 use crate::blocking::{self, SIGNAL_INTERVAL, ShouldContinue};
-use crate::convert::{self, Value};
+use crate::convert::{self, SendValue};
 use crate::error;
-use crate::queue::{Completer, CompletionQueue, Outcome};
+use crate::queue::{Completer, CompletionQueue, DeferredResult};
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, ErrorKind};
 use pyo3::IntoPyObjectExt;
@@ -16,13 +16,13 @@ pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 /// An operation that sends nothing until `block` or `submit` starts it.
 #[pyclass(frozen, generic, module = "fairlock._native")]
 pub(crate) struct Call {
-    operation: Mutex<Option<Box<dyn Operation>>>,
+    operation: Mutex<Option<Box<dyn ErasedCall>>>,
     cancel_handle: OnceLock<CancelHandle>,
 }
 
 impl Call {
     /// Wraps `call`. `map` turns its result into a value that Python can represent.
-    pub(crate) fn new<T: Send + 'static, V: Value>(
+    pub(crate) fn new<T: Send + 'static, V: SendValue>(
         call: fairlock::Call<T>,
         map: fn(T) -> V,
     ) -> Self {
@@ -30,7 +30,7 @@ impl Call {
     }
 
     /// Like `new`, but `recover` can replace an error with a result.
-    pub(crate) fn recovering<T: Send + 'static, V: Value>(
+    pub(crate) fn recovering<T: Send + 'static, V: SendValue>(
         call: fairlock::Call<T>,
         map: fn(T) -> V,
         recover: Recover<T>,
@@ -41,7 +41,7 @@ impl Call {
         }
     }
 
-    fn take(&self, py: Python<'_>) -> PyResult<Box<dyn Operation>> {
+    fn take(&self, py: Python<'_>) -> PyResult<Box<dyn ErasedCall>> {
         let operation = self.operation.lock().ok().and_then(|mut slot| slot.take());
         operation.ok_or_else(|| error::internal(py, "call was started twice"))
     }
@@ -64,7 +64,7 @@ impl Call {
     /// Starts the call. `queue` receives exactly one result for `id`, even after `cancel`.
     fn submit(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
         let operation = self.take(py)?;
-        let fallback: Outcome =
+        let fallback: DeferredResult =
             Box::new(|py| Err(error::internal(py, "call ended without a result")));
         let handle = error::catch_panic(py, || operation.submit(queue.completer(id, fallback)))?;
         let _ = self.cancel_handle.set(handle);
@@ -89,8 +89,12 @@ impl Call {
 }
 
 /// Erases the result type, because a Python class cannot have type parameters.
-trait Operation: Send {
-    fn block(self: Box<Self>, timeout: Duration, should_continue: ShouldContinue<'_>) -> Outcome;
+trait ErasedCall: Send {
+    fn block(
+        self: Box<Self>,
+        timeout: Duration,
+        should_continue: ShouldContinue<'_>,
+    ) -> DeferredResult;
     fn submit(self: Box<Self>, completer: Completer) -> CancelHandle;
     fn spawn(self: Box<Self>);
 }
@@ -101,8 +105,12 @@ struct Mapped<T, V> {
     recover: Recover<T>,
 }
 
-impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
-    fn block(self: Box<Self>, timeout: Duration, should_continue: ShouldContinue<'_>) -> Outcome {
+impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
+    fn block(
+        self: Box<Self>,
+        timeout: Duration,
+        should_continue: ShouldContinue<'_>,
+    ) -> DeferredResult {
         let Self { call, map, recover } = *self;
         let start = Instant::now();
         // An interval that divides the timeout, so that the last one ends on time.
@@ -129,7 +137,7 @@ impl<T: Send + 'static, V: Value> Operation for Mapped<T, V> {
     }
 }
 
-fn defer(result: Result<impl Value, fairlock::Error>) -> Outcome {
+fn defer(result: Result<impl SendValue, fairlock::Error>) -> DeferredResult {
     Box::new(|py| match result {
         Ok(value) => value.into_py_any(py),
         Err(error) => Err(error::from_client(py, &error)),

@@ -41,15 +41,17 @@ impl Client {
 
     fn acquire(
         &self,
-        keys: Keys<'_>,
-        options: Options,
+        keys: KeysArgument<'_>,
+        options: AcquireArguments,
         time_left: Option<f64>,
         log: bool,
     ) -> PyResult<Call> {
         let mut acquire = options.apply(match (keys, &options.value) {
-            (Keys::One(key), None) => self.0.acquire(key.as_bytes()),
-            (Keys::One(key), Some(value)) => self.0.election(key.as_bytes()).campaign(value),
-            (Keys::Set(keys), _) => self.0.acquire_all(keys),
+            (KeysArgument::One(key), None) => self.0.acquire(key.as_bytes()),
+            (KeysArgument::One(key), Some(value)) => {
+                self.0.election(key.as_bytes()).campaign(value)
+            }
+            (KeysArgument::Set(keys), _) => self.0.acquire_all(keys),
         })?;
         if let Some(seconds) = time_left {
             let deadline = Instant::now().checked_add(duration(seconds)?);
@@ -61,10 +63,15 @@ impl Client {
         Ok(Call::new(acquire.log_locks(log).into(), Lock::new))
     }
 
-    fn try_acquire(&self, keys: Keys<'_>, options: Options, log: bool) -> PyResult<Call> {
+    fn try_acquire(
+        &self,
+        keys: KeysArgument<'_>,
+        options: AcquireArguments,
+        log: bool,
+    ) -> PyResult<Call> {
         let acquire = options.apply(match keys {
-            Keys::One(key) => self.0.try_acquire(key.as_bytes()),
-            Keys::Set(keys) => self.0.try_acquire_all(keys),
+            KeysArgument::One(key) => self.0.try_acquire(key.as_bytes()),
+            KeysArgument::Set(keys) => self.0.try_acquire_all(keys),
         })?;
         Ok(Call::new(
             acquire.log_locks(log).into(),
@@ -72,7 +79,13 @@ impl Client {
         ))
     }
 
-    fn attach(&self, key: &[u8], token: u64, options: Options, log: bool) -> PyResult<Call> {
+    fn attach(
+        &self,
+        key: &[u8],
+        token: u64,
+        options: AcquireArguments,
+        log: bool,
+    ) -> PyResult<Call> {
         let attach = options.apply(self.0.attach(key, convert::token(token)?).into_acquire())?;
         Ok(Call::new(attach.log_locks(log).into(), Lock::new))
     }
@@ -131,14 +144,14 @@ impl Client {
 }
 
 #[derive(FromPyObject)]
-enum Keys<'py> {
+enum KeysArgument<'py> {
     One(Bound<'py, PyBytes>),
     Set(Vec<Vec<u8>>),
 }
 
 /// The attributes of `fairlock._options.Options`.
 #[derive(FromPyObject)]
-struct Options {
+struct AcquireArguments {
     scoped: bool,
     shared: bool,
     limit: Option<u32>,
@@ -152,7 +165,7 @@ struct Options {
     release_after_disconnect: Option<f64>,
 }
 
-impl Options {
+impl AcquireArguments {
     /// Applies all options except `value` and `wait`.
     fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
         if let Some(lease) = self.lease {

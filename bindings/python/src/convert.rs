@@ -6,9 +6,9 @@ use pyo3::prelude::*;
 use std::time::Duration;
 
 /// A Rust value that can be sent to another thread and converted to a Python object there.
-pub(crate) trait Value: for<'py> IntoPyObject<'py> + Send + 'static {}
+pub(crate) trait SendValue: for<'py> IntoPyObject<'py> + Send + 'static {}
 
-impl<T: for<'py> IntoPyObject<'py> + Send + 'static> Value for T {}
+impl<T: for<'py> IntoPyObject<'py> + Send + 'static> SendValue for T {}
 
 pub(crate) fn duration(seconds: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(seconds).map_err(|error| PyValueError::new_err(error.to_string()))
@@ -18,7 +18,7 @@ pub(crate) fn token(number: u64) -> PyResult<Token> {
     Token::new(number).ok_or_else(|| PyValueError::new_err(format!("invalid token {number}")))
 }
 
-pub(crate) fn key_state(state: KeyState) -> impl Value {
+pub(crate) fn key_state(state: KeyState) -> impl SendValue {
     match state {
         KeyState::Held(lock) => (lock.waiters, Some(held_lock(lock))),
         KeyState::Free { waiters, .. } => (waiters, None),
@@ -26,7 +26,7 @@ pub(crate) fn key_state(state: KeyState) -> impl Value {
     }
 }
 
-pub(crate) fn waiters(waiters: Waiters) -> impl Value {
+pub(crate) fn waiters(waiters: Waiters) -> impl SendValue {
     let rows = waiters.first.into_iter().map(|waiter| {
         (
             waiter.position,
@@ -42,12 +42,12 @@ pub(crate) fn waiters(waiters: Waiters) -> impl Value {
     (waiters.count, rows.collect::<Vec<_>>())
 }
 
-pub(crate) fn holders(holders: Holders) -> impl Value {
+pub(crate) fn holders(holders: Holders) -> impl SendValue {
     let rows: Vec<_> = holders.first.into_iter().map(held_lock).collect();
     (holders.count, rows)
 }
 
-pub(crate) fn leader(leader: Option<Leader>) -> impl Value {
+pub(crate) fn leader(leader: Option<Leader>) -> impl SendValue {
     leader.map(|leader| {
         (
             leader.value_bytes,
@@ -57,12 +57,12 @@ pub(crate) fn leader(leader: Option<Leader>) -> impl Value {
     })
 }
 
-pub(crate) fn lock_page(page: LockPage) -> impl Value {
+pub(crate) fn lock_page(page: LockPage) -> impl SendValue {
     let rows: Vec<_> = page.locks.into_iter().map(held_lock).collect();
     (rows, page.next)
 }
 
-pub(crate) fn status(status: Status) -> impl Value {
+pub(crate) fn status(status: Status) -> impl SendValue {
     (
         status.role.as_str(),
         status.node,
@@ -79,7 +79,7 @@ pub(crate) fn status(status: Status) -> impl Value {
     )
 }
 
-pub(crate) fn held_lock(lock: HeldLock) -> impl Value {
+pub(crate) fn held_lock(lock: HeldLock) -> impl SendValue {
     (
         lock.key_bytes,
         // The fields are grouped because PyO3 converts tuples of at most 12.

@@ -16,7 +16,7 @@ const INFO: u8 = 20;
 const WARNING: u8 = 30;
 
 /// `(level, message, event, key, server, timing)`
-type Record = (
+type LogTuple = (
     u8,
     String,
     &'static str,
@@ -27,15 +27,15 @@ type Record = (
 );
 
 #[derive(Default)]
-struct Buffer {
-    records: Vec<Record>,
+struct LogBuffer {
+    records: Vec<LogTuple>,
     dropped: u64,
     /// Completes when it is dropped.
     listener: Option<Completer>,
 }
 
-fn buffer() -> MutexGuard<'static, Buffer> {
-    static BUFFER: PerProcess<Mutex<Buffer>> = PerProcess::new();
+fn buffer() -> MutexGuard<'static, LogBuffer> {
+    static BUFFER: PerProcess<Mutex<LogBuffer>> = PerProcess::new();
     let buffer = BUFFER.get_or_init(Mutex::default);
     buffer.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -81,7 +81,7 @@ pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
 
 /// Removes all records. Returns them with the number of records that were dropped.
 #[pyfunction]
-pub(crate) fn drain_log() -> (Vec<Record>, u64) {
+pub(crate) fn drain_log() -> (Vec<LogTuple>, u64) {
     let mut buffer = buffer();
     (
         mem::take(&mut buffer.records),

@@ -8,29 +8,29 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// A result whose conversion is deferred to a thread that holds the GIL.
-pub(crate) type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+pub(crate) type DeferredResult = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 /// Holds at most one result per submitted call or loss listener until Python drains it.
 ///
 /// Dropping the queue discards current and future results, which releases any locks in them.
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct CompletionQueue {
-    shared: Arc<Shared>,
+    shared: Arc<WakingQueue>,
 }
 
-struct Shared {
-    completions: Mutex<Vec<(u64, Outcome)>>,
+struct WakingQueue {
+    completions: Mutex<Vec<(u64, DeferredResult)>>,
     wakeup_tx: Socket,
     fork_generation: u32,
 }
 
-impl Shared {
+impl WakingQueue {
     /// True in a forked child, where the mutex may be locked forever.
     fn is_inherited(&self) -> bool {
         self.fork_generation != fork_generation()
     }
 
-    fn lock(&self) -> Option<MutexGuard<'_, Vec<(u64, Outcome)>>> {
+    fn lock(&self) -> Option<MutexGuard<'_, Vec<(u64, DeferredResult)>>> {
         if self.is_inherited() {
             return None;
         }
@@ -41,7 +41,7 @@ impl Shared {
         )
     }
 
-    fn push(&self, id: u64, outcome: Outcome) {
+    fn push(&self, id: u64, outcome: DeferredResult) {
         let Some(mut completions) = self.lock() else {
             return;
         };
@@ -62,7 +62,7 @@ impl CompletionQueue {
     #[staticmethod]
     fn open() -> io::Result<(Self, RawSocket)> {
         let (wakeup_tx, wakeup_rx) = wakeup::socket_pair()?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WakingQueue {
             completions: Mutex::default(),
             wakeup_tx,
             fork_generation: fork_generation(),
@@ -80,7 +80,7 @@ impl CompletionQueue {
     /// or a wake-up can be lost.
     fn drain(&self, py: Python<'_>) -> Vec<(u64, Py<PyAny>)> {
         let completions = self.shared.lock().map(|mut guard| mem::take(&mut *guard));
-        let convert = |(id, outcome): (u64, Outcome)| match outcome(py) {
+        let convert = |(id, outcome): (u64, DeferredResult)| match outcome(py) {
             Ok(value) => (id, value),
             Err(error) => (id, error.into_value(py).into_any()),
         };
@@ -90,7 +90,7 @@ impl CompletionQueue {
 
 impl CompletionQueue {
     /// Returns the completer for `id`. It delivers `fallback` if it is dropped unused.
-    pub(crate) fn completer(&self, id: u64, fallback: Outcome) -> Completer {
+    pub(crate) fn completer(&self, id: u64, fallback: DeferredResult) -> Completer {
         Completer {
             queue: Arc::downgrade(&self.shared),
             id,
@@ -110,13 +110,13 @@ impl Drop for CompletionQueue {
 
 /// Delivers exactly one result to a queue, from any thread.
 pub(crate) struct Completer {
-    queue: Weak<Shared>,
+    queue: Weak<WakingQueue>,
     id: u64,
-    outcome: Option<Outcome>,
+    outcome: Option<DeferredResult>,
 }
 
 impl Completer {
-    pub(crate) fn complete(mut self, outcome: Outcome) {
+    pub(crate) fn complete(mut self, outcome: DeferredResult) {
         // Delivered by `drop`.
         self.outcome = Some(outcome);
     }

@@ -4,7 +4,7 @@ use super::call::{Call, CallFuture, CancelHandle, Convert};
 use super::callback::{self, OnLost};
 use super::handle::Handle;
 use super::lock::Lock;
-use super::session::{AcquireOptions, Command, Outcome};
+use super::session::{AcquireOptions, CallOutcome, Command};
 use super::validate;
 use crate::error::{Error, LostReason};
 use crate::option_name::option;
@@ -24,7 +24,7 @@ const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 #[must_use = "the lock is not requested until this is awaited or submitted"]
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
-    keys: Result<Keys, Error>,
+    keys: Result<LockKeys, Error>,
     lease: Option<Duration>,
     waiting: Waiting,
     /// The grant to take over, instead of requesting a new one.
@@ -47,7 +47,7 @@ pub struct Acquire<T = Lock> {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Keys {
+pub(super) enum LockKeys {
     One(Key),
     Set(Vec<Key>),
 }
@@ -66,7 +66,7 @@ pub type TryAcquire = Acquire<Option<Lock>>;
 impl TryAcquire {
     pub(super) fn nonblocking(
         handle: Result<Arc<Handle>, Error>,
-        keys: Result<Keys, Error>,
+        keys: Result<LockKeys, Error>,
     ) -> Self {
         let convert: Convert<_> = Box::new(|outcome, handle| Ok(to_lock(outcome, handle).ok()));
         Self::new(handle, keys, Waiting::Try, convert)
@@ -74,7 +74,10 @@ impl TryAcquire {
 }
 
 impl Acquire<Lock> {
-    pub(super) fn waiting(handle: Result<Arc<Handle>, Error>, keys: Result<Keys, Error>) -> Self {
+    pub(super) fn waiting(
+        handle: Result<Arc<Handle>, Error>,
+        keys: Result<LockKeys, Error>,
+    ) -> Self {
         Self::new(
             handle,
             keys,
@@ -143,7 +146,7 @@ impl Acquire<Lock> {
 impl<T: Send + 'static> Acquire<T> {
     fn new(
         handle: Result<Arc<Handle>, Error>,
-        keys: Result<Keys, Error>,
+        keys: Result<LockKeys, Error>,
         waiting: Waiting,
         convert: Convert<T>,
     ) -> Self {
@@ -375,15 +378,15 @@ impl<T: Send + 'static> Acquire<T> {
             && options.release_after_disconnect.is_none()
             && options.value.is_none();
         match (keys, self.attach) {
-            (Keys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
-            (Keys::One(key), None) if self.campaign => Ok(Command::Campaign { key, options }),
-            (Keys::One(key), None) => Ok(Command::Acquire { key, options }),
-            (Keys::One(key), Some(token)) if lease_only => Ok(Command::Attach {
+            (LockKeys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
+            (LockKeys::One(key), None) if self.campaign => Ok(Command::Campaign { key, options }),
+            (LockKeys::One(key), None) => Ok(Command::Acquire { key, options }),
+            (LockKeys::One(key), Some(token)) if lease_only => Ok(Command::Attach {
                 key,
                 token,
                 options,
             }),
-            (Keys::One(_), Some(_)) => Err(Error::invalid_argument(
+            (LockKeys::One(_), Some(_)) => Err(Error::invalid_argument(
                 "wait, min_hold, release_after_disconnect, shared, limit and value do not apply to attach",
             )),
         }
@@ -403,7 +406,7 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
         let convert: Convert<T> = match on_lost {
             None => convert,
             Some(on_lost) => Box::new(|outcome, handle| {
-                if let Outcome::Acquired { lock, .. } = outcome {
+                if let CallOutcome::Acquired { lock, .. } = outcome {
                     handle.on_lost(lock, on_lost);
                 }
                 convert(outcome, handle)
@@ -414,15 +417,15 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
 }
 
 /// Fails if the key is held and the call does not wait.
-fn to_lock(outcome: Outcome, handle: &Arc<Handle>) -> Result<Lock, Error> {
+fn to_lock(outcome: CallOutcome, handle: &Arc<Handle>) -> Result<Lock, Error> {
     match outcome {
-        Outcome::Acquired {
+        CallOutcome::Acquired {
             lock,
             key,
             token,
             others,
         } => Ok(Lock::new(handle.clone(), lock, key, token, others)),
-        Outcome::NotAcquired(error) => Err(error),
+        CallOutcome::NotAcquired(error) => Err(error),
         other => unreachable!("acquire returned {other:?}"),
     }
 }

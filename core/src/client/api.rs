@@ -1,12 +1,12 @@
 //! [`Client`] and its builder.
 
-use super::acquire::{Acquire, Attach, Keys, TryAcquire};
+use super::acquire::{Acquire, Attach, LockKeys, TryAcquire};
 use super::call::Call;
-use super::config::{IntoServers, Options};
+use super::config::{BuilderOptions, IntoServers};
 use super::election::Election;
 use super::handle::{ClientInner, Handle};
 use super::log::LogRecord;
-use super::session::{Command, Outcome};
+use super::session::{CallOutcome, Command};
 use super::types::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
 use super::validate;
 use crate::error::Error;
@@ -125,7 +125,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn acquire(&self, key: impl AsRef<[u8]>) -> Acquire {
-        Acquire::waiting(self.handle(), self.key(key).map(Keys::One))
+        Acquire::waiting(self.handle(), self.key(key).map(LockKeys::One))
     }
 
     /// Acquires the lock on `key` if it is free, and returns `None` otherwise.
@@ -147,7 +147,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> TryAcquire {
-        Acquire::nonblocking(self.handle(), self.key(key).map(Keys::One))
+        Acquire::nonblocking(self.handle(), self.key(key).map(LockKeys::One))
     }
 
     /// Acquires 1 to 1,024 keys as one lock set. The options apply to every key.
@@ -173,7 +173,7 @@ impl Client {
     /// ```
     pub fn acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Acquire {
         let keys = self.0.config.namespace.set(keys);
-        Acquire::waiting(self.handle(), keys.map(Keys::Set))
+        Acquire::waiting(self.handle(), keys.map(LockKeys::Set))
     }
 
     /// Like [`acquire_all`](Self::acquire_all), but returns `None` instead of waiting for a key.
@@ -183,7 +183,7 @@ impl Client {
     /// A [common error](Self#errors).
     pub fn try_acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> TryAcquire {
         let keys = self.0.config.namespace.set(keys);
-        Acquire::nonblocking(self.handle(), keys.map(Keys::Set))
+        Acquire::nonblocking(self.handle(), keys.map(LockKeys::Set))
     }
 
     /// Returns a handle to the leader election on `key`, without contacting a server.
@@ -232,7 +232,7 @@ impl Client {
     pub fn locked(&self, key: impl AsRef<[u8]>) -> Call<bool> {
         let command = self.key(key).map(|key| Command::Inspect { key });
         Call::new(self.handle(), command, |outcome, _| {
-            matches!(outcome, Outcome::Key(KeyState::Held(_)))
+            matches!(outcome, CallOutcome::Key(KeyState::Held(_)))
         })
     }
 
@@ -257,7 +257,7 @@ impl Client {
     pub fn force_release(&self, key: impl AsRef<[u8]>) -> Call<bool> {
         let command = self.key(key).map(|key| Command::ForceRelease { key });
         Call::new(self.handle(), command, |outcome, _| {
-            matches!(outcome, Outcome::Confirmed)
+            matches!(outcome, CallOutcome::Confirmed)
         })
     }
 
@@ -291,7 +291,7 @@ impl Client {
             .key(key)
             .map(|key| Command::Release { key, token, force });
         Call::new(self.handle(), command, |outcome, _| {
-            matches!(outcome, Outcome::Confirmed)
+            matches!(outcome, CallOutcome::Confirmed)
         })
     }
 
@@ -317,7 +317,7 @@ impl Client {
             Ok(Command::Renew { key, token, lease })
         });
         Call::new(self.handle(), command, |outcome, _| {
-            matches!(outcome, Outcome::Confirmed)
+            matches!(outcome, CallOutcome::Confirmed)
         })
     }
 
@@ -339,7 +339,7 @@ impl Client {
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Call<KeyState> {
         let command = self.key(key).map(|key| Command::Inspect { key });
         Call::new(self.handle(), command, |outcome, handle| match outcome {
-            Outcome::Key(mut state) => {
+            CallOutcome::Key(mut state) => {
                 if let KeyState::Held(held) = &mut state {
                     let namespace = &handle.namespace;
                     namespace.strip(&mut held.key_bytes);
@@ -388,7 +388,7 @@ impl Client {
             Ok(Command::Holders { key, after, limit })
         });
         Call::new(self.handle(), command, |outcome, handle| match outcome {
-            Outcome::Holders(mut holders) => {
+            CallOutcome::Holders(mut holders) => {
                 for held in &mut holders.first {
                     handle.namespace.strip(&mut held.key_bytes);
                 }
@@ -419,7 +419,7 @@ impl Client {
             Ok(Command::Waiters { key, limit })
         });
         Call::new(self.handle(), command, |outcome, _| match outcome {
-            Outcome::Waiters(waiters) => waiters,
+            CallOutcome::Waiters(waiters) => waiters,
             other => unreachable!("waiters returned {other:?}"),
         })
     }
@@ -460,7 +460,7 @@ impl Client {
             })
         });
         Call::new(self.handle(), command, |outcome, handle| match outcome {
-            Outcome::Locks(mut page) => {
+            CallOutcome::Locks(mut page) => {
                 let keys = page.locks.iter_mut().map(|held| &mut held.key_bytes);
                 keys.chain(&mut page.next)
                     .for_each(|key| handle.namespace.strip(key));
@@ -489,7 +489,7 @@ impl Client {
             self.handle(),
             Ok(Command::Status),
             |outcome, _| match outcome {
-                Outcome::Status(status) => status,
+                CallOutcome::Status(status) => status,
                 other => unreachable!("status returned {other:?}"),
             },
         )
@@ -589,7 +589,7 @@ impl Client {
             command = Address::parse(address).and(command);
         }
         Call::new(self.handle(), command, |outcome, _| match outcome {
-            Outcome::Members(members) => members,
+            CallOutcome::Members(members) => members,
             other => unreachable!("members returned {other:?}"),
         })
     }
@@ -645,7 +645,7 @@ impl Client {
 /// Configures a [`Client`]. Options take precedence over environment variables.
 #[derive(Clone, Default)]
 #[must_use = "a builder does nothing until `build` is called"]
-pub struct ClientBuilder(Options);
+pub struct ClientBuilder(BuilderOptions);
 
 impl ClientBuilder {
     /// Sets the server addresses, as `host` or `host:port`, in any order.

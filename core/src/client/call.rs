@@ -2,7 +2,7 @@
 
 use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
-use super::session::{CallId, Command, Outcome};
+use super::session::{CallId, CallOutcome, Command};
 use crate::error::Error;
 use crate::protocol::Key;
 use crate::sys::fork;
@@ -32,13 +32,13 @@ pub struct Call<T> {
 }
 
 /// A closure that captures nothing needs no allocation.
-pub(super) type Convert<T> = Box<dyn FnOnce(Outcome, &Arc<Handle>) -> Result<T, Error> + Send>;
+pub(super) type Convert<T> = Box<dyn FnOnce(CallOutcome, &Arc<Handle>) -> Result<T, Error> + Send>;
 
 impl<T: Send + 'static> Call<T> {
     pub(super) fn new(
         handle: Result<Arc<Handle>, Error>,
         command: Result<Command, Error>,
-        convert: impl FnOnce(Outcome, &Arc<Handle>) -> T + Send + 'static,
+        convert: impl FnOnce(CallOutcome, &Arc<Handle>) -> T + Send + 'static,
     ) -> Self {
         let convert: Convert<T> = Box::new(|outcome, handle| Ok(convert(outcome, handle)));
         Self::fallible(handle, command, convert)
@@ -97,7 +97,7 @@ impl<T: Send + 'static> Call<T> {
             Ok((handle, _)) if handle.is_inherited() => complete(Err(Error::forked())),
             Ok((handle, command)) => {
                 let owner = handle.clone();
-                let convert = move |result: Result<Outcome, Error>| {
+                let convert = move |result: Result<CallOutcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
                     result.map_err(|mut error| {
                         if let Some(holder) = error.holder_mut() {

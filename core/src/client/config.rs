@@ -73,7 +73,7 @@ impl SecretSource {
 }
 
 /// A validated configuration.
-pub(super) struct Config {
+pub(super) struct ClientConfig {
     pub(super) servers: Vec<Address>,
     name: Option<Vec<u8>>,
     pub(super) namespace: Namespace,
@@ -88,7 +88,7 @@ pub(super) struct Config {
     tls: Option<ClientTls>,
 }
 
-impl Config {
+impl ClientConfig {
     /// Returns the client's name. The default, `hostname:pid`, differs in a forked child.
     pub(super) fn name(&self) -> Vec<u8> {
         self.name.clone().unwrap_or_else(|| {
@@ -113,7 +113,7 @@ impl Config {
 
 /// The options that were set on a builder.
 #[derive(Clone, Default)]
-pub(super) struct Options {
+pub(super) struct BuilderOptions {
     pub(super) servers: Option<Vec<String>>,
     pub(super) name: Option<Vec<u8>>,
     pub(super) namespace: Option<Vec<u8>>,
@@ -128,13 +128,13 @@ pub(super) struct Options {
     pub(super) tls: TlsOptions,
 }
 
-impl Options {
+impl BuilderOptions {
     /// Applies the environment and the defaults, validates the result and reads its files.
-    pub(super) fn resolve(self) -> Result<Config, Error> {
+    pub(super) fn resolve(self) -> Result<ClientConfig, Error> {
         self.resolve_with(Env(&|name| std::env::var_os(name)))
     }
 
-    fn resolve_with(mut self, env: Env<'_>) -> Result<Config, Error> {
+    fn resolve_with(mut self, env: Env<'_>) -> Result<ClientConfig, Error> {
         let servers = match self.servers {
             Some(servers) => servers,
             None => vec![default_servers(env)?],
@@ -187,7 +187,7 @@ impl Options {
                 tls.first_set().unwrap_or("tls").to_uppercase()
             )));
         }
-        Ok(Config {
+        Ok(ClientConfig {
             servers: servers.addresses,
             namespace: Namespace::new(namespace)?,
             log_locks: self.log_locks.or(self.on_log.as_ref().map(|_| false)),
@@ -353,12 +353,13 @@ mod tests {
     use super::*;
     use crate::error::ErrorKind;
 
-    fn with_variable(variable: &str, value: &str) -> Result<Config, Error> {
-        Options::default().resolve_with(Env(&|name| (name == variable).then(|| value.into())))
+    fn with_variable(variable: &str, value: &str) -> Result<ClientConfig, Error> {
+        BuilderOptions::default()
+            .resolve_with(Env(&|name| (name == variable).then(|| value.into())))
     }
 
     #[track_caller]
-    fn assert_invalid(result: Result<Config, Error>, expected: &str) {
+    fn assert_invalid(result: Result<ClientConfig, Error>, expected: &str) {
         let error = result.err().unwrap();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
         assert!(error.to_string().contains(expected), "{error}");
@@ -366,8 +367,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_option() {
-        let check = |expected, set: fn(&mut Options)| {
-            let mut options = Options::default();
+        let check = |expected, set: fn(&mut BuilderOptions)| {
+            let mut options = BuilderOptions::default();
             set(&mut options);
             assert_invalid(options.resolve_with(Env(&|_| None)), expected);
         };

@@ -4,7 +4,7 @@
 //! request. Corking sends those requests with one system call instead of one each.
 
 use super::session::Micros;
-use super::state::{Shared, State};
+use super::state::{ClientState, SharedClient};
 use crate::sys::clock;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
@@ -15,7 +15,7 @@ const MAX_DELAY: Micros = 2_000;
 thread_local! {
     static CORKED_UNTIL: Cell<Micros> = const { Cell::new(0) };
     /// The clients to flush when this thread is uncorked.
-    static CLIENTS: RefCell<Vec<Weak<Shared>>> = const { RefCell::new(Vec::new()) };
+    static CLIENTS: RefCell<Vec<Weak<SharedClient>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Buffers the requests that this thread submits, until [`uncork`] or for about 2 ms.
@@ -29,12 +29,12 @@ pub fn uncork() {
     // In an `atexit` handler the list is gone, and the driver writes once the cork expires.
     let clients = CLIENTS.try_with(RefCell::take).unwrap_or_default();
     for shared in clients.iter().filter_map(Weak::upgrade) {
-        shared.with(State::flush);
+        shared.with(ClientState::flush);
     }
 }
 
 /// If this thread is corked, registers a client to be flushed and returns when the cork expires.
-pub(super) fn register(shared: &Arc<Shared>, now: Micros) -> Option<Micros> {
+pub(super) fn register(shared: &Arc<SharedClient>, now: Micros) -> Option<Micros> {
     let deadline = CORKED_UNTIL.get();
     if now >= deadline {
         return None;

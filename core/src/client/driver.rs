@@ -1,7 +1,7 @@
 //! The background task of a client. It connects, reads replies, fires timeouts and flushes writes.
 
 use super::session::Micros;
-use super::state::Shared;
+use super::state::SharedClient;
 use crate::sys::clock;
 use crate::worker;
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ const TIMER_SLACK: Duration = Duration::from_micros(100);
 const RESTART_DELAY: Duration = Duration::from_millis(10);
 
 /// Drives a client until its session is over.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<SharedClient>) {
     // Without a driver, calls would hang and lost locks would go unreported.
     while tokio::spawn(drive(shared.clone())).await.is_err() {
         worker::log(|| tracing::error!("client driver panicked, restarting it"));
@@ -26,7 +26,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-async fn drive(shared: Arc<Shared>) {
+async fn drive(shared: Arc<SharedClient>) {
     let mut buffer = vec![0; READ_BUFFER_BYTES];
     while drive_until_timeout(&shared, &mut buffer).await {
         // Let the runtime poll the sockets first. After the process was paused, replies that have
@@ -36,7 +36,7 @@ async fn drive(shared: Arc<Shared>) {
 }
 
 /// Fires due timeouts, then performs I/O until the next one. Returns false if the session is over.
-async fn drive_until_timeout(shared: &Shared, buffer: &mut [u8]) -> bool {
+async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
     let mut armed = clock::now() + MAX_SLEEP;
     let mut timeouts_due = true;

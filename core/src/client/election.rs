@@ -1,9 +1,9 @@
 //! Leader election.
 
-use super::acquire::{Acquire, Keys};
+use super::acquire::{Acquire, LockKeys};
 use super::call::Call;
 use super::handle::ClientInner;
-use super::session::{Command, Outcome};
+use super::session::{CallOutcome, Command};
 use super::types::Leader;
 #[cfg(doc)]
 use crate::Client;
@@ -50,7 +50,7 @@ impl Election {
     ///
     /// The errors of [`Client::acquire`]. [`Acquire::shared`] and [`Acquire::limit`] are invalid.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Acquire {
-        let acquire = Acquire::waiting(self.client.handle(), self.key().map(Keys::One));
+        let acquire = Acquire::waiting(self.client.handle(), self.key().map(LockKeys::One));
         acquire.value(value).campaign()
     }
 
@@ -98,7 +98,7 @@ impl Election {
     fn call(&self, command: impl FnOnce(Key) -> Command) -> Call<Option<Leader>> {
         let command = self.key().map(command);
         Call::new(self.client.handle(), command, |outcome, _| match outcome {
-            Outcome::Leader(leader) => leader,
+            CallOutcome::Leader(leader) => leader,
             other => unreachable!("observe returned {other:?}"),
         })
     }

@@ -1,11 +1,11 @@
 //! The callers' side of a running session.
 
 use super::callback::OnLost;
-use super::config::{Config, SecretSource};
+use super::config::{ClientConfig, SecretSource};
 use super::log::LogRecord;
 use super::namespace::Namespace;
 use super::session::{self, CallId, Command, LockId, LockStatus, Session};
-use super::state::{Completion, Shared};
+use super::state::{Completion, SharedClient};
 use super::{cork, driver, runtime};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::{ClientId, Key, Token};
@@ -21,7 +21,7 @@ const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
 
 /// A client's configuration, and its session in each process that uses it.
 pub(super) struct ClientInner {
-    pub(super) config: Config,
+    pub(super) config: ClientConfig,
     handle: PerProcess<Arc<Handle>>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct ClientInner {
 impl std::panic::RefUnwindSafe for ClientInner {}
 
 impl ClientInner {
-    pub(super) fn new(config: Config) -> Self {
+    pub(super) fn new(config: ClientConfig) -> Self {
         let handle = PerProcess::new();
         Self { config, handle }
     }
@@ -51,14 +51,14 @@ impl fmt::Debug for ClientInner {
 ///
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<SharedClient>,
     pub(super) namespace: Namespace,
     log_locks: Option<bool>,
 }
 
 impl Handle {
     /// Starts a session with a new client ID.
-    fn start(config: &Config) -> Result<Arc<Self>, Error> {
+    fn start(config: &ClientConfig) -> Result<Arc<Self>, Error> {
         let shared = spawn_session(config).map_err(|error| {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
@@ -190,10 +190,10 @@ impl Drop for LockHandle {
     }
 }
 
-fn spawn_session(config: &Config) -> io::Result<Arc<Shared>> {
+fn spawn_session(config: &ClientConfig) -> io::Result<Arc<SharedClient>> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)?;
-    let session_config = session::Config {
+    let session_config = session::SessionConfig {
         id: ClientId(id),
         name: config.name(),
         secret: config.secret.as_ref().map(SecretSource::initial),
@@ -203,7 +203,7 @@ fn spawn_session(config: &Config) -> io::Result<Arc<Shared>> {
         follow_redirects: config.follow_redirects,
         seed: getrandom::u64()?,
     };
-    let shared = Shared::new(Session::new(session_config, clock::now()), config);
+    let shared = SharedClient::new(Session::new(session_config, clock::now()), config);
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)
 }

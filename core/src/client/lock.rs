@@ -3,7 +3,7 @@
 use super::call::Call;
 use super::callback;
 use super::handle::{Handle, LockHandle};
-use super::session::{Command, LockId, LockStatus, Outcome};
+use super::session::{CallOutcome, Command, LockId, LockStatus};
 use super::validate;
 use crate::error::{Error, LockEnd, LostReason};
 use crate::protocol::{Key, Token};
@@ -215,7 +215,7 @@ impl Lock {
     pub fn release(&self) -> Call<bool> {
         let lock = self.0.id;
         self.call(Ok(Command::ReleaseLock { lock }), |outcome| {
-            matches!(outcome, Outcome::Confirmed)
+            matches!(outcome, CallOutcome::Confirmed)
         })
     }
 
@@ -278,7 +278,7 @@ impl Lock {
             Ok(self.0.handle.clone()),
             command,
             |outcome, _| match outcome {
-                Outcome::Ended(end) => end,
+                CallOutcome::Ended(end) => end,
                 other => unreachable!("wait_lost returned {other:?}"),
             },
         )
@@ -344,7 +344,7 @@ impl Lock {
     fn call<T: Send + 'static>(
         &self,
         command: Result<Command, Error>,
-        convert: impl FnOnce(Outcome) -> T + Send + 'static,
+        convert: impl FnOnce(CallOutcome) -> T + Send + 'static,
     ) -> Call<T> {
         let handle = Ok(self.0.handle.clone());
         Call::new(handle, command, |outcome, _| convert(outcome)).with_lock(self.0.clone())

@@ -1,7 +1,7 @@
 //! The client.
 //!
 //! ```text
-//! caller -> Handle -> Mutex<State { Session, sockets }> <- driver task (background runtime)
+//! caller -> Handle -> Mutex<ClientState { Session, sockets }> <- driver task (background runtime)
 //! ```
 //!
 //! `session` is a sans-I/O state machine that makes every decision. The other modules connect it

@@ -13,10 +13,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// A forked child starts with an empty registry.
 #[derive(Default)]
-pub struct LockRegistry(PerProcess<Arc<Mutex<Entries>>>);
+pub struct LockRegistry(PerProcess<Arc<Mutex<RetainedLocks>>>);
 
 #[derive(Default)]
-struct Entries {
+struct RetainedLocks {
     /// Each lock with its owner. Never drop a lock under the mutex, because that can run callbacks.
     locks: BTreeMap<u64, (Lock, u64)>,
     last_id: u64,
@@ -40,7 +40,7 @@ impl LockRegistry {
             entries.locks.insert(id, (lock.share(), owner));
             id
         };
-        let registration = Registration { entries, id };
+        let registration = RetainGuard { entries, id };
         lock.disable_release_on_drop();
         lock.on_lost_inline(move |_| drop(registration));
     }
@@ -66,18 +66,18 @@ impl LockRegistry {
 }
 
 /// Removes an entry when it is dropped, along with the lock's other loss listeners.
-struct Registration {
-    entries: Arc<Mutex<Entries>>,
+struct RetainGuard {
+    entries: Arc<Mutex<RetainedLocks>>,
     id: u64,
 }
 
-impl Drop for Registration {
+impl Drop for RetainGuard {
     fn drop(&mut self) {
         let entry = access(&self.entries).locks.remove(&self.id);
         drop(entry);
     }
 }
 
-fn access(entries: &Mutex<Entries>) -> MutexGuard<'_, Entries> {
+fn access(entries: &Mutex<RetainedLocks>) -> MutexGuard<'_, RetainedLocks> {
     entries.lock().unwrap_or_else(PoisonError::into_inner)
 }

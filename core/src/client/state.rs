@@ -4,11 +4,13 @@
 //! access. Only the driver reads from sockets, but callers may write.
 
 use super::callback::{self, OnLost};
-use super::config::{Config, SecretSource, read_secret};
+use super::config::{ClientConfig, SecretSource, read_secret};
 use super::log::{LogLevel, LogRecord, OnLog};
 use super::maps;
 use super::namespace::Namespace;
-use super::session::{CallId, Command, ConnectionId, Event, LockId, Micros, Outcome, Session};
+use super::session::{
+    CallId, CallOutcome, ClientEvent, Command, ConnectionId, LockId, Micros, Session,
+};
 use crate::error::Error;
 use crate::net::{ConnectionError, Dialer, Transport};
 use crate::reload::Reloader;
@@ -31,13 +33,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const MAX_SLEEP_WITH_LOCKS: Micros = 250_000;
 
 /// Receives the result of a call.
-pub(super) type Completion = Box<dyn FnOnce(Result<Outcome, Error>) + Send>;
-type Dial = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, ConnectionError>> + Send>>;
+pub(super) type Completion = Box<dyn FnOnce(Result<CallOutcome, Error>) + Send>;
+type PendingDial =
+    Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, ConnectionError>> + Send>>;
 
 /// Code that may call the client, and so runs once the mutex is unlocked.
 #[expect(clippy::large_enum_variant, reason = "saves an allocation per call")]
 enum Deferred {
-    Completion(Completion, Result<Outcome, Error>),
+    Completion(Completion, Result<CallOutcome, Error>),
     Other(Action),
 }
 
@@ -50,16 +53,16 @@ impl Deferred {
     }
 }
 
-/// [`State`] behind its mutex.
-pub(super) struct Shared {
-    state: Mutex<State>,
+/// [`ClientState`] behind its mutex.
+pub(super) struct SharedClient {
+    state: Mutex<ClientState>,
     fork_generation: u32,
 }
 
-impl Shared {
-    pub(super) fn new(session: Session, config: &Config) -> Arc<Self> {
+impl SharedClient {
+    pub(super) fn new(session: Session, config: &ClientConfig) -> Arc<Self> {
         Arc::new(Self {
-            state: Mutex::new(State::new(session, config)),
+            state: Mutex::new(ClientState::new(session, config)),
             fork_generation: fork::generation(),
         })
     }
@@ -72,7 +75,7 @@ impl Shared {
     /// Calls `f` with the locked state and the current time, then runs deferred actions.
     ///
     /// Returns `None` without calling `f` if the state is inherited.
-    pub(super) fn with<T>(&self, f: impl FnOnce(&mut State, Micros) -> T) -> Option<T> {
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut ClientState, Micros) -> T) -> Option<T> {
         if self.is_inherited() {
             return None;
         }
@@ -91,7 +94,7 @@ impl Shared {
     }
 }
 
-pub(super) struct State {
+pub(super) struct ClientState {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
     secret_file: Option<(PathBuf, Arc<Reloader<Vec<u8>>>)>,
@@ -99,7 +102,7 @@ pub(super) struct State {
     reload_timeout: Duration,
     namespace: Namespace,
     on_log: OnLog,
-    dials: BTreeMap<ConnectionId, Dial>,
+    dials: BTreeMap<ConnectionId, PendingDial>,
     transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
     /// The loss callbacks of each held lock.
@@ -116,8 +119,8 @@ pub(super) struct State {
     finished: bool,
 }
 
-impl State {
-    fn new(session: Session, config: &Config) -> Self {
+impl ClientState {
+    fn new(session: Session, config: &ClientConfig) -> Self {
         let on_log = config.on_log.clone();
         Self {
             session,
@@ -264,7 +267,7 @@ impl State {
         for error in secret.into_iter().chain(self.dialer.reload_error()) {
             let message = format!("{error}; using the previous contents");
             let record = LogRecord::new(LogLevel::Warn, "reload_failed", message);
-            self.handle_event(Event::Log(record));
+            self.handle_event(ClientEvent::Log(record));
         }
     }
 
@@ -302,9 +305,9 @@ impl State {
         }
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: ClientEvent) {
         match event {
-            Event::Connect {
+            ClientEvent::Connect {
                 connection,
                 address,
                 rotation,
@@ -323,26 +326,26 @@ impl State {
                 self.dials.insert(connection, Box::pin(dial));
                 self.wake_driver();
             }
-            Event::Close { connection, reset } => {
+            ClientEvent::Close { connection, reset } => {
                 self.dials.remove(&connection);
                 if let Some(transport) = self.transports.remove(&connection) {
                     close(transport, reset);
                 }
             }
-            Event::Completed { call, result } => {
-                if let Ok(Outcome::Acquired { lock, .. }) = result {
+            ClientEvent::Completed { call, result } => {
+                if let Ok(CallOutcome::Acquired { lock, .. }) = result {
                     self.watchers.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
-            Event::Lost { lock, reason } => {
+            ClientEvent::Lost { lock, reason } => {
                 for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
                     self.defer(move || on_lost(reason));
                 }
             }
-            Event::Log(mut record) => {
+            ClientEvent::Log(mut record) => {
                 if let Some(key) = &mut record.key {
                     self.namespace.strip(key);
                 }
@@ -351,7 +354,7 @@ impl State {
                 let on_log = self.on_log.clone();
                 self.logs.push(Box::new(move || on_log(&record)));
             }
-            Event::Finished => {
+            ClientEvent::Finished => {
                 self.finished = true;
                 self.wake_driver();
             }

@@ -15,14 +15,14 @@ const MAX_CACHED_NAMES: usize = 1024;
 const LOOKUP_RETRY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-struct Entry {
+struct CachedLookup {
     /// The latest successful result, or the latest error if there has been no success.
     result: Option<Result<Vec<SocketAddr>, Arc<io::Error>>>,
     /// When the latest lookup started, unless one has finished since.
     pending_since: Option<Instant>,
 }
 
-impl Entry {
+impl CachedLookup {
     fn is_resolved(&self) -> bool {
         matches!(self.result, Some(Ok(_)))
     }
@@ -35,7 +35,7 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct Resolver {
     lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
-    cache: watch::Sender<HashMap<Address, Entry>>,
+    cache: watch::Sender<HashMap<Address, CachedLookup>>,
 }
 
 impl Resolver {
@@ -54,7 +54,7 @@ impl Resolver {
     ) -> io::Result<Vec<SocketAddr>> {
         self.start_lookup(address);
         let mut cache = self.cache.subscribe();
-        let finished = |cache: &HashMap<Address, Entry>| {
+        let finished = |cache: &HashMap<Address, CachedLookup>| {
             cache
                 .get(address)
                 .is_none_or(|entry| entry.pending_since.is_none())

@@ -8,7 +8,7 @@ use crate::plan::{one_in, pick};
 use crate::time::{Clock, Micros, NEVER};
 use crate::workload::Workload;
 use fairlock::__internal::net::{Address, ConnectionError};
-use fairlock::__internal::session::{Config, ConnectionId, Event, Session};
+use fairlock::__internal::session::{ClientEvent, ConnectionId, Session, SessionConfig};
 use fairlock::{DEFAULT_CONNECT_TIMEOUT, FollowRedirects};
 use fairlock_protocol::ClientId;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ impl Client {
             servers.truncate(1);
         }
         let retry_seconds = pick(rng, &[0, 3]);
-        let config = Config {
+        let config = SessionConfig {
             id: ClientId(rng.u128(..).to_be_bytes()),
             name: format!("c{index}").into_bytes(),
             secret: None,
@@ -151,7 +151,7 @@ impl Client {
     fn handle_events(&mut self, cx: &mut Context) {
         while let Some(event) = self.session.poll_event() {
             match event {
-                Event::Connect {
+                ClientEvent::Connect {
                     connection,
                     address,
                     ..
@@ -163,19 +163,19 @@ impl Client {
                     );
                     self.connections.insert(socket, connection);
                 }
-                Event::Close { connection, reset } => {
+                ClientEvent::Close { connection, reset } => {
                     let entry = self.connections.iter().find(|(_, id)| **id == connection);
                     let (&socket, _) = entry.expect("a connection is closed only once");
                     self.connections.remove(&socket);
                     cx.network.close(cx.now, socket, reset);
                 }
-                Event::Completed { call, result } => {
+                ClientEvent::Completed { call, result } => {
                     self.workload.completed(cx, &mut self.session, call, result)
                 }
-                Event::Lost { lock, reason } => {
+                ClientEvent::Lost { lock, reason } => {
                     self.workload.lost(cx, &mut self.session, lock, reason)
                 }
-                Event::Log(_) | Event::Finished => {}
+                ClientEvent::Log(_) | ClientEvent::Finished => {}
             }
         }
     }

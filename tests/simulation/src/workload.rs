@@ -10,7 +10,9 @@ use crate::coverage::Case;
 use crate::history::Hold;
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
-use fairlock::__internal::session::{AcquireOptions, CallId, Command, LockId, Outcome, Session};
+use fairlock::__internal::session::{
+    AcquireOptions, CallId, CallOutcome, Command, LockId, Session,
+};
 use fairlock::{Error, ErrorKind, LostReason};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
 use std::collections::BTreeMap;
@@ -217,8 +219,8 @@ impl Workload {
     }
 
     /// Starts to hold the lock in `result`, if there is one.
-    fn acquired(&mut self, cx: &mut Context, mode: Mode, result: &Result<Outcome, Error>) {
-        let Ok(Outcome::Acquired {
+    fn acquired(&mut self, cx: &mut Context, mode: Mode, result: &Result<CallOutcome, Error>) {
+        let Ok(CallOutcome::Acquired {
             lock,
             key,
             token,
@@ -278,7 +280,7 @@ impl Workload {
         cx: &mut Context,
         session: &mut Session,
         call: CallId,
-        result: Result<Outcome, Error>,
+        result: Result<CallOutcome, Error>,
     ) {
         let mut may_fail =
             cx.plan.profile != Profile::RollingRestarts || !cx.checker.has_ever_settled();
@@ -292,7 +294,7 @@ impl Workload {
             Call::Acquire { mode, deadline } => {
                 may_fail |= cx.now >= deadline;
                 let slack = WAIT_SLACK + if self.has_acquired { 0 } else { CHOICE_SLACK };
-                self.has_acquired |= matches!(result, Ok(Outcome::Acquired { .. }));
+                self.has_acquired |= matches!(result, Ok(CallOutcome::Acquired { .. }));
                 if cx.now.saturating_sub(slack) > deadline.max(self.paused_until) {
                     self.fail(
                         cx,
@@ -321,7 +323,7 @@ impl Workload {
             Call::Observe(known) => {
                 // An observer outlasts any outage (Elections 2).
                 may_fail &= known.is_none();
-                if let Ok(Outcome::Leader(leader)) = &result {
+                if let Ok(CallOutcome::Leader(leader)) = &result {
                     self.leader = Some(leader.as_ref().map(|leader| leader.token));
                 }
             }

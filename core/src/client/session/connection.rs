@@ -1,7 +1,7 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
 use super::liveness::Liveness;
-use super::selector::{Cluster, Contact, Server};
+use super::selector::{ClusterReport, DialProgress, ServerReport};
 use super::time::{Micros, SECOND};
 use super::types::{ConnectionId, Slot};
 use crate::net::{Address, ConnectionError};
@@ -16,7 +16,7 @@ const MAX_FLAPS: u32 = 8;
 
 /// Why a connection, or an attempt of a request, failed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum AttemptError {
     #[error(transparent)]
     Transport(ConnectionError),
     /// The server does not accept this client, so retrying is unlikely to help.
@@ -35,7 +35,7 @@ pub(super) enum Failure {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(super) enum ConnectionState {
     /// Disconnected, with no reconnect planned.
     Unused,
     /// Disconnected until the next attempt.
@@ -60,7 +60,7 @@ pub(super) struct Greeting {
     pub(super) node: Option<Address>,
     pub(super) knows_active: bool,
     pub(super) peers: Vec<Address>,
-    pub(super) cluster: Option<Cluster>,
+    pub(super) cluster: Option<ClusterReport>,
 }
 
 /// A request line that was written to a connection.
@@ -75,7 +75,7 @@ pub(super) struct Transmission {
 
 /// The state that lasts only as long as one socket.
 #[derive(Default)]
-pub(super) struct Stream {
+pub(super) struct SocketState {
     pub(super) send_buffer: BytesMut,
     pub(super) receive_buffer: BytesMut,
     pub(super) liveness: Liveness,
@@ -103,8 +103,8 @@ pub(super) struct Connection {
     pub(super) address: Address,
     /// Whether the address was configured, as opposed to discovered from a server.
     pub(super) is_seed: bool,
-    pub(super) state: State,
-    pub(super) stream: Stream,
+    pub(super) state: ConnectionState,
+    pub(super) stream: SocketState,
 
     /// The last hello. That of a refused server still counts until the next attempt ends.
     pub(super) greeting: Option<Greeting>,
@@ -113,9 +113,9 @@ pub(super) struct Connection {
     pub(super) role: Option<Role>,
 
     /// When and why the connection last failed. Cleared by a successful handshake.
-    failure: Option<(Micros, Failure)>,
+    failure: Option<(Micros, AttemptError)>,
     /// When and why a request last failed here. It outlives reconnects, for error messages.
-    error: Option<(Micros, Failure)>,
+    error: Option<(Micros, AttemptError)>,
     pub(super) attempt_started_at: Micros,
     pub(super) finished_attempts: usize,
     pub(super) consecutive_failures: u32,
@@ -131,8 +131,8 @@ impl Connection {
             },
             address,
             is_seed,
-            state: State::Unused,
-            stream: Stream::default(),
+            state: ConnectionState::Unused,
+            stream: SocketState::default(),
             greeting: None,
             node: None,
             role: None,
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     pub(super) fn is_up(&self) -> bool {
-        self.state == State::Established
+        self.state == ConnectionState::Established
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -161,12 +161,15 @@ impl Connection {
     pub(super) fn is_connecting(&self) -> bool {
         matches!(
             self.state,
-            State::Connecting | State::Handshaking | State::Answered
+            ConnectionState::Connecting | ConnectionState::Handshaking | ConnectionState::Answered
         )
     }
 
     pub(super) fn is_down(&self) -> bool {
-        matches!(self.state, State::Unused | State::Backoff { .. })
+        matches!(
+            self.state,
+            ConnectionState::Unused | ConnectionState::Backoff { .. }
+        )
     }
 
     /// Returns whether the server announced that it is shutting down.
@@ -184,18 +187,18 @@ impl Connection {
     }
 
     /// Describes the connection to the selector.
-    pub(super) fn server(&self) -> Server<'_> {
+    pub(super) fn server(&self) -> ServerReport<'_> {
         let greeting = self.greeting.as_ref();
-        let greeting = greeting.filter(|_| self.state != State::Unused);
-        Server {
+        let greeting = greeting.filter(|_| self.state != ConnectionState::Unused);
+        ServerReport {
             address: &self.address,
             is_seed: self.is_seed,
             contact: match greeting {
-                Some(greeting) => Contact::Answered {
+                Some(greeting) => DialProgress::Answered {
                     at: greeting.received_at,
                 },
-                None if self.is_down() => Contact::Down,
-                None => Contact::Dialing {
+                None if self.is_down() => DialProgress::Down,
+                None => DialProgress::Dialing {
                     since: self.attempt_started_at,
                 },
             },
@@ -203,7 +206,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn failure(&self) -> Option<&Failure> {
+    pub(super) fn failure(&self) -> Option<&AttemptError> {
         self.failure.as_ref().map(|(_, failure)| failure)
     }
 
@@ -218,35 +221,35 @@ impl Connection {
     /// Returns whether closing the connection would interrupt no request that its node can serve.
     pub(super) fn is_replaceable(&self) -> bool {
         let error = self.last_error(self.stream.established_at);
-        let declined = self.stream.suspect && matches!(error, Some(Failure::Unavailable(_)));
+        let declined = self.stream.suspect && matches!(error, Some(AttemptError::Unavailable(_)));
         declined || self.stream.liveness.is_idle()
     }
 
     /// Returns whether the server has rejected the client for a reason that will not pass by itself.
     pub(super) fn is_rejected(&self) -> bool {
         let busy = ErrorCode::Busy.as_str();
-        matches!(self.failure(), Some(Failure::Rejected { code, .. }) if code != busy)
+        matches!(self.failure(), Some(AttemptError::Rejected { code, .. }) if code != busy)
     }
 
     /// Returns why the connection is down, or else why a request has failed on it since `since`.
-    pub(super) fn last_error(&self, since: Micros) -> Option<&Failure> {
+    pub(super) fn last_error(&self, since: Micros) -> Option<&AttemptError> {
         let recent = self.error.as_ref().filter(|(at, _)| *at >= since);
         self.failure().or(recent.map(|(_, failure)| failure))
     }
 
-    pub(super) fn record_error(&mut self, failure: Failure, now: Micros) {
+    pub(super) fn record_error(&mut self, failure: AttemptError, now: Micros) {
         self.error = Some((now, failure));
     }
 
     pub(super) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
         match self.state {
             // The wait for a verdict ends with the attempts of the other connections.
-            State::Unused | State::Answered => None,
-            State::Backoff { until } => Some(until),
-            State::Connecting | State::Handshaking => {
+            ConnectionState::Unused | ConnectionState::Answered => None,
+            ConnectionState::Backoff { until } => Some(until),
+            ConnectionState::Connecting | ConnectionState::Handshaking => {
                 Some(self.attempt_started_at + connect_timeout)
             }
-            State::Established => Some(self.stream.liveness.deadline()),
+            ConnectionState::Established => Some(self.stream.liveness.deadline()),
         }
     }
 
@@ -254,21 +257,21 @@ impl Connection {
         // The driver would never close the previous socket.
         debug_assert!(self.is_down());
         self.id.generation = generation;
-        self.state = State::Connecting;
+        self.state = ConnectionState::Connecting;
         self.attempt_started_at = now;
     }
 
     pub(super) fn start_handshake(&mut self, hello: &Request<'_>, now: Micros) {
-        self.state = State::Handshaking;
+        self.state = ConnectionState::Handshaking;
         self.write(hello, now);
     }
 
     pub(super) fn finish_handshake(&mut self, hello: &Greeting, now: Micros) {
         // Requests may use only a connection whose cluster the selector has judged.
-        debug_assert_eq!(self.state, State::Answered);
+        debug_assert_eq!(self.state, ConnectionState::Answered);
         self.node.clone_from(&hello.node);
         self.role = Some(hello.role);
-        self.state = State::Established;
+        self.state = ConnectionState::Established;
         self.stream.established_at = now;
         self.failure = None;
         self.consecutive_failures = 0;
@@ -276,7 +279,7 @@ impl Connection {
     }
 
     /// Records that the attempt failed or the established connection broke.
-    pub(super) fn record_failure(&mut self, failure: Failure, now: Micros) {
+    pub(super) fn record_failure(&mut self, failure: AttemptError, now: Micros) {
         self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);

@@ -1,6 +1,6 @@
 //! Builds the errors that calls fail with.
 
-use super::connection::{Connection, Failure};
+use super::connection::{AttemptError, Connection};
 use super::pool::Pool;
 use super::time::{Micros, seconds};
 use crate::client::types::HeldLock;
@@ -61,7 +61,7 @@ pub(super) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {
 /// Returns the first seed's rejection if every seed has rejected the client.
 pub(super) fn rejected_by_all(pool: &Pool) -> Option<Error> {
     let mut rejections = pool.seeds().iter().map(|seed| match seed.failure()? {
-        failure @ Failure::Rejected { code, .. } => Some((&seed.address, code, failure)),
+        failure @ AttemptError::Rejected { code, .. } => Some((&seed.address, code, failure)),
         _ => None,
     });
     let (address, code, failure) = rejections.next()??;
@@ -88,7 +88,7 @@ pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
     let cause = |connection| transport_error(failure_of(connection));
     if pool
         .iter()
-        .any(|c| matches!(failure_of(c), Some(Failure::WrongCluster(_))))
+        .any(|c| matches!(failure_of(c), Some(AttemptError::WrongCluster(_))))
     {
         message += " (check the addresses with `fairlock status`)";
     } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
@@ -102,7 +102,7 @@ pub(super) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
 
 pub(super) fn release_unconfirmed(key: &Key, pool: &Pool, since: Micros, timeout: Micros) -> Error {
     let (key, timeout) = (quote_key(key), seconds(timeout));
-    let mut details = describe(pool, |c| c.last_error(since).map(Failure::to_string));
+    let mut details = describe(pool, |c| c.last_error(since).map(AttemptError::to_string));
     if !details.is_empty() {
         details = format!(" ({details})");
     }
@@ -129,9 +129,9 @@ fn describe<'a>(pool: &'a Pool, detail: impl Fn(&'a Connection) -> Option<String
     parts.join("; ")
 }
 
-fn transport_error(failure: Option<&Failure>) -> Option<&ConnectionError> {
+fn transport_error(failure: Option<&AttemptError>) -> Option<&ConnectionError> {
     match failure? {
-        Failure::Transport(error) => Some(error),
+        AttemptError::Transport(error) => Some(error),
         _ => None,
     }
 }

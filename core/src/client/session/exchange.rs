@@ -1,6 +1,6 @@
 //! The state that all operations share: where the request is and which replies are outstanding.
 
-use super::connection::{Failure, Transmission};
+use super::connection::{AttemptError, Transmission};
 use super::pool::{Pool, Reachability, Transition};
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros};
@@ -50,7 +50,7 @@ pub(super) enum Trigger {
 
 /// A delivery policy's response to a [`Trigger`].
 #[must_use]
-pub(super) enum Action {
+pub(super) enum Delivery {
     Send(Slot),
     Wait,
     Fail(Error),
@@ -321,7 +321,7 @@ impl Exchange {
         let count = self.redirects;
         if count > MAX_REDIRECTS {
             let message = format!("too many redirects ({count}), the last to {address}");
-            pool[slot].record_error(Failure::Other(message), now);
+            pool[slot].record_error(AttemptError::Other(message), now);
             return Some(Trigger::Declined);
         }
         match reachability {

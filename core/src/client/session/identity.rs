@@ -1,9 +1,9 @@
 //! What the client sends in its hello.
 
-use super::types::Config;
+use super::types::SessionConfig;
 use crate::protocol::{ClientId, Hello, NameRef, Request, SecretRef, Token};
 
-pub(super) struct Identity {
+pub(super) struct ClientIdentity {
     id: ClientId,
     encoded_name: Vec<u8>,
     encoded_secret: Option<Vec<u8>>,
@@ -11,11 +11,11 @@ pub(super) struct Identity {
     highest_token: Option<Token>,
 }
 
-impl Identity {
-    pub(super) fn new(config: &Config) -> Identity {
+impl ClientIdentity {
+    pub(super) fn new(config: &SessionConfig) -> ClientIdentity {
         let mut encoded_name = Vec::new();
         NameRef::encode(&config.name, &mut encoded_name);
-        Identity {
+        ClientIdentity {
             id: config.id,
             encoded_name,
             encoded_secret: config.secret.as_deref().map(encode_secret),

@@ -1,12 +1,12 @@
 //! Decodes replies and delivers each to the pool or to the operation that it answers.
 
-use super::connection::{Failure, State, Transmission};
+use super::connection::{AttemptError, ConnectionState, Transmission};
 use super::errors;
 use super::exchange::{Exchange, Trigger};
-use super::identity::Identity;
-use super::operation::{Context, Input};
-use super::ops::release::Release;
-use super::ops::renew::Renew;
+use super::identity::ClientIdentity;
+use super::operation::{OpContext, OpInput};
+use super::ops::release::ReleaseOp;
+use super::ops::renew::RenewOp;
 use super::pool::Pool;
 use super::recovery;
 use super::time::Micros;
@@ -18,21 +18,22 @@ use crate::protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_l
 pub(super) fn receive(
     id: ConnectionId,
     bytes: &[u8],
-    identity: &mut Identity,
-    cx: &mut Context,
-) -> Result<(), Failure> {
+    identity: &mut ClientIdentity,
+    cx: &mut OpContext,
+) -> Result<(), AttemptError> {
     let Some(connection) = cx.router.pool.get_mut(id) else {
         return Ok(());
     };
     connection.stream.liveness.on_receive(cx.now);
     connection.stream.receive_buffer.extend_from_slice(bytes);
 
-    let too_long = |_| Failure::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
+    let too_long =
+        |_| AttemptError::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
     while let Some(connection) = cx.router.pool.get_mut(id)
         && let Some(line) = take_line(&mut connection.stream.receive_buffer).map_err(too_long)?
     {
         let reply = Reply::parse(&line).ok_or_else(|| unexpected(&line))?;
-        let inbound = Inbound {
+        let inbound = InboundReply {
             slot: id.slot,
             line: &line,
             reply,
@@ -43,7 +44,7 @@ pub(super) fn receive(
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
             // Only the active node's reply is final. This node may have been replaced.
             if let Some(lock) = cx.locks.find(key, token) {
-                Renew::verify(lock, true, cx);
+                RenewOp::verify(lock, true, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {
             continue;
@@ -57,17 +58,18 @@ pub(super) fn receive(
 }
 
 /// A reply and the connection that it arrived on.
-struct Inbound<'a> {
+struct InboundReply<'a> {
     slot: Slot,
     line: &'a [u8],
     reply: Reply<'a>,
 }
 
-impl Inbound<'_> {
-    fn handle_during_handshake(&self, cx: &mut Context) -> Result<(), Failure> {
+impl InboundReply<'_> {
+    fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match &self.reply {
             // The sender may turn out to be in another cluster. If not, it will redirect.
-            Reply::ActiveChanged { .. } if cx.router.pool[self.slot].state == State::Answered => {}
+            Reply::ActiveChanged { .. }
+                if cx.router.pool[self.slot].state == ConnectionState::Answered => {}
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             // The hello is well formed, so the server expected a TLS handshake instead.
             Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
@@ -79,7 +81,11 @@ impl Inbound<'_> {
         Ok(())
     }
 
-    fn handle(&self, identity: &mut Identity, cx: &mut Context) -> Result<(), Failure> {
+    fn handle(
+        &self,
+        identity: &mut ClientIdentity,
+        cx: &mut OpContext,
+    ) -> Result<(), AttemptError> {
         let (opcode, key, tag) = match self.reply {
             Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
                 (Opcode::Acquire, key, tag)
@@ -105,7 +111,7 @@ impl Inbound<'_> {
                 identity.observe_token(token);
                 // Release an orphaned grant, unless it is a duplicate of one that is in use.
                 if !delivered && !cx.locks.contains_token(token) {
-                    Release::by_token(key.to_key(), token, false, None, cx);
+                    ReleaseOp::by_token(key.to_key(), token, false, None, cx);
                 }
             }
             Reply::Attached {
@@ -117,7 +123,7 @@ impl Inbound<'_> {
     }
 
     /// Handles everything except the results of requests for a single key.
-    fn handle_other(&self, cx: &mut Context) -> Result<(), Failure> {
+    fn handle_other(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match self.reply {
             Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
@@ -147,7 +153,7 @@ impl Inbound<'_> {
                 code,
                 text,
                 ..
-            } => return Err(Failure::Other(rejected(code, text).to_string())),
+            } => return Err(AttemptError::Other(rejected(code, text).to_string())),
             Reply::Redirect { opcode, tag, .. }
             | Reply::Error {
                 opcode: Some(opcode),
@@ -163,7 +169,12 @@ impl Inbound<'_> {
     }
 
     /// Rejects a reply that has no tag, or the tag of a request for another key.
-    fn check_key(&self, key: KeyRef<'_>, tag: Option<Tag>, cx: &Context) -> Result<(), Failure> {
+    fn check_key(
+        &self,
+        key: KeyRef<'_>,
+        tag: Option<Tag>,
+        cx: &OpContext,
+    ) -> Result<(), AttemptError> {
         let tag = tag.ok_or_else(|| unexpected(self.line))?;
         match find_exchange(tag, cx) {
             Some(exchange) if exchange.key().map(Key::as_ref) != Some(key) => {
@@ -173,18 +184,18 @@ impl Inbound<'_> {
         }
     }
 
-    fn deliver_row(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut Context) {
+    fn deliver_row(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) {
         if let Some(tag) = tag
             && let Some(exchange) = find_exchange(tag, cx)
             && exchange.opcode() == opcode
             && exchange.is_current(tag, self.slot)
         {
-            cx.dispatch(exchange.id, Input::Row(&self.reply));
+            cx.dispatch(exchange.id, OpInput::Row(&self.reply));
         }
     }
 
     /// Delivers a final reply. Returns false if no operation was expecting it.
-    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut Context) -> bool {
+    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) -> bool {
         let now = cx.now;
         let mut delivered = false;
         if let Some(tag) = tag
@@ -209,7 +220,7 @@ impl Inbound<'_> {
         exchange: &mut Exchange,
         pool: &mut Pool,
         now: Micros,
-    ) -> Option<Input<'_>> {
+    ) -> Option<OpInput<'_>> {
         let (slot, reply) = (self.slot, &self.reply);
         let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });
         if current && pool.has_accepted(request) {
@@ -225,20 +236,22 @@ impl Inbound<'_> {
             Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
             Reply::Redirect { address, .. } => exchange
                 .handle_redirect(slot, address, pool, now)
-                .map(Input::Trigger),
+                .map(OpInput::Trigger),
             // A status request does not need an active node, so its errors are all final.
             Reply::Error { code, text, .. }
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
             {
                 pool.suspect(slot, now);
-                pool[slot].record_error(Failure::Unavailable(text.to_owned()), now);
-                Some(Input::Trigger(Trigger::Declined))
+                pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
+                Some(OpInput::Trigger(Trigger::Declined))
             }
-            Reply::Error { code, text, .. } => {
-                Some(Input::Refused(errors::refused(exchange.key(), code, text)))
-            }
-            _ => Some(Input::Reply {
+            Reply::Error { code, text, .. } => Some(OpInput::Refused(errors::refused(
+                exchange.key(),
+                code,
+                text,
+            ))),
+            _ => Some(OpInput::Reply {
                 reply,
                 request,
                 current,
@@ -247,16 +260,16 @@ impl Inbound<'_> {
     }
 }
 
-fn find_exchange(tag: Tag, cx: &Context) -> Option<&Exchange> {
+fn find_exchange(tag: Tag, cx: &OpContext) -> Option<&Exchange> {
     cx.scheduler.exchange(cx.router.tag_owner(tag)?)
 }
 
-fn unexpected(line: &[u8]) -> Failure {
-    Failure::Protocol(format!("unexpected reply {}", errors::quote(line)))
+fn unexpected(line: &[u8]) -> AttemptError {
+    AttemptError::Protocol(format!("unexpected reply {}", errors::quote(line)))
 }
 
-fn rejected(code: &str, text: &str) -> Failure {
-    Failure::Rejected {
+fn rejected(code: &str, text: &str) -> AttemptError {
+    AttemptError::Rejected {
         code: code.to_owned(),
         text: text.to_owned(),
     }

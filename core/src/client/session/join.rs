@@ -1,10 +1,10 @@
 //! Combines the results of a call that needs several operations, such as releasing a lock set.
 
-use super::types::{CallId, Outcome};
+use super::types::{CallId, CallOutcome};
 use crate::error::Error;
 use std::collections::BTreeMap;
 
-type CallResult = Result<Outcome, Error>;
+type CallResult = Result<CallOutcome, Error>;
 
 #[derive(Default)]
 pub(super) struct Joins {
@@ -49,7 +49,8 @@ impl Joins {
             return None;
         }
         let results = self.joins.remove(&parent)?.results.into_iter();
-        let worst = results.min_by_key(|result| (result.is_ok(), *result != Ok(Outcome::Stale)))?;
+        let worst =
+            results.min_by_key(|result| (result.is_ok(), *result != Ok(CallOutcome::Stale)))?;
         Some((parent, worst))
     }
 }

@@ -3,7 +3,7 @@
 use super::lease::Lease;
 use super::time::{Micros, Timers, micros};
 use super::types::{
-    AcquireOptions, CallId, Event, KeyHash, LockId, LockStatus, OperationId, Outcome,
+    AcquireOptions, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
 };
 use crate::client::maps;
 use crate::error::{Error, LockEnd, LostReason};
@@ -36,7 +36,7 @@ pub(super) enum LockState {
 
 /// A lock's relation to a lock set.
 #[derive(Clone)]
-pub(super) enum Membership {
+pub(super) enum SetMembership {
     Single,
     /// This operation is acquiring the rest of the set. The lock is renewed until it finishes.
     Partial(OperationId),
@@ -44,8 +44,8 @@ pub(super) enum Membership {
     Set(Arc<[LockId]>),
 }
 
-pub(super) struct Lock {
-    pub(super) membership: Membership,
+pub(super) struct TrackedLock {
+    pub(super) membership: SetMembership,
     pub(super) key: Key,
     pub(super) token: Token,
     pub(super) lease: Lease,
@@ -79,7 +79,7 @@ pub(super) struct Lock {
     maybe_released: bool,
 }
 
-impl Lock {
+impl TrackedLock {
     pub(super) fn new(
         key: Key,
         token: Token,
@@ -87,17 +87,17 @@ impl Lock {
         cancel_tag: Option<Tag>,
         options: &AcquireOptions,
         now: Micros,
-    ) -> Lock {
+    ) -> TrackedLock {
         let hold_until = options
             .max_hold
             .map_or(Micros::MAX, |limit| now + micros(limit));
-        Lock {
+        TrackedLock {
             key,
             token,
             lease,
             release_after_disconnect: options.release_after_disconnect,
             disconnected_at: None,
-            membership: Membership::Single,
+            membership: SetMembership::Single,
             state: LockState::Held,
             acquired_at: now,
             lost_with: None,
@@ -117,7 +117,7 @@ impl Lock {
 
     /// Adds the lock to a complete set. Its `max_hold` starts now.
     pub(super) fn join_set(&mut self, set: Arc<[LockId]>, now: Micros) {
-        self.membership = Membership::Set(set);
+        self.membership = SetMembership::Set(set);
         if let Some(until) = &mut self.renew_until {
             *until = until.saturating_add(now - self.acquired_at);
         }
@@ -197,7 +197,7 @@ impl Lock {
             return None;
         }
         let renew_at = self.lease.renew_at();
-        let renews = matches!(self.membership, Membership::Partial(_))
+        let renews = matches!(self.membership, SetMembership::Partial(_))
             || self.renew_until.is_some_and(|until| renew_at < until);
         if renews && self.renewals.is_empty() {
             Some(renew_at.min(self.lost_at()))
@@ -208,8 +208,8 @@ impl Lock {
 }
 
 #[derive(Default)]
-pub(super) struct Locks {
-    locks: FxHashMap<LockId, Lock>,
+pub(super) struct TrackedLocks {
+    locks: FxHashMap<LockId, TrackedLock>,
     tokens: BTreeSet<(Token, LockId)>,
     keys: BTreeSet<(KeyHash, LockId)>,
     /// Detached grants that a node may still send in reply to an earlier attempt.
@@ -218,11 +218,11 @@ pub(super) struct Locks {
     /// The lock that each pending wait belongs to.
     waits: BTreeMap<CallId, LockId>,
     /// The results of waits that have ended.
-    events: VecDeque<Event>,
+    events: VecDeque<ClientEvent>,
     last_id: u64,
 }
 
-impl Locks {
+impl TrackedLocks {
     pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
@@ -234,14 +234,14 @@ impl Locks {
         ids
     }
 
-    pub(super) fn get(&self, id: LockId) -> Option<&Lock> {
+    pub(super) fn get(&self, id: LockId) -> Option<&TrackedLock> {
         self.locks.get(&id)
     }
 
     /// Returns the locks of the set that `id` belongs to, or only `id`.
     pub(super) fn members(&self, id: LockId) -> impl ExactSizeIterator<Item = LockId> + use<> {
         let set = match self.get(id).map(|lock| &lock.membership) {
-            Some(Membership::Set(set)) => Some(set.clone()),
+            Some(SetMembership::Set(set)) => Some(set.clone()),
             _ => None,
         };
         let len = set.as_ref().map_or(1, |set| set.len());
@@ -301,7 +301,7 @@ impl Locks {
             })
     }
 
-    pub(super) fn insert(&mut self, lock: Lock) -> LockId {
+    pub(super) fn insert(&mut self, lock: TrackedLock) -> LockId {
         self.last_id += 1;
         let id = LockId(self.last_id);
         self.tokens.insert((lock.token, id));
@@ -316,7 +316,7 @@ impl Locks {
     pub(super) fn update<T>(
         &mut self,
         id: LockId,
-        modify: impl FnOnce(&mut Lock) -> T,
+        modify: impl FnOnce(&mut TrackedLock) -> T,
     ) -> Option<T> {
         let lock = self.locks.get_mut(&id)?;
         let was_held = lock.state == LockState::Held;
@@ -337,7 +337,7 @@ impl Locks {
 
     /// Removes a lock that stays in use elsewhere.
     pub(super) fn detach(&mut self, id: LockId) {
-        let retried = |lock: &&Lock| lock.cancel_tag.is_some_and(|tag| tag.attempt > 1);
+        let retried = |lock: &&TrackedLock| lock.cancel_tag.is_some_and(|tag| tag.attempt > 1);
         if let Some(lock) = self.locks.get(&id).filter(retried) {
             if self.detached.len() == MAX_DETACHED {
                 self.detached.pop_first();
@@ -369,19 +369,21 @@ impl Locks {
         if let Some(id) = self.waits.remove(&call) {
             self.update(id, |lock| lock.waits.retain(|wait| *wait != call));
             let result = Err(Error::cancelled());
-            self.events.push_back(Event::Completed { call, result });
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
         }
     }
 
     fn end_waits(&mut self, calls: impl IntoIterator<Item = CallId>, end: LockEnd) {
         for call in calls {
             self.waits.remove(&call);
-            let result = Ok(Outcome::Ended(end));
-            self.events.push_back(Event::Completed { call, result });
+            let result = Ok(CallOutcome::Ended(end));
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
         }
     }
 
-    pub(super) fn poll_event(&mut self) -> Option<Event> {
+    pub(super) fn poll_event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 

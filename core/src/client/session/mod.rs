@@ -48,7 +48,8 @@ mod types;
 
 pub use time::Micros;
 pub use types::{
-    AcquireOptions, CallId, Command, Config, ConnectionId, Event, LockId, LockStatus, Outcome,
+    AcquireOptions, CallId, CallOutcome, ClientEvent, Command, ConnectionId, LockId, LockStatus,
+    SessionConfig,
 };
 
 use super::log::LogLevel;
@@ -56,15 +57,15 @@ use crate::error::{Error, LostReason};
 use crate::net::ConnectionError;
 use crate::protocol::{ErrorCode, Opcode, Wait};
 use bytes::BytesMut;
-use connection::{Failure, State};
+use connection::{AttemptError, ConnectionState};
 use exchange::Trigger;
-use identity::Identity;
-use operation::{Context, Input};
-use ops::acquire::{Acquire, Purpose};
-use ops::attach::Attach;
-use ops::query::{Query, QueryKind};
-use ops::release::Release;
-use ops::renew::Renew;
+use identity::ClientIdentity;
+use operation::{OpContext, OpInput};
+use ops::acquire::{AcquireOp, Purpose};
+use ops::attach::AttachOp;
+use ops::query::{QueryKind, QueryOp};
+use ops::release::ReleaseOp;
+use ops::renew::RenewOp;
 use pool::Pool;
 use retry::RetryConfig;
 use router::Router;
@@ -77,7 +78,7 @@ const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
 const CLOSE_TIMEOUT: Micros = SECOND;
 
 #[derive(Debug)]
-enum Lifecycle {
+enum ClientLifecycle {
     Open,
     /// The session ends when its operations have finished.
     Draining,
@@ -91,27 +92,27 @@ enum Lifecycle {
 
 /// The state of one client. Inputs that refer to a closed connection are ignored.
 pub struct Session {
-    identity: Identity,
+    identity: ClientIdentity,
     retry: RetryConfig,
-    lifecycle: Lifecycle,
-    cx: Context,
+    lifecycle: ClientLifecycle,
+    cx: OpContext,
 }
 
 impl Session {
     /// Creates a session and starts connecting to the configured servers.
-    pub fn new(config: Config, now: Micros) -> Session {
+    pub fn new(config: SessionConfig, now: Micros) -> Session {
         Session {
-            identity: Identity::new(&config),
+            identity: ClientIdentity::new(&config),
             retry: RetryConfig {
                 retry_for: from_duration(config.retry_for),
                 forever: false,
             },
-            lifecycle: Lifecycle::Open,
-            cx: Context::new(Router::new(Pool::new(&config, now)), now),
+            lifecycle: ClientLifecycle::Open,
+            cx: OpContext::new(Router::new(Pool::new(&config, now)), now),
         }
     }
 
-    /// Starts a call. Its [`Event::Completed`] may already be queued when this returns.
+    /// Starts a call. Its [`ClientEvent::Completed`] may already be queued when this returns.
     pub fn submit(&mut self, mut command: Command, now: Micros) -> CallId {
         let call = CallId(self.context(now).scheduler.next_id());
         let members = command.lock_mut().map(|lock| self.cx.locks.members(*lock));
@@ -130,7 +131,7 @@ impl Session {
     pub fn cancel(&mut self, call: CallId, now: Micros) {
         self.context(now).locks.cancel_wait(call);
         for part in self.cx.joins.parts(call) {
-            self.cx.dispatch(part.0, Input::Abort(Error::cancelled()));
+            self.cx.dispatch(part.0, OpInput::Abort(Error::cancelled()));
         }
         self.finish_if_done();
     }
@@ -152,7 +153,7 @@ impl Session {
     pub fn drop_lock(&mut self, lock: LockId, now: Micros) {
         let cx = self.context(now);
         for lock in cx.locks.members(lock) {
-            Release::implicit(lock, cx);
+            ReleaseOp::implicit(lock, cx);
             cx.locks.update(lock, |lock| lock.has_handle = false);
         }
     }
@@ -163,7 +164,7 @@ impl Session {
         for lock in cx.locks.members(lock) {
             cx.check_expiry(lock);
             cx.stop_renewals(lock, Error::cancelled);
-            Renew::for_detach(lock, cx);
+            RenewOp::for_detach(lock, cx);
             cx.log_release(lock, "detached");
             cx.locks.detach(lock);
         }
@@ -181,16 +182,16 @@ impl Session {
     /// Rejects new calls and ends the session once its background operations have finished.
     pub fn drain(&mut self, now: Micros) {
         self.cx.now = now;
-        if matches!(self.lifecycle, Lifecycle::Open) {
-            self.lifecycle = Lifecycle::Draining;
+        if matches!(self.lifecycle, ClientLifecycle::Open) {
+            self.lifecycle = ClientLifecycle::Draining;
         }
         self.finish_if_done();
     }
 
-    /// Reports that the socket requested by [`Event::Connect`] is ready.
+    /// Reports that the socket requested by [`ClientEvent::Connect`] is ready.
     pub fn handle_connected(&mut self, connection: ConnectionId, now: Micros) {
         if let Some(connection) = self.cx.router.pool.get_mut(connection)
-            && connection.state == State::Connecting
+            && connection.state == ConnectionState::Connecting
         {
             connection.start_handshake(&self.identity.hello(), now);
         }
@@ -219,7 +220,7 @@ impl Session {
         error: ConnectionError,
         now: Micros,
     ) {
-        self.fail_connection(connection, Failure::Transport(error), now);
+        self.fail_connection(connection, AttemptError::Transport(error), now);
         self.finish_if_done();
     }
 
@@ -246,12 +247,12 @@ impl Session {
             recovery::handle_transition(transition, cx);
         }
         while let Some(id) = cx.scheduler.pop_due(now) {
-            cx.dispatch(id, Input::Trigger(Trigger::Timeout));
+            cx.dispatch(id, OpInput::Trigger(Trigger::Timeout));
         }
         recovery::verify_locks(cx);
         while let Some(lock) = cx.locks.pop_due(now) {
             // This reports the loss instead if the lease has expired.
-            Renew::for_lock(lock, None, None, cx);
+            RenewOp::for_lock(lock, None, None, cx);
         }
         cx.replay.prune(now);
         self.finish_if_done();
@@ -260,7 +261,7 @@ impl Session {
     /// Returns when to call [`handle_timeout`](Self::handle_timeout). Any input can change this.
     pub fn poll_timeout(&self) -> Option<Micros> {
         let close_deadline = match self.lifecycle {
-            Lifecycle::Closing { deadline, .. } => Some(deadline),
+            ClientLifecycle::Closing { deadline, .. } => Some(deadline),
             _ => None,
         };
         earliest([
@@ -274,7 +275,7 @@ impl Session {
     }
 
     /// Returns the next event. `Connect` and `Close` events come before the others.
-    pub fn poll_event(&mut self) -> Option<Event> {
+    pub fn poll_event(&mut self) -> Option<ClientEvent> {
         self.cx
             .router
             .pool
@@ -316,7 +317,7 @@ impl Session {
             .unwrap_or(now)
     }
 
-    fn context(&mut self, now: Micros) -> &mut Context {
+    fn context(&mut self, now: Micros) -> &mut OpContext {
         self.cx.now = now;
         &mut self.cx
     }
@@ -325,7 +326,7 @@ impl Session {
         match command {
             Command::Close | Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
             Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
-            _ if !matches!(self.lifecycle, Lifecycle::Open) => Err(Error::closed()),
+            _ if !matches!(self.lifecycle, ClientLifecycle::Open) => Err(Error::closed()),
             Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
             _ if self.in_flight() < MAX_IN_FLIGHT => Ok(()),
             _ => {
@@ -351,23 +352,25 @@ impl Session {
 
     fn execute(&mut self, command: Command, call: CallId) {
         let (cx, retry) = (&mut self.cx, self.retry);
-        let query = |kind, cx| Query::start(kind, retry, call, cx);
+        let query = |kind, cx| QueryOp::start(kind, retry, call, cx);
         match command {
-            Command::Connect if cx.router.pool.is_any_up() => cx.complete(call, Ok(Outcome::Done)),
+            Command::Connect if cx.router.pool.is_any_up() => {
+                cx.complete(call, Ok(CallOutcome::Done))
+            }
             Command::Connect => query(QueryKind::Connect, cx),
             Command::Acquire { key, options } => {
-                Acquire::start([key], options, Purpose::Lock, retry, call, cx)
+                AcquireOp::start([key], options, Purpose::Lock, retry, call, cx)
             }
             Command::Campaign { key, options } => {
                 let unlimited = options.wait == Wait::Forever;
                 let retry = if unlimited { retry.forever() } else { retry };
-                Acquire::start([key], options, Purpose::Campaign, retry, call, cx);
+                AcquireOp::start([key], options, Purpose::Campaign, retry, call, cx);
             }
             Command::AcquireAll { keys, options } => {
-                Acquire::start(keys, options, Purpose::Lock, retry, call, cx)
+                AcquireOp::start(keys, options, Purpose::Lock, retry, call, cx)
             }
-            Command::ReleaseLock { lock } => Release::explicit(lock, call, cx),
-            Command::FinishLock { lock } => Release::end_scope(lock, call, cx),
+            Command::ReleaseLock { lock } => ReleaseOp::explicit(lock, call, cx),
+            Command::FinishLock { lock } => ReleaseOp::end_scope(lock, call, cx),
             Command::WaitLost { lock } => {
                 cx.locks
                     .members(lock)
@@ -378,13 +381,13 @@ impl Session {
                 key,
                 token,
                 options,
-            } => Attach::start(key, token, options, retry, call, cx),
+            } => AttachOp::start(key, token, options, retry, call, cx),
             Command::ForceRelease { key } => query(QueryKind::ForceRelease { key }, cx),
-            Command::RenewLock { lock, lease } => Renew::for_lock(lock, lease, Some(call), cx),
+            Command::RenewLock { lock, lease } => RenewOp::for_lock(lock, lease, Some(call), cx),
             Command::Release { key, token, force } => {
-                Release::by_token(key, token, force, Some(call), cx)
+                ReleaseOp::by_token(key, token, force, Some(call), cx)
             }
-            Command::Renew { key, token, lease } => Renew::by_token(key, token, lease, call, cx),
+            Command::Renew { key, token, lease } => RenewOp::by_token(key, token, lease, call, cx),
             Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
             Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
             Command::Holders { key, after, limit } => {
@@ -393,7 +396,7 @@ impl Session {
             Command::Leader { key } => query(QueryKind::Observe { key, known: None }, cx),
             Command::Observe { key, known } => {
                 let known = Some(known);
-                Query::start(QueryKind::Observe { key, known }, retry.forever(), call, cx);
+                QueryOp::start(QueryKind::Observe { key, known }, retry.forever(), call, cx);
             }
             Command::Locks {
                 prefix,
@@ -413,7 +416,7 @@ impl Session {
         }
     }
 
-    fn fail_connection(&mut self, connection: ConnectionId, failure: Failure, now: Micros) {
+    fn fail_connection(&mut self, connection: ConnectionId, failure: AttemptError, now: Micros) {
         let cx = self.context(now);
         if cx.router.pool.is_open(connection) {
             let transition = cx.router.pool.fail(connection.slot, failure, now);
@@ -424,16 +427,16 @@ impl Session {
     fn close(&mut self, call: CallId) {
         let cx = &mut self.cx;
         match &mut self.lifecycle {
-            Lifecycle::Closed => return cx.complete(call, Ok(Outcome::Done)),
-            Lifecycle::Closing { calls, .. } => return calls.push(call),
-            Lifecycle::Open | Lifecycle::Draining => {}
+            ClientLifecycle::Closed => return cx.complete(call, Ok(CallOutcome::Done)),
+            ClientLifecycle::Closing { calls, .. } => return calls.push(call),
+            ClientLifecycle::Open | ClientLifecycle::Draining => {}
         }
-        self.lifecycle = Lifecycle::Closing {
+        self.lifecycle = ClientLifecycle::Closing {
             deadline: cx.now + CLOSE_TIMEOUT,
             calls: vec![call],
         };
         for id in cx.scheduler.ids() {
-            cx.dispatch(id, Input::Abort(Error::closed()));
+            cx.dispatch(id, OpInput::Abort(Error::closed()));
         }
         for lock in cx.locks.ids() {
             cx.check_expiry(lock);
@@ -445,7 +448,7 @@ impl Session {
                 .is_some_and(|lock| cx.now < lock.lease.expires_at())
                 || !cx.locks.is_lost_or_released(lock)
             {
-                Release::implicit(lock, cx);
+                ReleaseOp::implicit(lock, cx);
             }
         }
         self.finish_if_done();
@@ -456,13 +459,13 @@ impl Session {
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let calls = match &mut self.lifecycle {
-            Lifecycle::Draining if idle => Vec::new(),
-            Lifecycle::Closing { deadline, calls } if idle || cx.now >= *deadline => {
+            ClientLifecycle::Draining if idle => Vec::new(),
+            ClientLifecycle::Closing { deadline, calls } if idle || cx.now >= *deadline => {
                 std::mem::take(calls)
             }
             _ => return,
         };
-        self.lifecycle = Lifecycle::Closed;
+        self.lifecycle = ClientLifecycle::Closed;
         for id in cx.scheduler.ids() {
             if let Some(exchange) = cx.scheduler.exchange(id)
                 && let Some(key) = exchange.key().cloned()
@@ -483,9 +486,9 @@ impl Session {
         debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
         cx.router.pool.shut_down();
         for call in calls {
-            cx.complete(call, Ok(Outcome::Done));
+            cx.complete(call, Ok(CallOutcome::Done));
         }
-        cx.events.push_back(Event::Finished);
+        cx.events.push_back(ClientEvent::Finished);
     }
 }
 

@@ -5,12 +5,12 @@ use super::errors::quote_key;
 use super::exchange::{Exchange, RouteState, Trigger};
 use super::join::Joins;
 use super::lease::Lease;
-use super::locks::{LockState, Locks, Membership};
+use super::locks::{LockState, SetMembership, TrackedLocks};
 use super::replay::ReplayLog;
 use super::router::Router;
-use super::scheduler::{Scheduler, Task};
+use super::scheduler::{OpTask, Scheduler};
 use super::time::Micros;
-use super::types::{CallId, Event, LockId, OperationId, Outcome};
+use super::types::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::client::log::{LogLevel, LogRecord};
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Token};
@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;
 
-pub(super) enum Input<'a> {
+pub(super) enum OpInput<'a> {
     Trigger(Trigger),
     /// The server answered `request`, which is either the `current` or a superseded transmission.
     Reply {
@@ -38,8 +38,8 @@ pub(super) enum Input<'a> {
 
 /// The state machine of one logical request, over all its transmissions.
 pub(super) trait Operation: Send {
-    /// Advances the operation. It ends by calling [`Context::finish`].
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context);
+    /// Advances the operation. It ends by calling [`OpContext::finish`].
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext);
 
     /// Returns when the operation needs a [`Trigger::Timeout`]. Called after every input.
     fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros>;
@@ -48,23 +48,23 @@ pub(super) trait Operation: Send {
 /// The components that operations share.
 ///
 /// An operation is taken out of the scheduler while it runs, so it can start and notify others.
-pub(super) struct Context {
+pub(super) struct OpContext {
     /// The time of the input that the session is handling.
     pub(super) now: Micros,
     pub(super) router: Router,
-    pub(super) locks: Locks,
+    pub(super) locks: TrackedLocks,
     pub(super) joins: Joins,
     pub(super) replay: ReplayLog,
     pub(super) scheduler: Scheduler<dyn Operation>,
-    pub(super) events: VecDeque<Event>,
+    pub(super) events: VecDeque<ClientEvent>,
 }
 
-impl Context {
-    pub(super) fn new(router: Router, now: Micros) -> Context {
-        Context {
+impl OpContext {
+    pub(super) fn new(router: Router, now: Micros) -> OpContext {
+        OpContext {
             now,
             router,
-            locks: Locks::default(),
+            locks: TrackedLocks::default(),
             joins: Joins::default(),
             replay: ReplayLog::default(),
             scheduler: Scheduler::new(),
@@ -90,13 +90,13 @@ impl Context {
         operation: impl Operation + 'static,
     ) -> OperationId {
         let id = exchange.id;
-        let task = Task::new(exchange, operation);
-        self.run(task, Some(Input::Trigger(Trigger::Ready)));
+        let task = OpTask::new(exchange, operation);
+        self.run(task, Some(OpInput::Trigger(Trigger::Ready)));
         id
     }
 
     /// Passes `input` to an operation, unless it has finished.
-    pub(super) fn dispatch(&mut self, id: OperationId, input: Input<'_>) {
+    pub(super) fn dispatch(&mut self, id: OperationId, input: OpInput<'_>) {
         self.dispatch_with(id, |_, _| Some(input));
     }
 
@@ -104,7 +104,7 @@ impl Context {
     pub(super) fn dispatch_with<'a>(
         &mut self,
         id: OperationId,
-        update: impl FnOnce(&mut Exchange, &mut Router) -> Option<Input<'a>>,
+        update: impl FnOnce(&mut Exchange, &mut Router) -> Option<OpInput<'a>>,
     ) {
         if let Some(mut task) = self.scheduler.take(id) {
             let input = update(&mut task.exchange, &mut self.router);
@@ -112,7 +112,7 @@ impl Context {
         }
     }
 
-    fn run(&mut self, mut task: Box<Task<dyn Operation>>, input: Option<Input<'_>>) {
+    fn run(&mut self, mut task: Box<OpTask<dyn Operation>>, input: Option<OpInput<'_>>) {
         if let Some(input) = input {
             task.operation.handle(input, &mut task.exchange, self);
         }
@@ -129,9 +129,10 @@ impl Context {
         parts
     }
 
-    pub(super) fn complete(&mut self, call: CallId, result: Result<Outcome, Error>) {
+    pub(super) fn complete(&mut self, call: CallId, result: Result<CallOutcome, Error>) {
         if let Some((call, result)) = self.joins.complete(call, result) {
-            self.events.push_back(Event::Completed { call, result });
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
         }
     }
 
@@ -144,15 +145,15 @@ impl Context {
         message: impl Display,
     ) {
         let record = key_record(level, event, key, message);
-        self.events.push_back(Event::Log(record));
+        self.events.push_back(ClientEvent::Log(record));
     }
 
     /// Logs the result of an acquire or attach that started at `since`. A set that was granted has
     /// a record for each key.
-    fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<Outcome, Error>) {
+    fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<CallOutcome, Error>) {
         let waited = self.now.saturating_sub(since);
         let outcome = match result.as_ref().map_err(Error::kind) {
-            Ok(&Outcome::Acquired { lock, .. }) => {
+            Ok(&CallOutcome::Acquired { lock, .. }) => {
                 for id in self.locks.members(lock) {
                     self.events.extend(self.locks.update(id, |lock| {
                         lock.logs_release = true;
@@ -182,7 +183,7 @@ impl Context {
     }
 
     /// Ends the running operation and completes its call, if it has one.
-    pub(super) fn finish(&mut self, exchange: &mut Exchange, result: Result<Outcome, Error>) {
+    pub(super) fn finish(&mut self, exchange: &mut Exchange, result: Result<CallOutcome, Error>) {
         debug_assert_ne!(exchange.state, RouteState::Finished);
         exchange.reset(&mut self.router);
         exchange.state = RouteState::Finished;
@@ -267,15 +268,15 @@ impl Context {
                     }
                 });
                 self.stop_renewals(member, || Error::lost(reason));
-                self.events.push_back(Event::Lost {
+                self.events.push_back(ClientEvent::Lost {
                     lock: member,
                     reason,
                 });
             }
         }
-        if let Membership::Partial(acquire) = membership {
+        if let SetMembership::Partial(acquire) = membership {
             let error = Error::lost(reason).with_key(key.decode());
-            self.dispatch(acquire, Input::Abort(error));
+            self.dispatch(acquire, OpInput::Abort(error));
         }
     }
 }
@@ -294,10 +295,10 @@ fn timing(
     key: &Key,
     token: Option<Token>,
     time: Micros,
-) -> Event {
+) -> ClientEvent {
     let duration = Duration::from_micros(time);
     let message = format!("{event}: {outcome} after {duration:?}");
-    Event::Log(LogRecord {
+    ClientEvent::Log(LogRecord {
         token,
         duration: Some(duration),
         outcome: Some(outcome),

@@ -3,10 +3,12 @@
 //! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
 //! connections go to addresses learned from servers and are closed when no longer needed.
 
-use super::connection::{Connection, Failure, Greeting, State, Stream, Transmission};
-use super::selector::{Cluster, Selector, Server, Verdict};
+use super::connection::{
+    AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission,
+};
+use super::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
-use super::types::{Config, ConnectionId, Event, Slot};
+use super::types::{ClientEvent, ConnectionId, SessionConfig, Slot};
 use crate::client::log::{LogLevel, LogRecord};
 use crate::client::types::FollowRedirects;
 use crate::error::Error;
@@ -81,13 +83,13 @@ pub(super) struct Pool {
     last_generation: u64,
     last_tag: u64,
     rng: fastrand::Rng,
-    events: VecDeque<Event>,
+    events: VecDeque<ClientEvent>,
     closed: bool,
 }
 
 impl Pool {
     /// Creates the pool and starts connecting. A single address gets two connections.
-    pub(super) fn new(config: &Config, now: Micros) -> Pool {
+    pub(super) fn new(config: &SessionConfig, now: Micros) -> Pool {
         let addresses = config
             .servers
             .iter()
@@ -231,7 +233,7 @@ impl Pool {
         tag.number <= self.last_tag_before_disconnect
     }
 
-    pub(super) fn poll_event(&mut self) -> Option<Event> {
+    pub(super) fn poll_event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
@@ -247,22 +249,24 @@ impl Pool {
         let liveness = &self[slot].stream.liveness;
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
-            State::Connecting => format!("connect timed out after {timeout}s"),
-            State::Handshaking | State::Answered => format!("handshake timed out after {timeout}s"),
-            State::Established if liveness.has_failed(now) => {
+            ConnectionState::Connecting => format!("connect timed out after {timeout}s"),
+            ConnectionState::Handshaking | ConnectionState::Answered => {
+                format!("handshake timed out after {timeout}s")
+            }
+            ConnectionState::Established if liveness.has_failed(now) => {
                 format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
             }
-            State::Established => return self.ping_or_close(slot, now),
-            State::Backoff { .. } if self.is_needed(slot) => {
+            ConnectionState::Established => return self.ping_or_close(slot, now),
+            ConnectionState::Backoff { .. } if self.is_needed(slot) => {
                 self.connect(slot, now);
                 return None;
             }
-            State::Backoff { .. } | State::Unused => {
-                self[slot].state = State::Unused;
+            ConnectionState::Backoff { .. } | ConnectionState::Unused => {
+                self[slot].state = ConnectionState::Unused;
                 return None;
             }
         };
-        Some(self.fail(slot, Failure::Other(message), now))
+        Some(self.fail(slot, AttemptError::Other(message), now))
     }
 
     fn ping_or_close(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
@@ -287,8 +291,8 @@ impl Pool {
         let peers = hello.peers.iter().take(MAX_DISCOVERED);
         let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
         let connection = &mut self[slot];
-        if connection.state == State::Handshaking {
-            connection.state = State::Answered;
+        if connection.state == ConnectionState::Handshaking {
+            connection.state = ConnectionState::Answered;
             connection.greeting = None;
         }
         connection.greeting = Some(Greeting {
@@ -299,7 +303,7 @@ impl Pool {
             role: hello.role,
             node: Address::parse(hello.node).ok(),
             knows_active: hello.active.is_some(),
-            cluster: hello.cluster.map(|id| Cluster {
+            cluster: hello.cluster.map(|id| ClusterReport {
                 id,
                 peers: peers.clone(),
                 peers_hash: hello.peers_hash,
@@ -313,7 +317,7 @@ impl Pool {
         let servers: Vec<_> = self.connections.iter().map(Connection::server).collect();
         let previous = self.selector.current();
         self.selector.update(&servers, now);
-        let verdict = |server: &Server<'_>| self.selector.verdict(server.cluster, &servers);
+        let verdict = |server: &ServerReport<'_>| self.selector.verdict(server.cluster, &servers);
         let verdicts: Vec<_> = servers.iter().map(verdict).collect();
         if let Some((old, new)) = previous.zip(self.selector.current())
             && old != new
@@ -328,37 +332,39 @@ impl Pool {
             .iter()
             .zip(&verdicts)
             .position(|(c, verdict)| match verdict {
-                Verdict::Use => false,
-                Verdict::Wait => c.is_up(),
-                Verdict::Foreign | Verdict::Tie => c.is_up() || c.state == State::Answered,
+                ClusterVerdict::Use => false,
+                ClusterVerdict::Wait => c.is_up(),
+                ClusterVerdict::Foreign | ClusterVerdict::Tie => {
+                    c.is_up() || c.state == ConnectionState::Answered
+                }
             });
         if let Some(slot) = refused {
             return Some(self.refuse(slot, verdicts[slot], now));
         }
-        let is_accepted =
-            |(c, v): (&Connection, _)| c.state == State::Answered && v == Verdict::Use;
+        let is_accepted = |(c, v): (&Connection, _)| {
+            c.state == ConnectionState::Answered && v == ClusterVerdict::Use
+        };
         let slot = self.iter().zip(verdicts).position(is_accepted)?;
         Some(self.establish(slot, now))
     }
 
-    fn refuse(&mut self, slot: Slot, verdict: Verdict, now: Micros) -> Transition {
+    fn refuse(&mut self, slot: Slot, verdict: ClusterVerdict, now: Micros) -> Transition {
         let greeting = self[slot].greeting.take();
         let cluster = greeting.as_ref().and_then(|hello| hello.cluster.as_ref());
         let id = cluster.expect("a server without an ID is not refused").id;
         let reason = match verdict {
-            Verdict::Tie => {
+            ClusterVerdict::Tie => {
                 format!("the servers are not one cluster, and this one has the ID {id}")
             }
-            Verdict::Wait => format!("the server has joined cluster {id}"),
+            ClusterVerdict::Wait => format!("the server has joined cluster {id}"),
             _ => format!("the server belongs to another cluster, with the ID {id}"),
         };
-        let is_repeated =
-            matches!(self[slot].failure(), Some(Failure::WrongCluster(last)) if *last == reason);
-        if !is_repeated && verdict != Verdict::Wait {
+        let is_repeated = matches!(self[slot].failure(), Some(AttemptError::WrongCluster(last)) if *last == reason);
+        if !is_repeated && verdict != ClusterVerdict::Wait {
             let address = self[slot].address.clone();
             self.log(LogLevel::Warn, "cluster_mismatch", &address, &reason);
         }
-        let transition = self.fail(slot, Failure::WrongCluster(reason), now);
+        let transition = self.fail(slot, AttemptError::WrongCluster(reason), now);
         self[slot].greeting = greeting;
         transition
     }
@@ -517,7 +523,7 @@ impl Pool {
             && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
             && let Some(failed_at) = self[slot].failed_at()
         {
-            self[slot].state = State::Backoff {
+            self[slot].state = ConnectionState::Backoff {
                 until: failed_at + MIN_RECONNECT_DELAY,
             };
         }
@@ -584,7 +590,7 @@ impl Pool {
         let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
             self.connections
                 .get(*slot)
-                .is_none_or(|c| c.state == State::Unused)
+                .is_none_or(|c| c.state == ConnectionState::Unused)
         })?;
         let connection = Connection::new(slot, address.clone(), false);
         match self.connections.get_mut(slot) {
@@ -603,8 +609,8 @@ impl Pool {
         // An extended backoff is only acceptable while a seed is healthy.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
         let is_maintained = |c: &Connection| match c.state {
-            State::Unused => false,
-            State::Backoff { until } => {
+            ConnectionState::Unused => false,
+            ConnectionState::Backoff { until } => {
                 seed_healthy || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
             }
             _ => true,
@@ -627,11 +633,11 @@ impl Pool {
         self.iter()
             .filter(|c| Some(c.id.slot) != except)
             .any(|c| match c.state {
-                State::Unused | State::Backoff { .. } => false,
-                State::Connecting | State::Handshaking | State::Answered => {
-                    !c.is_seed || c.finished_attempts == 0
-                }
-                State::Established => !self.is_active(c.id.slot),
+                ConnectionState::Unused | ConnectionState::Backoff { .. } => false,
+                ConnectionState::Connecting
+                | ConnectionState::Handshaking
+                | ConnectionState::Answered => !c.is_seed || c.finished_attempts == 0,
+                ConnectionState::Established => !self.is_active(c.id.slot),
             })
     }
 
@@ -653,7 +659,7 @@ impl Pool {
     pub(super) fn reconnect_seeds(&mut self, delay: Micros, now: Micros) {
         for slot in 0..self.seed_count {
             let seed = &self[slot];
-            if matches!(seed.state, State::Backoff { .. })
+            if matches!(seed.state, ConnectionState::Backoff { .. })
                 && !seed.failed_within(delay, now)
                 && !seed.is_rejected()
             {
@@ -666,7 +672,7 @@ impl Pool {
         self.last_generation += 1;
         let connection = &mut self.connections[slot];
         connection.start_attempt(self.last_generation, now);
-        self.events.push_back(Event::Connect {
+        self.events.push_back(ClientEvent::Connect {
             connection: connection.id,
             address: connection.address.clone(),
             rotation: slot.wrapping_add(connection.finished_attempts),
@@ -674,7 +680,7 @@ impl Pool {
     }
 
     fn log(&mut self, level: LogLevel, event: &'static str, server: &Address, message: &str) {
-        self.events.push_back(Event::Log(LogRecord {
+        self.events.push_back(ClientEvent::Log(LogRecord {
             server: Some(server.to_string()),
             ..LogRecord::new(level, event, format!("{message} (server {server})"))
         }));
@@ -687,11 +693,11 @@ impl Pool {
 
     fn warn(&mut self, event: &'static str, message: String) {
         let record = LogRecord::new(LogLevel::Warn, event, message);
-        self.events.push_back(Event::Log(record));
+        self.events.push_back(ClientEvent::Log(record));
     }
 
     /// Resets the open connection in `slot` and schedules its reconnect.
-    pub(super) fn fail(&mut self, slot: Slot, error: Failure, now: Micros) -> Transition {
+    pub(super) fn fail(&mut self, slot: Slot, error: AttemptError, now: Micros) -> Transition {
         let was_up = self[slot].is_up();
         let address = self[slot].address.clone();
         let reconnect_at = if was_up {
@@ -716,7 +722,7 @@ impl Pool {
         if needed && was_up && !self[slot].is_leaving() && !self[slot].is_flapping() {
             self.connect(slot, now);
         } else if needed {
-            self[slot].state = State::Backoff {
+            self[slot].state = ConnectionState::Backoff {
                 until: reconnect_at,
             };
         }
@@ -757,9 +763,10 @@ impl Pool {
     fn close(&mut self, slot: Slot, reset: bool) -> Transition {
         debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
         let connection = self[slot].id;
-        self.events.push_back(Event::Close { connection, reset });
+        self.events
+            .push_back(ClientEvent::Close { connection, reset });
         self[slot].greeting = None;
-        let Stream {
+        let SocketState {
             served_sequence,
             uses_disconnect_timer,
             ..
@@ -767,8 +774,8 @@ impl Pool {
         if uses_disconnect_timer {
             self.last_tag_before_disconnect = self.last_tag;
         }
-        match std::mem::replace(&mut self[slot].state, State::Unused) {
-            State::Established => Transition::Lost {
+        match std::mem::replace(&mut self[slot].state, ConnectionState::Unused) {
+            ConnectionState::Established => Transition::Lost {
                 connection,
                 served_sequence,
                 used_disconnect_timer: uses_disconnect_timer,
@@ -786,7 +793,7 @@ impl Pool {
             if !self[slot].is_down() {
                 self.close(slot, false);
             }
-            self[slot].state = State::Unused;
+            self[slot].state = ConnectionState::Unused;
         }
     }
 }

@@ -1,29 +1,29 @@
 //! Resumes, resends and replays requests when a connection or the active node changes.
 
 use super::exchange::Exchange;
-use super::operation::{Context, Input};
-use super::ops::cancel::Cancel;
-use super::ops::release::Release;
-use super::ops::renew::Renew;
+use super::operation::{OpContext, OpInput};
+use super::ops::cancel::CancelOp;
+use super::ops::release::ReleaseOp;
+use super::ops::renew::RenewOp;
 use super::pool::{Reachability, Transition};
 use super::replay::Replay;
 use super::types::OperationId;
 
 /// Handles the loss of a connection or the failure of an attempt.
-pub(super) fn handle_transition(transition: Transition, cx: &mut Context) {
+pub(super) fn handle_transition(transition: Transition, cx: &mut OpContext) {
     notify(transition, cx);
     select_cluster(cx);
 }
 
 /// Establishes the connections that lead to the client's cluster, and closes the others.
-pub(super) fn select_cluster(cx: &mut Context) {
+pub(super) fn select_cluster(cx: &mut OpContext) {
     while let Some(transition) = cx.router.pool.apply_verdict(cx.now) {
         notify(transition, cx);
     }
 }
 
 /// Notifies the operations that a connection's change of state affects.
-fn notify(transition: Transition, cx: &mut Context) {
+fn notify(transition: Transition, cx: &mut OpContext) {
     if let Transition::Lost {
         used_disconnect_timer: true,
         ..
@@ -48,7 +48,7 @@ fn notify(transition: Transition, cx: &mut Context) {
         cx.dispatch_with(id, |exchange, router| {
             exchange
                 .handle_transition(transition, router)
-                .map(Input::Trigger)
+                .map(OpInput::Trigger)
         });
     }
     match transition {
@@ -66,7 +66,7 @@ fn notify(transition: Transition, cx: &mut Context) {
 ///
 /// The previous active node may be paused with its connections still open, so requests move to the
 /// new one as soon as it is connected.
-pub(super) fn handle_failover(address: &str, cx: &mut Context) {
+pub(super) fn handle_failover(address: &str, cx: &mut OpContext) {
     let reachability = cx.router.pool.handle_failover(address, cx.now);
     if reachability != Reachability::Forbidden
         && let Some(active) = cx.router.pool.active()
@@ -80,13 +80,13 @@ pub(super) fn handle_failover(address: &str, cx: &mut Context) {
 }
 
 /// Verifies the held locks if the client has reconnected or the active node has changed.
-pub(super) fn verify_locks(cx: &mut Context) {
+pub(super) fn verify_locks(cx: &mut OpContext) {
     if cx.router.pool.take_needs_verification() {
         for id in cx.locks.ids() {
             // A renewal in flight is no substitute, because its caller may cancel it.
             let lock = cx.locks.get(id);
             if lock.is_some_and(|lock| lock.verification.is_none()) {
-                Renew::verify(id, false, cx);
+                RenewOp::verify(id, false, cx);
             }
         }
     }
@@ -96,20 +96,20 @@ pub(super) fn verify_locks(cx: &mut Context) {
 /// 3).
 ///
 /// It does not matter whether other connections are open. They may be dead, or lead to other nodes.
-fn verify_after_disconnect(cx: &mut Context) {
+fn verify_after_disconnect(cx: &mut OpContext) {
     let now = cx.now;
     for id in cx.locks.ids() {
         let lock = cx.locks.get(id);
         if lock.is_some_and(|lock| lock.release_after_disconnect.is_some() && lock.is_held(now)) {
             cx.locks
                 .update(id, |lock| _ = lock.disconnected_at.get_or_insert(now));
-            Renew::verify(id, false, cx);
+            RenewOp::verify(id, false, cx);
         }
     }
 }
 
 /// Returns the operations that a node may be deferring because it knows no active node.
-fn sent_to_suspect_nodes(cx: &Context) -> Vec<OperationId> {
+fn sent_to_suspect_nodes(cx: &OpContext) -> Vec<OperationId> {
     let mut ids = cx.scheduler.ids();
     ids.retain(|id| {
         let sent = cx.scheduler.exchange(*id).and_then(Exchange::current);
@@ -119,15 +119,15 @@ fn sent_to_suspect_nodes(cx: &Context) -> Vec<OperationId> {
 }
 
 /// Resends the requests of `operations`, except those that are at the active node.
-fn resend(operations: Vec<OperationId>, cx: &mut Context) {
+fn resend(operations: Vec<OperationId>, cx: &mut OpContext) {
     for id in operations {
         cx.dispatch_with(id, |exchange, router| {
-            exchange.handle_failover(router).map(Input::Trigger)
+            exchange.handle_failover(router).map(OpInput::Trigger)
         });
     }
 }
 
-fn replay(cx: &mut Context) {
+fn replay(cx: &mut OpContext) {
     while let Some(request) = cx.replay.pop_pending(&mut cx.router) {
         match request {
             Replay::Release {
@@ -135,8 +135,8 @@ fn replay(cx: &mut Context) {
                 token,
                 force,
                 cancel_tag,
-            } => Release::replay(key, token, force, cancel_tag, cx),
-            Replay::Cancel { key, tag } => Cancel::replay(key, tag, cx),
+            } => ReleaseOp::replay(key, token, force, cancel_tag, cx),
+            Replay::Cancel { key, tag } => CancelOp::replay(key, tag, cx),
         }
     }
 }

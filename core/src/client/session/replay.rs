@@ -29,7 +29,7 @@ pub(super) enum Replay {
     },
 }
 
-struct Entry {
+struct ReplayEntry {
     request: Replay,
     confirmed_at: Micros,
     slot: Slot,
@@ -38,9 +38,9 @@ struct Entry {
 
 #[derive(Default)]
 pub(super) struct ReplayLog {
-    confirmed: VecDeque<Entry>,
+    confirmed: VecDeque<ReplayEntry>,
     /// Entries confirmed by a node that may have failed.
-    pending: VecDeque<Entry>,
+    pending: VecDeque<ReplayEntry>,
 }
 
 impl ReplayLog {
@@ -49,7 +49,7 @@ impl ReplayLog {
         if self.confirmed.len() >= MAX_ENTRIES {
             self.confirmed.pop_front();
         }
-        self.confirmed.push_back(Entry {
+        self.confirmed.push_back(ReplayEntry {
             request,
             confirmed_at: now,
             slot: confirmed_by.id.slot,
@@ -75,7 +75,7 @@ impl ReplayLog {
         self.mark_pending(now, |entry| entry.node.as_ref() != Some(active));
     }
 
-    fn mark_pending(&mut self, now: Micros, affected: impl Fn(&Entry) -> bool) {
+    fn mark_pending(&mut self, now: Micros, affected: impl Fn(&ReplayEntry) -> bool) {
         self.prune(now);
         let (mut pending, confirmed) = self.confirmed.drain(..).partition(affected);
         self.pending.append(&mut pending);
@@ -92,7 +92,7 @@ impl ReplayLog {
                 return Some(entry.request);
             }
             // The same node is still connected, but that connection may break next.
-            self.confirmed.push_back(Entry { slot, ..entry });
+            self.confirmed.push_back(ReplayEntry { slot, ..entry });
         }
         None
     }

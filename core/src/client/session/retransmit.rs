@@ -2,7 +2,7 @@
 //! transmission is answered. These requests are idempotent.
 
 use super::errors;
-use super::exchange::{Action, Exchange, RouteState, Trigger};
+use super::exchange::{Delivery, Exchange, RouteState, Trigger};
 use super::pool::Pool;
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros, SECOND, earliest};
@@ -82,7 +82,7 @@ impl Retransmit {
         exchange: &mut Exchange,
         router: &mut Router,
         now: Micros,
-    ) -> Action {
+    ) -> Delivery {
         match trigger {
             Trigger::Ready | Trigger::Superseded | Trigger::Disconnected { .. } => {
                 self.route(exchange, router, now)
@@ -90,22 +90,22 @@ impl Retransmit {
             Trigger::Timeout if now >= self.next_at => self.next_interval(exchange, router, now),
             Trigger::Timeout => match exchange.state {
                 RouteState::Backoff { until } if now >= until => self.route(exchange, router, now),
-                _ => Action::Wait,
+                _ => Delivery::Wait,
             },
             Trigger::ConnectFailed => self.keep_waiting(exchange, &router.pool),
             Trigger::ActiveUnreachable => {
                 self.unreachable_count += 1;
                 exchange.back_off(self.unreachable_count, now);
-                Action::Wait
+                Delivery::Wait
             }
-            Trigger::Declined => Action::Wait,
+            Trigger::Declined => Delivery::Wait,
         }
     }
 
     /// Counts a transmission on `slot`.
-    pub(super) fn send_on(&mut self, slot: Slot) -> Action {
+    pub(super) fn send_on(&mut self, slot: Slot) -> Delivery {
         self.send_count = self.send_count.saturating_add(1);
-        Action::Send(slot)
+        Delivery::Send(slot)
     }
 
     fn next_interval(
@@ -113,7 +113,7 @@ impl Retransmit {
         exchange: &mut Exchange,
         router: &mut Router,
         now: Micros,
-    ) -> Action {
+    ) -> Delivery {
         self.next_at += self.interval;
         if self.next_at <= now {
             // Skip the intervals missed during a pause.
@@ -129,17 +129,17 @@ impl Retransmit {
         }
         if exchange.state == RouteState::AwaitingAny {
             router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
-            return Action::Wait;
+            return Delivery::Wait;
         }
         self.route(exchange, router, now)
     }
 
-    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => self.send_on(slot),
             Route::Connecting(slot) => {
                 exchange.state = RouteState::AwaitingActive(slot);
-                Action::Wait
+                Delivery::Wait
             }
             Route::Unavailable => {
                 exchange.state = RouteState::AwaitingAny;
@@ -150,15 +150,15 @@ impl Retransmit {
         }
     }
 
-    fn keep_waiting(&self, exchange: &Exchange, pool: &Pool) -> Action {
+    fn keep_waiting(&self, exchange: &Exchange, pool: &Pool) -> Delivery {
         if self.fail_if_rejected
             && exchange.call.is_some()
             && self.send_count == 0
             && pool.all_failed_since(self.started_at)
             && let Some(error) = errors::rejected_by_all(pool)
         {
-            return Action::Fail(error);
+            return Delivery::Fail(error);
         }
-        Action::Wait
+        Delivery::Wait
     }
 }

@@ -6,7 +6,7 @@
 
 use super::connection::Connection;
 use super::errors;
-use super::exchange::{Action, Exchange, RouteState, Trigger};
+use super::exchange::{Delivery, Exchange, RouteState, Trigger};
 use super::pool::{MIN_RECONNECT_DELAY, Pool};
 use super::router::{Route, Router};
 use super::time::Micros;
@@ -74,7 +74,7 @@ impl Retry {
         exchange: &mut Exchange,
         router: &mut Router,
         now: Micros,
-    ) -> Action {
+    ) -> Delivery {
         let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
         if std::mem::take(&mut exchange.accepted) || failovers != self.failovers {
             self.reset();
@@ -87,7 +87,7 @@ impl Retry {
             (Trigger::Timeout | Trigger::ConnectFailed, RouteState::AwaitingAny) => {
                 self.await_connection(&mut router.pool, now)
             }
-            (Trigger::Timeout | Trigger::ConnectFailed, _) => Action::Wait,
+            (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
             // Detecting a dead connection takes seconds, in which the server may have recovered.
             (Trigger::Disconnected { sent_at }, _) => {
                 self.fail_attempt(sent_at, exchange, router, now)
@@ -105,7 +105,7 @@ impl Retry {
         exchange: &mut Exchange,
         router: &mut Router,
         now: Micros,
-    ) -> Action {
+    ) -> Delivery {
         exchange.redirects = 0;
         let retry_for = self.config.retry_for;
         let outage = self.outage(now);
@@ -118,10 +118,10 @@ impl Retry {
         if observed_at >= deadline
             && let Some(error) = self.give_up(&mut router.pool, now)
         {
-            return Action::Fail(error);
+            return Delivery::Fail(error);
         }
         exchange.back_off(extra + 1, now);
-        Action::Wait
+        Delivery::Wait
     }
 
     /// Ends the outage, because the call has reached an active node.
@@ -141,7 +141,7 @@ impl Retry {
         })
     }
 
-    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Action {
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => {
                 self.outage.take_if(|outage| outage.failed_attempts == 0);
@@ -149,11 +149,11 @@ impl Retry {
                     // A queued request gets no reply, so only a pong can end the outage.
                     router.pool[slot].stream.liveness.request_ping();
                 }
-                Action::Send(slot)
+                Delivery::Send(slot)
             }
             Route::Connecting(slot) => {
                 exchange.state = RouteState::AwaitingActive(slot);
-                Action::Wait
+                Delivery::Wait
             }
             Route::Unavailable => {
                 exchange.state = RouteState::AwaitingAny;
@@ -163,23 +163,23 @@ impl Retry {
     }
 
     /// Applies the rule while no connection is established. Failed dials are the attempts.
-    fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Action {
+    fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Delivery {
         let since = self.outage(now).since;
         if pool.all_failed_since(since) {
             if pool.seeds().iter().all(Connection::is_rejected)
                 && let Some(error) = errors::rejected_by_all(pool)
             {
-                return Action::Fail(error);
+                return Delivery::Fail(error);
             }
             if now >= since + self.config.retry_for
                 && let Some(error) = self.give_up(pool, now)
             {
-                return Action::Fail(error);
+                return Delivery::Fail(error);
             }
         }
         // The pool's regular reconnect interval could outlast the call.
         pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
-        Action::Wait
+        Delivery::Wait
     }
 
     /// Returns the error to fail with. A call that retries forever logs it instead, once.

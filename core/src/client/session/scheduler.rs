@@ -8,14 +8,14 @@ use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
 /// An operation's state machine together with its exchange.
-pub(super) struct Task<T: ?Sized> {
+pub(super) struct OpTask<T: ?Sized> {
     pub(super) exchange: Exchange,
     pub(super) operation: T,
 }
 
-impl<T> Task<T> {
-    pub(super) fn new(exchange: Exchange, operation: T) -> Box<Task<T>> {
-        Box::new(Task {
+impl<T> OpTask<T> {
+    pub(super) fn new(exchange: Exchange, operation: T) -> Box<OpTask<T>> {
+        Box::new(OpTask {
             exchange,
             operation,
         })
@@ -23,7 +23,7 @@ impl<T> Task<T> {
 }
 
 pub(super) struct Scheduler<T: ?Sized> {
-    tasks: FxHashMap<OperationId, Box<Task<T>>>,
+    tasks: FxHashMap<OperationId, Box<OpTask<T>>>,
     timers: Timers<OperationId>,
     awaiting_connection: BTreeSet<OperationId>,
     last_id: u64,
@@ -53,12 +53,12 @@ impl<T: ?Sized> Scheduler<T> {
     }
 
     /// Takes a task out to run it. It must be passed to [`schedule`](Self::schedule) afterwards.
-    pub(super) fn take(&mut self, id: OperationId) -> Option<Box<Task<T>>> {
+    pub(super) fn take(&mut self, id: OperationId) -> Option<Box<OpTask<T>>> {
         maps::remove(&mut self.tasks, &id)
     }
 
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.
-    pub(super) fn schedule(&mut self, task: Box<Task<T>>, deadline: Option<Micros>) {
+    pub(super) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Micros>) {
         let Exchange { id, state, .. } = task.exchange;
         debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
         let waiting = matches!(

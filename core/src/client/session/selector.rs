@@ -14,22 +14,22 @@ const BRIEF_WAIT: Micros = 200 * MILLISECOND;
 
 /// A cluster, as one of its nodes describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Cluster {
+pub(super) struct ClusterReport {
     pub(super) id: ClusterId,
     pub(super) peers: Vec<Address>,
     /// Set for a priority cluster that is configured with several peers.
     pub(super) peers_hash: Option<u64>,
 }
 
-impl Cluster {
+impl ClusterReport {
     /// A member that is restarted with only itself in `peers` keeps the ID, but serves on its own.
-    fn is(&self, other: &Cluster) -> bool {
+    fn is(&self, other: &ClusterReport) -> bool {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
 
     /// Priority nodes that start in a partition choose different IDs, and merge when it heals.
     /// They must stay available until then.
-    fn is_or_will_merge_with(&self, other: &Cluster) -> bool {
+    fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
         self.is(other) || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
     }
 
@@ -37,7 +37,7 @@ impl Cluster {
     ///
     /// A single node lists the local address of its socket, which servers in different containers
     /// can share, so it must also be at the `same_address` as seen from the client.
-    fn succeeds(&self, old: &Cluster, same_address: bool) -> bool {
+    fn succeeds(&self, old: &ClusterReport, same_address: bool) -> bool {
         let same_peers = self.peers == old.peers && (self.peers.len() > 1 || same_address);
         self.id == old.id || same_peers || self.is_or_will_merge_with(old)
     }
@@ -45,17 +45,17 @@ impl Cluster {
 
 /// What the client knows about the server behind one connection.
 #[derive(Clone, Copy)]
-pub(super) struct Server<'a> {
+pub(super) struct ServerReport<'a> {
     pub(super) address: &'a Address,
     /// Whether the address was configured.
     pub(super) is_seed: bool,
-    pub(super) contact: Contact,
+    pub(super) contact: DialProgress,
     /// `None` unless the server has answered, and has an ID.
-    pub(super) cluster: Option<&'a Cluster>,
+    pub(super) cluster: Option<&'a ClusterReport>,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Contact {
+pub(super) enum DialProgress {
     Down,
     Dialing { since: Micros },
     Answered { at: Micros },
@@ -63,7 +63,7 @@ pub(super) enum Contact {
 
 /// What to do with a server that has answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum ClusterVerdict {
     Use,
     /// Other servers may still change the choice.
     Wait,
@@ -75,7 +75,7 @@ pub(super) enum Verdict {
 
 #[derive(Default)]
 pub(super) struct Selector {
-    current: Option<Cluster>,
+    current: Option<ClusterReport>,
     /// An address that has reported the current cluster.
     address: Option<Address>,
     /// Whether the client has received a grant.
@@ -108,7 +108,7 @@ impl Selector {
     }
 
     /// Revises the choice. Must follow every change to `servers`.
-    pub(super) fn update(&mut self, servers: &[Server<'_>], now: Micros) {
+    pub(super) fn update(&mut self, servers: &[ServerReport<'_>], now: Micros) {
         self.waiting = None;
         let addresses = count_addresses(servers, |server| server.is_seed);
         match &self.current {
@@ -135,7 +135,7 @@ impl Selector {
     }
 
     /// Makes the first choice: the cluster that most configured servers report.
-    fn choose(&mut self, servers: &[Server<'_>], addresses: usize, now: Micros) {
+    fn choose(&mut self, servers: &[ServerReport<'_>], addresses: usize, now: Micros) {
         // Configured nodes without an ID can still lead the client to their peers.
         let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
         let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
@@ -151,8 +151,9 @@ impl Selector {
         // Later dials do not count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
         let pending = count_addresses(&reporters, |server| {
-            let has_answered = |s: &Server| s.address == server.address && answered_at(s).is_some();
-            matches!(server.contact, Contact::Dialing { since } if since <= first_answer)
+            let has_answered =
+                |s: &ServerReport| s.address == server.address && answered_at(s).is_some();
+            matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
                 && !reporters.iter().any(has_answered)
         });
         let deadline = (favourite.peers.len() >= addresses).then_some(first_answer + BRIEF_WAIT);
@@ -164,34 +165,38 @@ impl Selector {
     }
 
     /// Judges the cluster that one of `servers` reports.
-    pub(super) fn verdict(&self, reported: Option<&Cluster>, servers: &[Server<'_>]) -> Verdict {
+    pub(super) fn verdict(
+        &self,
+        reported: Option<&ClusterReport>,
+        servers: &[ServerReport<'_>],
+    ) -> ClusterVerdict {
         // A node reports its ID before its first result, so it is safe to send it requests.
         let Some(reported) = reported else {
-            return Verdict::Use;
+            return ClusterVerdict::Use;
         };
         // Only a configured node can vouch for a second ID. The target of a redirect might be in
         // another environment that has the same `peers`.
-        let includes = |current: &Cluster| {
+        let includes = |current: &ClusterReport| {
             let mut seeds = clusters(servers.iter().filter(|server| server.is_seed));
             current.is(reported)
                 || seeds.any(|seed| seed.is(reported) && seed.is_or_will_merge_with(current))
         };
         match &self.current {
-            Some(current) if includes(current) => Verdict::Use,
-            _ if self.waiting.is_some() => Verdict::Wait,
-            Some(_) => Verdict::Foreign,
-            None => Verdict::Tie,
+            Some(current) if includes(current) => ClusterVerdict::Use,
+            _ if self.waiting.is_some() => ClusterVerdict::Wait,
+            Some(_) => ClusterVerdict::Foreign,
+            None => ClusterVerdict::Tie,
         }
     }
 }
 
 /// Returns the cluster to use after `current`, or `None` if there is no news of either.
 fn revise<'a>(
-    current: &Cluster,
+    current: &ClusterReport,
     address: Option<&Address>,
-    servers: &[Server<'a>],
+    servers: &[ServerReport<'a>],
     addresses: usize,
-) -> Option<&'a Cluster> {
+) -> Option<&'a ClusterReport> {
     let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
     let majority =
         most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > addresses);
@@ -212,31 +217,31 @@ fn revise<'a>(
     // A client that started while only a stray server was up must join the other clients. One
     // that finds its cluster only at discovered addresses knows better than its configuration.
     let own = reports_of(current, &seeds);
-    let outnumbers = |other: &&Cluster| {
+    let outnumbers = |other: &&ClusterReport| {
         own > 0 && reports_of(other, &seeds) > own && !other.is_or_will_merge_with(current)
     };
     majority.filter(outnumbers).or(Some(latest))
 }
 
 fn clusters<'s, 'a: 's>(
-    servers: impl IntoIterator<Item = &'s Server<'a>>,
-) -> impl Iterator<Item = &'a Cluster> {
+    servers: impl IntoIterator<Item = &'s ServerReport<'a>>,
+) -> impl Iterator<Item = &'a ClusterReport> {
     servers.into_iter().filter_map(|server| server.cluster)
 }
 
-fn answered_at(server: &Server<'_>) -> Option<Micros> {
+fn answered_at(server: &ServerReport<'_>) -> Option<Micros> {
     match server.contact {
-        Contact::Answered { at } => Some(at),
+        DialProgress::Answered { at } => Some(at),
         _ => None,
     }
 }
 
 /// Returns a cluster that the most addresses report.
-fn most_reported<'a>(reporters: &[Server<'a>]) -> Option<&'a Cluster> {
+fn most_reported<'a>(reporters: &[ServerReport<'a>]) -> Option<&'a ClusterReport> {
     clusters(reporters).max_by_key(|cluster| reports_of(cluster, reporters))
 }
 
-fn reports_of(cluster: &Cluster, reporters: &[Server<'_>]) -> usize {
+fn reports_of(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize {
     count_addresses(reporters, |reporter| {
         reporter
             .cluster
@@ -245,7 +250,10 @@ fn reports_of(cluster: &Cluster, reporters: &[Server<'_>]) -> usize {
 }
 
 /// Counts addresses instead of connections, because a single address has two.
-fn count_addresses(servers: &[Server<'_>], filter: impl Fn(&Server<'_>) -> bool) -> usize {
+fn count_addresses(
+    servers: &[ServerReport<'_>],
+    filter: impl Fn(&ServerReport<'_>) -> bool,
+) -> usize {
     let selected = servers.iter().filter(|server| filter(server));
     BTreeSet::from_iter(selected.map(|server| server.address)).len()
 }
@@ -277,24 +285,24 @@ mod tests {
                 let (name, state) = (text.chars().next().unwrap(), &text[2..]);
                 let cluster = state.split_once(':').map(|(id, rest)| {
                     let (peers, hash) = rest.split_once('/').unwrap_or((rest, ""));
-                    Cluster {
+                    ClusterReport {
                         id: ClusterId(id.parse().unwrap()),
                         peers: peers.chars().map(address).collect(),
                         peers_hash: hash.parse().ok(),
                     }
                 });
                 let contact = match state {
-                    "down" => Contact::Down,
-                    "dialing" => Contact::Dialing { since: 0 },
-                    "redialing" => Contact::Dialing { since: 1 },
-                    _ => Contact::Answered { at: 0 },
+                    "down" => DialProgress::Down,
+                    "dialing" => DialProgress::Dialing { since: 0 },
+                    "redialing" => DialProgress::Dialing { since: 1 },
+                    _ => DialProgress::Answered { at: 0 },
                 };
                 (address(name), name.is_lowercase(), contact, cluster)
             };
             let parsed: Vec<_> = servers.split_whitespace().map(parse).collect();
             let servers = parsed
                 .iter()
-                .map(|(address, is_seed, contact, cluster)| Server {
+                .map(|(address, is_seed, contact, cluster)| ServerReport {
                     address,
                     is_seed: *is_seed,
                     contact: *contact,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Session settings, already validated. Not `Debug`, because they contain the secret.
 #[derive(Clone)]
-pub struct Config {
+pub struct SessionConfig {
     /// Identifies this client across connections, so that servers can deduplicate retries.
     pub id: ClientId,
     /// The name shown to operators, unescaped.
@@ -89,7 +89,7 @@ pub struct AcquireOptions {
     pub log: bool,
 }
 
-/// A call to the session. Each variant names its [`Outcome`].
+/// A call to the session. Each variant names its [`CallOutcome`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Command {
@@ -190,7 +190,7 @@ impl Command {
 /// The result of a successful [`Command`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
-pub enum Outcome {
+pub enum CallOutcome {
     /// The command returns no value.
     Done,
     /// The lock is held. The receiver must eventually drop or detach `lock`. For a set, `others`
@@ -225,12 +225,12 @@ pub enum Outcome {
     Members(Vec<Member>),
 }
 
-impl Outcome {
-    pub(super) fn confirmed_if(held: bool) -> Outcome {
+impl CallOutcome {
+    pub(super) fn confirmed_if(held: bool) -> CallOutcome {
         if held {
-            Outcome::Confirmed
+            CallOutcome::Confirmed
         } else {
-            Outcome::Stale
+            CallOutcome::Stale
         }
     }
 }
@@ -238,7 +238,7 @@ impl Outcome {
 /// An instruction or notification for the driver.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
-pub enum Event {
+pub enum ClientEvent {
     /// Connect to `address`, then call `handle_connected` or `handle_disconnected`.
     ///
     /// If the name resolves to several IP addresses, start at index `rotation` modulo their number.
@@ -257,7 +257,7 @@ pub enum Event {
     /// A call has finished. Emitted exactly once per call, even if it was cancelled.
     Completed {
         call: CallId,
-        result: Result<Outcome, Error>,
+        result: Result<CallOutcome, Error>,
     },
     /// A lock was lost. Emitted at most once per lock.
     Lost { lock: LockId, reason: LostReason },

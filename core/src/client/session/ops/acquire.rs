@@ -4,20 +4,22 @@
 //! in the queue. An acquire that ends without a lock leaves nothing behind: unanswered attempts
 //! are cancelled and unwanted grants are released.
 
-use super::cancel::Cancel;
+use super::cancel::CancelOp;
 use super::query::held_lock;
-use super::release::Release;
-use super::renew::Renew;
+use super::release::ReleaseOp;
+use super::renew::RenewOp;
 use crate::client::log::LogLevel;
 use crate::client::session::connection::Transmission;
 use crate::client::session::errors;
-use crate::client::session::exchange::{Action, Exchange, RouteState, Trigger};
+use crate::client::session::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::{Lock, Membership};
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::locks::{SetMembership, TrackedLock};
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::{MILLISECOND, Micros, SECOND, earliest, micros};
-use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome, Slot};
+use crate::client::session::types::{
+    AcquireOptions, CallId, CallOutcome, LockId, OperationId, Slot,
+};
 use crate::error::Error;
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, Wait};
 use std::collections::VecDeque;
@@ -44,7 +46,7 @@ struct UnconfirmedGrant {
     deadline: Micros,
 }
 
-pub(crate) struct Acquire {
+pub(crate) struct AcquireOp {
     key: Key,
     /// The keys of the set that follow `key`.
     remaining: VecDeque<Key>,
@@ -68,14 +70,14 @@ pub(crate) struct Acquire {
     retry: Retry,
 }
 
-impl Acquire {
+impl AcquireOp {
     pub(crate) fn start(
         keys: impl IntoIterator<Item = Key>,
         options: AcquireOptions,
         purpose: Purpose,
         retry: RetryConfig,
         call: CallId,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         let mut keys = keys.into_iter();
         let key = keys.next().expect("a set is not empty");
@@ -83,7 +85,7 @@ impl Acquire {
         let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
         exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);
-        let acquire = Acquire {
+        let acquire = AcquireOp {
             key,
             remaining: keys.collect(),
             acquired: Vec::new(),
@@ -109,7 +111,7 @@ impl Acquire {
         }
     }
 
-    fn update_deadline(&mut self, cx: &Context) {
+    fn update_deadline(&mut self, cx: &OpContext) {
         if let Wait::For(wait) = self.options.wait
             && self.last_sent_attempt.is_none()
         {
@@ -141,7 +143,7 @@ impl Acquire {
         }
     }
 
-    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         self.update_deadline(cx);
         // The abandoned attempt may still arrive. A higher number lets the server discard it.
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
@@ -155,16 +157,16 @@ impl Acquire {
         self.apply(action, exchange, cx);
     }
 
-    fn apply(&mut self, action: Action, exchange: &mut Exchange, cx: &mut Context) {
+    fn apply(&mut self, action: Delivery, exchange: &mut Exchange, cx: &mut OpContext) {
         match action {
-            Action::Send(slot) => self.send(slot, exchange, cx),
-            Action::Wait => {}
-            Action::Fail(error) => self.give_up(Err(error), exchange, cx),
+            Delivery::Send(slot) => self.send(slot, exchange, cx),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.give_up(Err(error), exchange, cx),
         }
     }
 
     /// Sends an attempt with the remaining wait.
-    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut OpContext) {
         let wait = match self.wait_deadline() {
             None => self.options.wait,
             Some(deadline) if cx.now >= deadline => return self.time_out(exchange, cx),
@@ -196,7 +198,7 @@ impl Acquire {
         token: Token,
         slot: Slot,
         exchange: &mut Exchange,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         self.reached_active = true;
         if self.released.contains(&token) {
@@ -212,14 +214,14 @@ impl Acquire {
         }
         self.unconfirmed = Some(UnconfirmedGrant {
             token,
-            renewal: Renew::confirm(self.key.clone(), token, &self.options, exchange.id, cx),
+            renewal: RenewOp::confirm(self.key.clone(), token, &self.options, exchange.id, cx),
             deadline: cx.now + micros(length),
         });
     }
 
     /// Warns if this client has held the key since before the wait, as it does when a scope is
     /// nested in another for the same key. Many tasks can wait for one lock, so each warns once.
-    fn check_self_wait(&self, wait_start: Micros, cx: &mut Context) {
+    fn check_self_wait(&self, wait_start: Micros, cx: &mut OpContext) {
         let mode = self.options.mode;
         if self.unconfirmed.is_none()
             && let Some(lock) = cx.locks.find_blocking(&self.key, mode, wait_start, cx.now)
@@ -231,7 +233,7 @@ impl Acquire {
         }
     }
 
-    fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+    fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         if let Some(at) = self.self_check_at.take_if(|at| *at <= cx.now) {
             // If another deadline has passed too, the scheduler calls again.
             return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
@@ -255,20 +257,20 @@ impl Acquire {
     }
 
     /// Continues as a new request, because the grant is no longer valid.
-    fn restart(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+    fn restart(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         self.replace_tag(exchange, cx);
         self.deliver(Trigger::Ready, exchange, cx);
     }
 
-    fn replace_tag(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+    fn replace_tag(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         self.withdraw(None, exchange, cx);
         self.tag = cx.router.pool.next_tag();
         exchange.reserve_tag(self.tag, &mut cx.router);
     }
 
-    fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut Context) {
+    fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut OpContext) {
         let key = self.key.clone();
-        let lock = Lock::new(
+        let lock = TrackedLock::new(
             key.clone(),
             token,
             lease,
@@ -281,7 +283,7 @@ impl Acquire {
             let others = Vec::new();
             return cx.finish(
                 exchange,
-                Ok(Outcome::Acquired {
+                Ok(CallOutcome::Acquired {
                     lock,
                     key,
                     token,
@@ -294,7 +296,7 @@ impl Acquire {
             return self.complete_set(exchange, cx);
         };
         cx.locks.update(lock, |lock| {
-            lock.membership = Membership::Partial(exchange.id)
+            lock.membership = SetMembership::Partial(exchange.id)
         });
         self.key = next.clone();
         self.last_sent_attempt = None;
@@ -304,7 +306,7 @@ impl Acquire {
         self.restart(exchange, cx);
     }
 
-    fn complete_set(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+    fn complete_set(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         let mut grants = Vec::new();
         for &id in &self.acquired {
             cx.check_expiry(id);
@@ -324,13 +326,13 @@ impl Acquire {
                 .get(id)
                 .is_some_and(|lock| !lock.lease.is_fresh(now))
             {
-                Renew::for_lock(id, None, None, cx);
+                RenewOp::for_lock(id, None, None, cx);
             }
         }
         let (key, token) = grants.remove(0);
         cx.finish(
             exchange,
-            Ok(Outcome::Acquired {
+            Ok(CallOutcome::Acquired {
                 lock: set[0],
                 key,
                 token,
@@ -340,19 +342,19 @@ impl Acquire {
     }
 
     /// Releases the locks of an incomplete set.
-    fn roll_back(&mut self, cx: &mut Context) {
+    fn roll_back(&mut self, cx: &mut OpContext) {
         for id in self.acquired.drain(..) {
             cx.stop_renewals(id, Error::cancelled);
             if let Some(lock) = cx.locks.get(id) {
                 let force = self.options.min_hold.is_some();
-                Release::by_token(lock.key.clone(), lock.token, force, None, cx);
+                ReleaseOp::by_token(lock.key.clone(), lock.token, force, None, cx);
             }
             cx.locks.remove(id);
         }
     }
 
     /// Ends the wait without a reply from a server.
-    fn time_out(&mut self, exchange: &mut Exchange, cx: &mut Context) {
+    fn time_out(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         let pool = &cx.router.pool;
         // The node may have become active after the request was sent.
         let slot = exchange.current().map(|sent| sent.connection.slot);
@@ -372,9 +374,9 @@ impl Acquire {
 
     fn give_up(
         &mut self,
-        result: Result<Outcome, Error>,
+        result: Result<CallOutcome, Error>,
         exchange: &mut Exchange,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         self.withdraw(None, exchange, cx);
         self.roll_back(cx);
@@ -387,7 +389,7 @@ impl Acquire {
         &mut self,
         in_flight: Option<Transmission>,
         exchange: &mut Exchange,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         let in_doubt = exchange.is_in_doubt();
         exchange.reset(&mut cx.router);
@@ -396,26 +398,26 @@ impl Acquire {
             self.release(grant.token, cx);
         }
         if in_doubt {
-            Cancel::start(self.key.clone(), self.cancel_tag(), in_flight, cx);
+            CancelOp::start(self.key.clone(), self.cancel_tag(), in_flight, cx);
         }
     }
 
     /// Releases an unwanted grant, unless it is a duplicate of the one being confirmed.
-    fn release(&mut self, token: Token, cx: &mut Context) {
+    fn release(&mut self, token: Token, cx: &mut OpContext) {
         if self.unconfirmed.is_none_or(|grant| grant.token != token) {
             self.released.push(token);
             let force = self.options.min_hold.is_some();
-            Release::by_token(self.key.clone(), token, force, None, cx);
+            ReleaseOp::by_token(self.key.clone(), token, force, None, cx);
         }
     }
 }
 
-impl Operation for Acquire {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for AcquireOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(Trigger::Timeout) => self.handle_timeout(exchange, cx),
-            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
-            Input::Reply {
+            OpInput::Trigger(Trigger::Timeout) => self.handle_timeout(exchange, cx),
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply {
                 reply,
                 request,
                 current,
@@ -431,14 +433,14 @@ impl Operation for Acquire {
                     let holder = holder.as_ref().map(held_lock);
                     let error = |waited| errors::wait_timeout(&self.key, waited, holder, position);
                     let result = match self.options.wait {
-                        Wait::No => Ok(Outcome::NotAcquired(error(None))),
+                        Wait::No => Ok(CallOutcome::NotAcquired(error(None))),
                         Wait::For(_) | Wait::Forever => Err(error(Some(self.waited(cx.now)))),
                     };
                     self.give_up(result, exchange, cx);
                 }
                 _ => {}
             },
-            Input::Confirmation(renewed) => match (self.unconfirmed.take(), renewed) {
+            OpInput::Confirmation(renewed) => match (self.unconfirmed.take(), renewed) {
                 (Some(grant), Some(lease)) => self.succeed(grant.token, lease, exchange, cx),
                 (grant, _) => {
                     // The server retains an expired grant for its minimum hold time.
@@ -448,13 +450,13 @@ impl Operation for Acquire {
                     self.restart(exchange, cx);
                 }
             },
-            Input::Refused(error) => self.give_up(Err(error), exchange, cx),
-            Input::Abort(error) => {
+            OpInput::Refused(error) => self.give_up(Err(error), exchange, cx),
+            OpInput::Abort(error) => {
                 self.withdraw(exchange.sole_transmission(), exchange, cx);
                 self.roll_back(cx);
                 cx.finish(exchange, Err(error));
             }
-            Input::Row(_) => {}
+            OpInput::Row(_) => {}
         }
     }
 

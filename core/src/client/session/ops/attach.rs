@@ -4,17 +4,17 @@
 //! abandoned attach is not cancelled: releasing the key could start the next holder's work while
 //! the task that the grant protects is still to be done.
 
-use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::exchange::{Delivery, Exchange, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::Lock;
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::locks::TrackedLock;
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
-use crate::client::session::types::{AcquireOptions, CallId, Outcome};
+use crate::client::session::types::{AcquireOptions, CallId, CallOutcome};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
 
-pub(crate) struct Attach {
+pub(crate) struct AttachOp {
     key: Key,
     token: Token,
     options: AcquireOptions,
@@ -23,21 +23,21 @@ pub(crate) struct Attach {
     retry: Retry,
 }
 
-impl Attach {
+impl AttachOp {
     pub(crate) fn start(
         key: Key,
         token: Token,
         options: AcquireOptions,
         retry: RetryConfig,
         call: CallId,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         cx.lose_own_grant(&key, token);
         let tag = cx.router.pool.next_tag();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
         exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);
-        let attach = Attach {
+        let attach = AttachOp {
             key,
             token,
             options,
@@ -47,9 +47,9 @@ impl Attach {
         cx.start(exchange, attach);
     }
 
-    fn apply(&self, action: Action, exchange: &mut Exchange, cx: &mut Context) {
+    fn apply(&self, action: Delivery, exchange: &mut Exchange, cx: &mut OpContext) {
         match action {
-            Action::Send(slot) => {
+            Delivery::Send(slot) => {
                 let request = Request::Attach {
                     key: self.key.as_ref(),
                     token: self.token,
@@ -58,12 +58,18 @@ impl Attach {
                 };
                 exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
             }
-            Action::Wait => {}
-            Action::Fail(error) => cx.finish(exchange, Err(error)),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => cx.finish(exchange, Err(error)),
         }
     }
 
-    fn succeed(&mut self, token: Token, start: Micros, exchange: &mut Exchange, cx: &mut Context) {
+    fn succeed(
+        &mut self,
+        token: Token,
+        start: Micros,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
         let length = self.options.lease;
         let lease = Lease { start, length };
         if cx.now >= lease.lost_at() {
@@ -74,8 +80,8 @@ impl Attach {
             return self.apply(action, exchange, cx);
         }
         let key = self.key.clone();
-        let lock = Lock::new(key.clone(), token, lease, None, &self.options, cx.now);
-        let outcome = Outcome::Acquired {
+        let lock = TrackedLock::new(key.clone(), token, lease, None, &self.options, cx.now);
+        let outcome = CallOutcome::Acquired {
             lock: cx.locks.insert(lock),
             key,
             token,
@@ -85,10 +91,10 @@ impl Attach {
     }
 }
 
-impl Operation for Attach {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for AttachOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(trigger) => {
+            OpInput::Trigger(trigger) => {
                 // If two nodes execute the request, a merge keeps the grant of the later attempt.
                 if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
                     self.tag.attempt = self.tag.attempt.saturating_add(1);
@@ -96,7 +102,7 @@ impl Operation for Attach {
                 let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
                 self.apply(action, exchange, cx);
             }
-            Input::Reply {
+            OpInput::Reply {
                 reply: &Reply::Attached { token, .. },
                 request,
                 current: true,
@@ -104,8 +110,8 @@ impl Operation for Attach {
                 Some(token) => self.succeed(token, request.sent_at, exchange, cx),
                 None => cx.finish(exchange, Err(Error::lost(LostReason::Taken))),
             },
-            Input::Refused(error) | Input::Abort(error) => cx.finish(exchange, Err(error)),
-            Input::Reply { .. } | Input::Row(_) | Input::Confirmation(_) => {}
+            OpInput::Refused(error) | OpInput::Abort(error) => cx.finish(exchange, Err(error)),
+            OpInput::Reply { .. } | OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
     }
 

@@ -1,15 +1,15 @@
 //! Cancels an abandoned acquire or observation on the server. Always runs in the background.
 
 use crate::client::session::connection::Transmission;
-use crate::client::session::exchange::{Action, Exchange, Trigger};
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::exchange::{Delivery, Exchange, Trigger};
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::replay::Replay;
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::Micros;
-use crate::client::session::types::Outcome;
+use crate::client::session::types::CallOutcome;
 use crate::protocol::{Key, Opcode, Request, Tag};
 
-pub(crate) struct Cancel {
+pub(crate) struct CancelOp {
     key: Key,
     /// The tag of the request to cancel. For an acquire, its attempt number exceeds all sent.
     tag: Tag,
@@ -20,28 +20,28 @@ pub(crate) struct Cancel {
     retransmit: Retransmit,
 }
 
-impl Cancel {
-    pub(super) fn start(key: Key, tag: Tag, in_flight: Option<Transmission>, cx: &mut Context) {
-        Cancel {
+impl CancelOp {
+    pub(super) fn start(key: Key, tag: Tag, in_flight: Option<Transmission>, cx: &mut OpContext) {
+        CancelOp {
             in_flight,
-            ..Cancel::new(key, tag, cx.now)
+            ..CancelOp::new(key, tag, cx.now)
         }
         .spawn(cx);
     }
 
     /// Cancels an acquire on a new active node, unless that is already in progress.
-    pub(crate) fn replay(key: Key, tag: Tag, cx: &mut Context) {
+    pub(crate) fn replay(key: Key, tag: Tag, cx: &mut OpContext) {
         if cx.router.tag_owner(tag).is_none() {
-            Cancel {
+            CancelOp {
                 is_replay: true,
-                ..Cancel::new(key, tag, cx.now)
+                ..CancelOp::new(key, tag, cx.now)
             }
             .spawn(cx);
         }
     }
 
-    fn new(key: Key, tag: Tag, now: Micros) -> Cancel {
-        Cancel {
+    fn new(key: Key, tag: Tag, now: Micros) -> CancelOp {
+        CancelOp {
             key,
             tag,
             in_flight: None,
@@ -50,13 +50,13 @@ impl Cancel {
         }
     }
 
-    fn spawn(self, cx: &mut Context) {
+    fn spawn(self, cx: &mut OpContext) {
         let mut exchange = cx.new_exchange(None, Opcode::Cancel, Some(&self.key));
         exchange.reserve_tag(self.tag, &mut cx.router);
         cx.start(exchange, self);
     }
 
-    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         let (tag, action) = match self.in_flight.take() {
             Some(acquire) => (
                 acquire.tag,
@@ -69,28 +69,28 @@ impl Cancel {
             ),
         };
         match action {
-            Action::Send(slot) => {
+            Delivery::Send(slot) => {
                 let request = Request::Cancel {
                     key: self.key.as_ref(),
                     tag,
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);
             }
-            Action::Wait => {}
-            Action::Fail(error) => cx.finish(exchange, Err(error)),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => cx.finish(exchange, Err(error)),
         }
     }
 }
 
-impl Operation for Cancel {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for CancelOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
-                cx.finish(exchange, Ok(Outcome::Done));
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                cx.finish(exchange, Ok(CallOutcome::Done));
             }
-            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
-            Input::Reply { request, .. } => {
-                cx.finish(exchange, Ok(Outcome::Done));
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply { request, .. } => {
+                cx.finish(exchange, Ok(CallOutcome::Done));
                 let pool = &cx.router.pool;
                 if !self.is_replay && pool.can_fail_over() {
                     let replay = Replay::Cancel {
@@ -101,8 +101,8 @@ impl Operation for Cancel {
                         .record(replay, &pool[request.connection.slot], cx.now);
                 }
             }
-            Input::Refused(error) => cx.finish(exchange, Err(error)),
-            Input::Abort(_) | Input::Row(_) | Input::Confirmation(_) => {}
+            OpInput::Refused(error) => cx.finish(exchange, Err(error)),
+            OpInput::Abort(_) | OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
     }
 

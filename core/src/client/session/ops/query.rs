@@ -1,13 +1,13 @@
 //! Queries, observations and membership changes. Each attempt is an independent request.
 
-use super::cancel::Cancel;
-use super::release::Release;
+use super::cancel::CancelOp;
+use super::release::ReleaseOp;
 use crate::client::session::errors;
-use crate::client::session::exchange::{Action, Exchange, Trigger};
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::exchange::{Delivery, Exchange, Trigger};
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
-use crate::client::session::types::{CallId, Outcome, Slot};
+use crate::client::session::types::{CallId, CallOutcome, Slot};
 use crate::client::types::{
     DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
 };
@@ -52,7 +52,7 @@ pub(crate) enum QueryKind {
     Members(Option<MemberChange<String>>),
 }
 
-pub(crate) struct Query {
+pub(crate) struct QueryOp {
     kind: QueryKind,
     retry: Retry,
     retry_for: Micros,
@@ -65,8 +65,8 @@ pub(crate) struct Query {
     deadlock: Vec<DeadlockWait>,
 }
 
-impl Query {
-    pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut Context) {
+impl QueryOp {
+    pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut OpContext) {
         let (opcode, key) = match &kind {
             QueryKind::Connect => (Opcode::Hello, None),
             QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),
@@ -80,7 +80,7 @@ impl Query {
             QueryKind::Members(_) => (Opcode::Members, None),
         };
         let exchange = cx.new_exchange(Some(call), opcode, key);
-        let query = Query {
+        let query = QueryOp {
             kind,
             retry: Retry::new(retry, &cx.router.pool),
             retry_for: retry.retry_for,
@@ -93,7 +93,7 @@ impl Query {
         cx.start(exchange, query);
     }
 
-    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut Context) {
+    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut OpContext) {
         self.waiters.clear();
         self.locks.clear();
         self.members.clear();
@@ -101,7 +101,7 @@ impl Query {
         let tag = cx.router.pool.next_tag();
         let encoded_prefix;
         let request = match &self.kind {
-            QueryKind::Connect => return cx.finish(exchange, Ok(Outcome::Done)),
+            QueryKind::Connect => return cx.finish(exchange, Ok(CallOutcome::Done)),
             QueryKind::Inspect { key } => Request::Inspect {
                 key: key.as_ref(),
                 tag: Some(tag),
@@ -150,8 +150,9 @@ impl Query {
         exchange.send(&request, tag, slot, &mut cx.router, cx.now);
     }
 
-    fn finish(&self, outcome: Outcome, exchange: &mut Exchange, cx: &mut Context) {
-        let (QueryKind::ForceRelease { key }, Outcome::Holders(holders)) = (&self.kind, &outcome)
+    fn finish(&self, outcome: CallOutcome, exchange: &mut Exchange, cx: &mut OpContext) {
+        let (QueryKind::ForceRelease { key }, CallOutcome::Holders(holders)) =
+            (&self.kind, &outcome)
         else {
             return cx.finish(exchange, Ok(outcome));
         };
@@ -161,10 +162,10 @@ impl Query {
                 .iter()
                 .zip(cx.split(call, holders.first.len()))
             {
-                Release::by_token(key.clone(), held.token, true, Some(part), cx);
+                ReleaseOp::by_token(key.clone(), held.token, true, Some(part), cx);
             }
         }
-        cx.finish(exchange, Ok(Outcome::Stale));
+        cx.finish(exchange, Ok(CallOutcome::Stale));
     }
 
     fn row_limit(&self) -> usize {
@@ -236,22 +237,22 @@ impl Query {
         }
     }
 
-    fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<Outcome> {
+    fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<CallOutcome> {
         Some(match reply {
-            Reply::Free { waiters, .. } => Outcome::Key(KeyState::Free { waiters: *waiters }),
-            Reply::Held { holder, .. } => Outcome::Key(KeyState::Held(HeldLock {
+            Reply::Free { waiters, .. } => CallOutcome::Key(KeyState::Free { waiters: *waiters }),
+            Reply::Held { holder, .. } => CallOutcome::Key(KeyState::Held(HeldLock {
                 deadlock: std::mem::take(&mut self.deadlock),
                 ..held_lock(holder)
             })),
-            Reply::Waiters { count, .. } => Outcome::Waiters(Waiters {
+            Reply::Waiters { count, .. } => CallOutcome::Waiters(Waiters {
                 count: *count,
                 first: std::mem::take(&mut self.waiters),
             }),
-            Reply::Holders { count, .. } => Outcome::Holders(Holders {
+            Reply::Holders { count, .. } => CallOutcome::Holders(Holders {
                 count: *count,
                 first: std::mem::take(&mut self.locks),
             }),
-            Reply::Observed { leader, .. } => Outcome::Leader(leader.map(|leader| Leader {
+            Reply::Observed { leader, .. } => CallOutcome::Leader(leader.map(|leader| Leader {
                 value_bytes: leader.value.map(ValueRef::decode).unwrap_or_default(),
                 token: leader.token,
                 name: leader.name.decode(),
@@ -263,10 +264,10 @@ impl Query {
                     .last()
                     .filter(|_| full)
                     .map(|last| last.key_bytes.clone());
-                Outcome::Locks(LockPage { locks, next })
+                CallOutcome::Locks(LockPage { locks, next })
             }
-            Reply::Members { .. } => Outcome::Members(std::mem::take(&mut self.members)),
-            Reply::Status(status) => Outcome::Status(Status {
+            Reply::Members { .. } => CallOutcome::Members(std::mem::take(&mut self.members)),
+            Reply::Status(status) => CallOutcome::Status(Status {
                 cluster_id: status.cluster.map(|id| id.to_string()),
                 version: status.server.to_owned(),
                 role: status.role,
@@ -287,10 +288,10 @@ impl Query {
     }
 }
 
-impl Operation for Query {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for QueryOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(trigger) => {
+            OpInput::Trigger(trigger) => {
                 // A target that never gets the request is preempted. Each such failover would
                 // extend the retries, and the role would move back and forth for ever.
                 if matches!(trigger, Trigger::ActiveUnreachable)
@@ -305,26 +306,26 @@ impl Operation for Query {
                     return cx.finish(exchange, Err(error));
                 }
                 match self.retry.handle(trigger, exchange, &mut cx.router, cx.now) {
-                    Action::Send(slot) => self.send(slot, exchange, cx),
-                    Action::Wait => {}
-                    Action::Fail(error) => cx.finish(exchange, Err(error)),
+                    Delivery::Send(slot) => self.send(slot, exchange, cx),
+                    Delivery::Wait => {}
+                    Delivery::Fail(error) => cx.finish(exchange, Err(error)),
                 }
             }
-            Input::Row(row) => self.add_row(row),
-            Input::Reply { reply, current, .. } => {
+            OpInput::Row(row) => self.add_row(row),
+            OpInput::Reply { reply, current, .. } => {
                 // A superseded attempt went to a node that is no longer active.
                 if current && let Some(outcome) = self.outcome(reply, cx.router.pool.peers()) {
                     self.finish(outcome, exchange, cx);
                 }
             }
-            Input::Refused(error) | Input::Abort(error) => {
+            OpInput::Refused(error) | OpInput::Abort(error) => {
                 let pending = exchange.current();
                 cx.finish(exchange, Err(error));
                 if let (QueryKind::Observe { key, .. }, Some(sent)) = (&self.kind, pending) {
-                    Cancel::start(key.clone(), sent.tag, pending, cx);
+                    CancelOp::start(key.clone(), sent.tag, pending, cx);
                 }
             }
-            Input::Confirmation(_) => {}
+            OpInput::Confirmation(_) => {}
         }
     }
 

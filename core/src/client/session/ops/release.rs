@@ -1,16 +1,16 @@
 //! Releases a lock. A release continues in the background if its call is cancelled.
 
-use super::cancel::Cancel;
+use super::cancel::CancelOp;
 use crate::client::log::LogLevel;
 use crate::client::session::connection::Transmission;
 use crate::client::session::errors;
-use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::exchange::{Delivery, Exchange, Trigger};
 use crate::client::session::locks::LockState;
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::replay::{REPLAY_WINDOW, Replay};
 use crate::client::session::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
 use crate::client::session::time::Micros;
-use crate::client::session::types::{CallId, LockId, Outcome, Slot};
+use crate::client::session::types::{CallId, CallOutcome, LockId, Slot};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use std::mem;
@@ -40,7 +40,7 @@ impl ReleaseCause {
     }
 }
 
-pub(crate) struct Release {
+pub(crate) struct ReleaseOp {
     key: Key,
     token: Token,
     cause: ReleaseCause,
@@ -54,23 +54,23 @@ pub(crate) struct Release {
     stale_deadline: Option<Micros>,
 }
 
-impl Release {
+impl ReleaseOp {
     /// Releases a grant that need not belong to a lock of this session.
     pub(crate) fn by_token(
         key: Key,
         token: Token,
         force: bool,
         call: Option<CallId>,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         if call.is_some() {
             cx.lose_own_grant(&key, token);
         }
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
-        Release {
+        ReleaseOp {
             retransmit,
             force,
-            ..Release::new(key, token, cx.now)
+            ..ReleaseOp::new(key, token, cx.now)
         }
         .spawn(call, cx);
     }
@@ -81,42 +81,42 @@ impl Release {
         token: Token,
         force: bool,
         cancel_tag: Option<Tag>,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
-        Release {
+        ReleaseOp {
             cancel_tag,
             cause: ReleaseCause::Replay,
             force,
-            ..Release::new(key, token, cx.now)
+            ..ReleaseOp::new(key, token, cx.now)
         }
         .spawn(None, cx);
     }
 
     /// Releases a lock for a caller. Completes immediately if it is already lost or released.
-    pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut Context) {
+    pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         cx.locks.update(id, |lock| lock.release_called = true);
         match cx.locks.state(id) {
             Some(LockState::Released { was_held }) => {
-                cx.complete(call, Ok(Outcome::confirmed_if(was_held)))
+                cx.complete(call, Ok(CallOutcome::confirmed_if(was_held)))
             }
             Some(LockState::Lost { .. }) | None => {
-                Release::implicit(id, cx);
-                cx.complete(call, Ok(Outcome::Stale));
+                ReleaseOp::implicit(id, cx);
+                cx.complete(call, Ok(CallOutcome::Stale));
             }
-            Some(_) => Release::for_lock(id, ReleaseCause::Lock, Some(call), cx),
+            Some(_) => ReleaseOp::for_lock(id, ReleaseCause::Lock, Some(call), cx),
         }
     }
 
     /// Releases a lock at the end of its scope, unless the body has released or detached it.
-    pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut Context) {
+    pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         let lock = cx.locks.update(id, |lock| {
             (mem::replace(&mut lock.release_called, true), lock.state)
         });
         match lock {
             Some((false, LockState::Held)) => {
-                Release::for_lock(id, ReleaseCause::Scope, Some(call), cx)
+                ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
             }
             Some((false, LockState::Lost { reason, .. })) => {
                 let cause = cx.locks.get(id).and_then(|lock| lock.lost_with);
@@ -124,33 +124,33 @@ impl Release {
                     Some(cause) => Error::lost(reason).with_key(cause.key.decode()),
                     None => Error::lost(reason),
                 };
-                Release::implicit(id, cx);
+                ReleaseOp::implicit(id, cx);
                 cx.complete(call, Err(error));
             }
-            _ => cx.complete(call, Ok(Outcome::Done)),
+            _ => cx.complete(call, Ok(CallOutcome::Done)),
         }
     }
 
     /// Releases a lock in the background if the server may still hold it.
-    pub(crate) fn implicit(id: LockId, cx: &mut Context) {
+    pub(crate) fn implicit(id: LockId, cx: &mut OpContext) {
         let Some(lock) = cx.locks.get(id).filter(|_| !cx.router.pool.is_closed()) else {
             return;
         };
         match lock.state {
             LockState::Held | LockState::ReleaseUnconfirmed => {
-                Release::for_lock(id, ReleaseCause::Lock, None, cx)
+                ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx)
             }
             LockState::Lost {
                 reason,
                 needs_release: true,
             } => {
-                Release {
+                ReleaseOp {
                     retransmit: Retransmit::new(cx.now).fail_if_rejected(),
                     cause: match reason {
                         LostReason::Closed => ReleaseCause::Close,
                         _ => ReleaseCause::Token,
                     },
-                    ..Release::new(lock.key.clone(), lock.token, cx.now)
+                    ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
                 }
                 .spawn(None, cx);
                 let state = LockState::Lost {
@@ -167,17 +167,17 @@ impl Release {
         id: LockId,
         cause: fn(LockId) -> ReleaseCause,
         call: Option<CallId>,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         cx.log_release(id, "released");
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
-            Release {
+            ReleaseOp {
                 cause: cause(id),
                 cancel_tag: lock
                     .cancel_tag
                     .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
-                ..Release::new(lock.key.clone(), lock.token, cx.now)
+                ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
             }
         });
         if let Some(release) = release {
@@ -188,8 +188,8 @@ impl Release {
         }
     }
 
-    fn new(key: Key, token: Token, now: Micros) -> Release {
-        Release {
+    fn new(key: Key, token: Token, now: Micros) -> ReleaseOp {
+        ReleaseOp {
             key,
             token,
             cause: ReleaseCause::Token,
@@ -200,17 +200,17 @@ impl Release {
         }
     }
 
-    fn spawn(self, call: Option<CallId>, cx: &mut Context) {
+    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) {
         let exchange = cx.new_exchange(call, Opcode::Release, Some(&self.key));
         cx.start(exchange, self);
     }
 
-    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         match self
             .retransmit
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
-            Action::Send(slot) => {
+            Delivery::Send(slot) => {
                 let tag = cx.router.pool.next_tag();
                 let request = Request::Release {
                     key: self.key.as_ref(),
@@ -220,8 +220,8 @@ impl Release {
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);
             }
-            Action::Wait => {}
-            Action::Fail(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
         }
     }
 
@@ -230,7 +230,7 @@ impl Release {
         ok: bool,
         request: Transmission,
         exchange: &mut Exchange,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
         if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
@@ -243,7 +243,7 @@ impl Release {
         self.prepare_for_failover(ok, request.connection.slot, cx);
     }
 
-    fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut Context) {
+    fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut OpContext) {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
@@ -256,15 +256,15 @@ impl Release {
             cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
         }
         let result = match self.cause {
-            ReleaseCause::Scope(_) if was_held => Ok(Outcome::Done),
+            ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
             ReleaseCause::Scope(_) => Err(lost()),
-            _ => Ok(Outcome::confirmed_if(was_held)),
+            _ => Ok(CallOutcome::confirmed_if(was_held)),
         };
         cx.finish(exchange, result);
     }
 
     /// Handles the possibility that the answered release, or the grant, was not replicated.
-    fn prepare_for_failover(&self, ok: bool, slot: Slot, cx: &mut Context) {
+    fn prepare_for_failover(&self, ok: bool, slot: Slot, cx: &mut OpContext) {
         if !cx.router.pool.can_fail_over() {
             return;
         }
@@ -283,11 +283,11 @@ impl Release {
             && (is_replay || self.retransmit.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
-            Cancel::replay(self.key.clone(), tag, cx);
+            CancelOp::replay(self.key.clone(), tag, cx);
         }
     }
 
-    fn time_out(&self, exchange: &mut Exchange, cx: &mut Context) {
+    fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
         let pool = &cx.router.pool;
         let error = if self.cause.lock().is_none() && self.retransmit.send_count() == 0 {
             self.retransmit.connection_failed(pool)
@@ -298,7 +298,7 @@ impl Release {
         self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
     }
 
-    fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut Context) {
+    fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut OpContext) {
         if exchange.call.is_none() || self.cause.lock().is_some() {
             cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
         }
@@ -309,34 +309,34 @@ impl Release {
             });
         }
         let result = match self.cause {
-            ReleaseCause::Scope(_) => Ok(Outcome::Done),
+            ReleaseCause::Scope(_) => Ok(CallOutcome::Done),
             _ => Err(error),
         };
         cx.finish(exchange, result);
     }
 }
 
-impl Operation for Release {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for ReleaseOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(_) if self.stale_deadline.is_some() => {
+            OpInput::Trigger(_) if self.stale_deadline.is_some() => {
                 self.complete(false, exchange, cx)
             }
-            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
                 self.time_out(exchange, cx)
             }
-            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
-            Input::Reply { reply, request, .. } => {
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Released { ok: true, .. });
                 self.handle_reply(ok, request, exchange, cx);
             }
-            Input::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
-            Input::Abort(error) => {
+            OpInput::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+            OpInput::Abort(error) => {
                 if let Some(call) = exchange.call.take() {
                     cx.complete(call, Err(error));
                 }
             }
-            Input::Row(_) | Input::Confirmation(_) => {}
+            OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
     }
 

@@ -7,13 +7,13 @@
 //! shows that its timer is not running.
 
 use crate::client::log::LogLevel;
-use crate::client::session::exchange::{Action, Exchange, Trigger};
+use crate::client::session::exchange::{Delivery, Exchange, Trigger};
 use crate::client::session::lease::Lease;
-use crate::client::session::locks::{Lock, LockState};
-use crate::client::session::operation::{Context, Input, Operation};
+use crate::client::session::locks::{LockState, TrackedLock};
+use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retransmit::Retransmit;
 use crate::client::session::time::{MILLISECOND, Micros, SECOND, micros};
-use crate::client::session::types::{AcquireOptions, CallId, LockId, OperationId, Outcome};
+use crate::client::session::types::{AcquireOptions, CallId, CallOutcome, LockId, OperationId};
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
 
@@ -22,7 +22,7 @@ const MIN_INTERVAL: Micros = 25 * MILLISECOND;
 const VERIFY_INTERVAL: Micros = SECOND;
 
 #[derive(Clone, Copy)]
-enum Target {
+enum RenewTarget {
     /// A grant that need not belong to this session.
     Token,
     /// A lock of this session. The renewal is stopped when the lock is lost or released.
@@ -35,47 +35,53 @@ enum Target {
     Verification { lock: LockId, notified: bool },
 }
 
-pub(crate) struct Renew {
+pub(crate) struct RenewOp {
     key: Key,
     token: Token,
     lease: Millis,
     release_after_disconnect: Option<Millis>,
-    target: Target,
+    target: RenewTarget,
     refusal_logged: bool,
     retransmit: Retransmit,
 }
 
-impl Renew {
-    pub(crate) fn by_token(key: Key, token: Token, lease: Millis, call: CallId, cx: &mut Context) {
+impl RenewOp {
+    pub(crate) fn by_token(
+        key: Key,
+        token: Token,
+        lease: Millis,
+        call: CallId,
+        cx: &mut OpContext,
+    ) {
         let retransmit = Retransmit::new(cx.now).fail_if_rejected();
-        Renew {
+        RenewOp {
             key,
             token,
             lease,
             release_after_disconnect: None,
-            target: Target::Token,
+            target: RenewTarget::Token,
             refusal_logged: false,
             retransmit,
         }
         .spawn(Some(call), cx);
     }
 
-    /// Renews a grant and reports the result to `acquire` as an [`Input::Confirmation`].
+    /// Renews a grant and reports the result to `acquire` as an [`OpInput::Confirmation`].
     pub(super) fn confirm(
         key: Key,
         token: Token,
         options: &AcquireOptions,
         acquire: OperationId,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) -> OperationId {
         let lease = options.lease;
         let retransmit = Retransmit::every(interval(lease), cx.now);
-        Renew {
+        RenewOp {
             key,
             token,
             lease,
             release_after_disconnect: options.release_after_disconnect,
-            target: Target::Acquire(acquire),
+            target: RenewTarget::Acquire(acquire),
             refusal_logged: false,
             retransmit,
         }
@@ -87,7 +93,7 @@ impl Renew {
         id: LockId,
         lease: Option<Millis>,
         call: Option<CallId>,
-        cx: &mut Context,
+        cx: &mut OpContext,
     ) {
         cx.check_expiry(id);
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
@@ -99,25 +105,30 @@ impl Renew {
         let lease = lease.unwrap_or(lock.lease.length);
         // Even a longer lease must be confirmed before the current one expires.
         let retransmit = Retransmit::every(interval(lease.min(lock.lease.length)), cx.now);
-        let renew = Renew::new(lock, lease, Target::Lock(id), retransmit);
+        let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), retransmit);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
     }
 
     /// Turns `release_after_disconnect` off for a held lock that is being detached.
-    pub(crate) fn for_detach(id: LockId, cx: &mut Context) {
+    pub(crate) fn for_detach(id: LockId, cx: &mut OpContext) {
         if let Some(lock) = cx.locks.get(id)
             && lock.is_held(cx.now)
             && lock.release_after_disconnect.is_some()
         {
-            let mut renew = Renew::new(lock, Millis(1), Target::Detached, Retransmit::new(cx.now));
+            let mut renew = RenewOp::new(
+                lock,
+                Millis(1),
+                RenewTarget::Detached,
+                Retransmit::new(cx.now),
+            );
             renew.release_after_disconnect = Some(Millis(0));
             renew.spawn(None, cx);
         }
     }
 
     /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
-    pub(crate) fn verify(id: LockId, notified: bool, cx: &mut Context) {
+    pub(crate) fn verify(id: LockId, notified: bool, cx: &mut OpContext) {
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
         };
@@ -126,8 +137,8 @@ impl Renew {
             Some(delay) => interval(delay).min(VERIFY_INTERVAL),
             None => VERIFY_INTERVAL,
         };
-        let target = Target::Verification { lock: id, notified };
-        let renew = Renew::new(lock, Millis(1), target, Retransmit::every(period, cx.now));
+        let target = RenewTarget::Verification { lock: id, notified };
+        let renew = RenewOp::new(lock, Millis(1), target, Retransmit::every(period, cx.now));
         if let Some(previous) = lock.verification {
             cx.terminate(previous, Error::cancelled());
         }
@@ -135,8 +146,13 @@ impl Renew {
         cx.locks.update(id, |lock| lock.verification = verification);
     }
 
-    fn new(lock: &Lock, lease: Millis, target: Target, retransmit: Retransmit) -> Renew {
-        Renew {
+    fn new(
+        lock: &TrackedLock,
+        lease: Millis,
+        target: RenewTarget,
+        retransmit: Retransmit,
+    ) -> RenewOp {
+        RenewOp {
             key: lock.key.clone(),
             token: lock.token,
             lease,
@@ -147,17 +163,17 @@ impl Renew {
         }
     }
 
-    fn spawn(self, call: Option<CallId>, cx: &mut Context) -> OperationId {
+    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) -> OperationId {
         let exchange = cx.new_exchange(call, Opcode::Renew, Some(&self.key));
         cx.start(exchange, self)
     }
 
-    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut Context) {
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         match self
             .retransmit
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
-            Action::Send(slot) => {
+            Delivery::Send(slot) => {
                 let tag = cx.router.pool.next_tag();
                 let request = Request::Renew {
                     key: self.key.as_ref(),
@@ -168,28 +184,35 @@ impl Renew {
                 };
                 exchange.send(&request, tag, slot, &mut cx.router, cx.now);
             }
-            Action::Wait => {}
-            Action::Fail(error) => self.finish(Err(error), exchange, cx),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.finish(Err(error), exchange, cx),
         }
     }
 
     /// `renewed` is `None` if the token is stale.
-    fn handle_reply(&mut self, renewed: Option<Lease>, exchange: &mut Exchange, cx: &mut Context) {
+    fn handle_reply(
+        &mut self,
+        renewed: Option<Lease>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
         match (self.target, renewed) {
-            (Target::Token | Target::Detached, _) => {
-                self.finish(Ok(Outcome::confirmed_if(renewed.is_some())), exchange, cx)
-            }
-            (Target::Lock(id), Some(lease)) => {
-                self.finish(Ok(Outcome::Done), exchange, cx);
+            (RenewTarget::Token | RenewTarget::Detached, _) => self.finish(
+                Ok(CallOutcome::confirmed_if(renewed.is_some())),
+                exchange,
+                cx,
+            ),
+            (RenewTarget::Lock(id), Some(lease)) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
                 cx.locks.update(id, |lock| lock.lease.extend(lease));
                 cx.check_expiry(id);
             }
-            (Target::Lock(id), None) => {
+            (RenewTarget::Lock(id), None) => {
                 self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx);
                 cx.lose_lock(id, LostReason::Taken);
             }
-            (Target::Verification { lock, .. }, _) => {
-                self.finish(Ok(Outcome::Done), exchange, cx);
+            (RenewTarget::Verification { lock, .. }, _) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
                 cx.check_expiry(lock);
                 if renewed.is_some() {
                     // Every disconnect restarts the verification, so this request followed the last.
@@ -199,27 +222,27 @@ impl Renew {
                 }
             }
             // The reply took so long that the caller would get a lock that is already lost.
-            (Target::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
+            (RenewTarget::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
                 self.deliver(Trigger::Ready, exchange, cx)
             }
-            (Target::Acquire(acquire), _) => {
-                self.finish(Ok(Outcome::Done), exchange, cx);
-                cx.dispatch(acquire, Input::Confirmation(renewed));
+            (RenewTarget::Acquire(acquire), _) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
+                cx.dispatch(acquire, OpInput::Confirmation(renewed));
             }
         }
     }
 
-    fn handle_refusal(&mut self, error: Error, exchange: &mut Exchange, cx: &mut Context) {
+    fn handle_refusal(&mut self, error: Error, exchange: &mut Exchange, cx: &mut OpContext) {
         let code = ErrorCode::Denied;
         let denied = *error.kind() == ErrorKind::Refused { code };
-        let is_disconnected = |lock: &Lock| lock.disconnected_at.is_some();
+        let is_disconnected = |lock: &TrackedLock| lock.disconnected_at.is_some();
         match self.target {
             // The user has lost its permission, so the notification is all there will be.
-            Target::Verification { lock, notified } if denied && notified => {
+            RenewTarget::Verification { lock, notified } if denied && notified => {
                 self.finish(Err(error), exchange, cx);
                 cx.lose_lock(lock, LostReason::Taken);
             }
-            Target::Verification { lock, .. } => {
+            RenewTarget::Verification { lock, .. } => {
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
@@ -236,8 +259,13 @@ impl Renew {
         }
     }
 
-    fn finish(&self, result: Result<Outcome, Error>, exchange: &mut Exchange, cx: &mut Context) {
-        if let Target::Lock(id) | Target::Verification { lock: id, .. } = self.target {
+    fn finish(
+        &self,
+        result: Result<CallOutcome, Error>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        if let RenewTarget::Lock(id) | RenewTarget::Verification { lock: id, .. } = self.target {
             cx.locks.update(id, |lock| {
                 lock.renewals.remove(&exchange.id);
                 lock.verification.take_if(|id| *id == exchange.id);
@@ -247,27 +275,27 @@ impl Renew {
     }
 }
 
-impl Operation for Renew {
-    fn handle(&mut self, input: Input<'_>, exchange: &mut Exchange, cx: &mut Context) {
+impl Operation for RenewOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            Input::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
                 let error = self.retransmit.connection_failed(&cx.router.pool);
-                if let Target::Detached = self.target {
+                if let RenewTarget::Detached = self.target {
                     let message = format!("cannot turn off release_after_disconnect: {error}");
                     cx.log(LogLevel::Warn, "detach_failed", &self.key, message);
                 }
                 self.finish(Err(error), exchange, cx);
             }
-            Input::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
             // The lock does not exist yet, so the disconnect did not start its verification.
-            Input::Reply { request, .. }
-                if matches!(self.target, Target::Acquire(_))
+            OpInput::Reply { request, .. }
+                if matches!(self.target, RenewTarget::Acquire(_))
                     && self.release_after_disconnect.is_some()
                     && cx.router.pool.predates_disconnect(request.tag) =>
             {
                 self.deliver(Trigger::Ready, exchange, cx)
             }
-            Input::Reply { reply, request, .. } => {
+            OpInput::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Renewed { ok: true, .. });
                 let lease = Lease {
                     start: request.sent_at,
@@ -275,10 +303,10 @@ impl Operation for Renew {
                 };
                 self.handle_reply(ok.then_some(lease), exchange, cx);
             }
-            Input::Refused(error) => self.handle_refusal(error, exchange, cx),
-            Input::Abort(_) if matches!(self.target, Target::Detached) => {}
-            Input::Abort(error) => self.finish(Err(error), exchange, cx),
-            Input::Row(_) | Input::Confirmation(_) => {}
+            OpInput::Refused(error) => self.handle_refusal(error, exchange, cx),
+            OpInput::Abort(_) if matches!(self.target, RenewTarget::Detached) => {}
+            OpInput::Abort(error) => self.finish(Err(error), exchange, cx),
+            OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
     }
 

@@ -30,7 +30,10 @@ fn try_acquire_reports_not_acquired() {
     let (index, line) = h.all_lines().pop().expect("sent");
     assert_eq!(line, "A k 30 - #1");
     h.reply(index, "T k #1");
-    assert!(matches!(h.result(call), Some(Ok(Outcome::NotAcquired(_)))));
+    assert!(matches!(
+        h.result(call),
+        Some(Ok(CallOutcome::NotAcquired(_)))
+    ));
     h.advance(20 * SECOND);
     let all = h.all_lines();
     assert!(all.iter().all(|(_, line)| line.starts_with('P')), "{all:?}");
@@ -469,7 +472,7 @@ fn queries_decode_replies() {
         index,
         &format!("I k held 5 1.5 2 me%20too 10.0.0.1:5 age=3 {}", tag(&line)),
     );
-    let Some(Ok(Outcome::Key(state))) = h.result(call) else {
+    let Some(Ok(CallOutcome::Key(state))) = h.result(call) else {
         panic!("no state");
     };
     let KeyState::Held(held) = state else {
@@ -482,7 +485,7 @@ fn queries_decode_replies() {
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(index, &format!("w k 1 3.25 - 10.0.0.2:7 {}", tag(&line)));
     h.reply(index, &format!("W k 9 {}", tag(&line)));
-    let Some(Ok(Outcome::Waiters(waiters))) = h.result(call) else {
+    let Some(Ok(CallOutcome::Waiters(waiters))) = h.result(call) else {
         panic!("no waiters");
     };
     assert_eq!((waiters.count, waiters.first.len()), (9, 1));
@@ -499,7 +502,7 @@ fn queries_decode_replies() {
         &format!("l k 5 1 0 - 10.0.0.1:5 age=3 {}", tag(&line)),
     );
     h.reply(index, &format!("L - 1 {}", tag(&line)));
-    let Some(Ok(Outcome::Locks(page))) = h.result(call) else {
+    let Some(Ok(CallOutcome::Locks(page))) = h.result(call) else {
         panic!("no page");
     };
     assert_eq!(page.next.as_deref(), Some(&b"k"[..]));
@@ -511,7 +514,7 @@ fn queries_decode_replies() {
         index,
         "S role=active node=a:1 active=a:1 term=3 held=1 waiting=2 connections=3 standbys=- server=0.1.0",
     );
-    let Some(Ok(Outcome::Status(status))) = h.result(call) else {
+    let Some(Ok(CallOutcome::Status(status))) = h.result(call) else {
         panic!("no status");
     };
     assert_eq!((status.term, status.held), (3, 1));

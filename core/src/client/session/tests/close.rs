@@ -25,12 +25,12 @@ fn close_fails_calls_and_releases_locks() {
         };
         h.reply(index, &reply);
     }
-    assert_eq!(h.result(closing), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
     assert!(h.finished && h.sockets.is_empty());
     assert_eq!(h.session.poll_timeout(), None);
     // The lock handle remains usable.
     let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
     let call = h.submit(Command::RenewLock {
         lock: grant.lock,
         lease: None,
@@ -38,7 +38,7 @@ fn close_fails_calls_and_releases_locks() {
     assert_eq!(h.error(call), ErrorKind::Closed);
     h.session.drop_lock(grant.lock, h.now);
     let again = h.submit(Command::Close);
-    assert_eq!(h.result(again), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(again), Some(Ok(CallOutcome::Done)));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn close_times_out() {
     h.advance(SECOND - 1);
     assert_eq!(h.result(closing), None);
     h.advance(1);
-    assert_eq!(h.result(closing), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
     assert!(h.finished);
 }
 
@@ -77,7 +77,7 @@ fn close_before_connect_is_immediate() {
     let call = h.acquire("k", Wait::Forever);
     let closing = h.submit(Command::Close);
     assert_eq!(h.error(call), ErrorKind::Closed);
-    assert_eq!(h.result(closing), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
     assert!(h.finished && h.sockets.is_empty());
 }
 

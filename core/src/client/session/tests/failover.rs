@@ -315,7 +315,7 @@ fn failover_resends_pending_requests() {
     h.reply(1, "A k 200 #1.1");
     assert_eq!(h.grant(waiting).token, token(200));
     h.reply(1, &format!("R h stale {}", tag(&lines[1])));
-    assert_eq!(h.result(releasing), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(releasing), Some(Ok(CallOutcome::Confirmed)));
     // The old node resumes. Its grants are released unless the token is in use.
     h.reply(0, "A k 150 #1");
     let (_, line) = h.all_lines().pop().expect("a release");

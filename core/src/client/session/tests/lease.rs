@@ -168,7 +168,7 @@ fn renewal_never_shortens_lease() {
     assert!(line.starts_with("K k 100 8 #"), "{line}");
     h.advance(100 * MS);
     h.reply(index, &format!("K k ok {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     assert_eq!(h.status(lock).remaining, 7_900 * MS);
     let call = h.submit(Command::RenewLock {
         lock,
@@ -176,7 +176,7 @@ fn renewal_never_shortens_lease() {
     });
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("K k ok {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     let status = h.status(lock);
     assert_eq!((status.remaining, status.lease), (7_900 * MS, 8 * SECOND));
     h.submit(Command::RenewLock {
@@ -232,7 +232,7 @@ fn loss_is_reported_before_expiry() {
     );
     // The lock is still released, so that waiters need not wait for expiry.
     let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
     let (index, line) = h.all_lines().pop().expect("in the background");
     assert!(line.starts_with("R k 100 #"), "{line}");
     h.reply(index, &format!("R k ok {}", tag(&line)));
@@ -297,7 +297,7 @@ fn renewal_is_resent_on_disconnect() {
     let (other, again) = h.all_lines().pop().expect("no delay");
     assert_ne!(other, index);
     h.reply(other, &format!("K k ok {}", tag(&again)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn short_renewal_does_not_delay_keep_alive() {
         let call = h.submit(renew);
         let (index, line) = h.all_lines().pop().expect("a renewal");
         h.reply(index, &format!("K k ok {}", tag(&line)));
-        assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+        assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     }
     assert_eq!(h.lost, []);
     assert!(h.status(lock).held);

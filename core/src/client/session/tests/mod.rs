@@ -35,7 +35,7 @@ struct Harness {
     session: Session,
     now: Micros,
     sockets: BTreeMap<Slot, Socket>,
-    results: BTreeMap<CallId, Option<Result<Outcome, Error>>>,
+    results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
     lost: Vec<(LockId, LostReason)>,
     /// The time and slot of each connection attempt.
     dials: Vec<(Micros, Slot)>,
@@ -71,7 +71,7 @@ impl Harness {
         Harness::with(servers, |_| {})
     }
 
-    fn with(servers: &[&str], configure: impl FnOnce(&mut Config)) -> Harness {
+    fn with(servers: &[&str], configure: impl FnOnce(&mut SessionConfig)) -> Harness {
         let mut config = default_config(servers);
         configure(&mut config);
         let now = 1_000 * SECOND;
@@ -108,7 +108,7 @@ impl Harness {
     fn pump(&mut self) {
         while let Some(event) = self.session.poll_event() {
             match event {
-                Event::Connect {
+                ClientEvent::Connect {
                     connection,
                     address,
                     ..
@@ -123,18 +123,18 @@ impl Harness {
                     let previous = self.sockets.insert(connection.slot, socket);
                     assert!(previous.is_none(), "previous socket was not closed");
                 }
-                Event::Close { connection, reset } => {
+                ClientEvent::Close { connection, reset } => {
                     self.resets += u32::from(reset);
                     let closed = self.sockets.remove(&connection.slot);
                     assert_eq!(closed.map(|socket| socket.id), Some(connection));
                 }
-                Event::Completed { call, result } => {
+                ClientEvent::Completed { call, result } => {
                     let previous = self.results.insert(call, Some(result));
                     assert!(previous.is_none(), "completed twice");
                 }
-                Event::Lost { lock, reason } => self.lost.push((lock, reason)),
-                Event::Log(record) => self.logs.push(record),
-                Event::Finished => self.finished = true,
+                ClientEvent::Lost { lock, reason } => self.lost.push((lock, reason)),
+                ClientEvent::Log(record) => self.logs.push(record),
+                ClientEvent::Finished => self.finished = true,
             }
         }
         for socket in self.sockets.values_mut() {
@@ -251,14 +251,14 @@ impl Harness {
     }
 
     /// Takes the result of a call if it has completed.
-    fn result(&mut self, call: CallId) -> Option<Result<Outcome, Error>> {
+    fn result(&mut self, call: CallId) -> Option<Result<CallOutcome, Error>> {
         self.results.get_mut(&call)?.take()
     }
 
     #[track_caller]
     fn grant(&mut self, call: CallId) -> Grant {
         match self.result(call) {
-            Some(Ok(Outcome::Acquired { lock, token, .. })) => Grant { lock, token },
+            Some(Ok(CallOutcome::Acquired { lock, token, .. })) => Grant { lock, token },
             other => panic!("expected a lock, got {other:?}"),
         }
     }
@@ -296,9 +296,9 @@ impl Harness {
     }
 }
 
-fn default_config(servers: &[&str]) -> Config {
+fn default_config(servers: &[&str]) -> SessionConfig {
     let parse = |text: &&str| Address::parse(text).expect("an address");
-    Config {
+    SessionConfig {
         id: ClientId([7; 16]),
         name: b"me".to_vec(),
         secret: None,

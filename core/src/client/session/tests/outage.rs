@@ -70,7 +70,7 @@ fn release_survives_two_restarts() {
         let down =
             |now| now < begin + 50 * MS || (begin + 2_600 * MS..begin + 3_350 * MS).contains(&now);
         serve(&mut h, |now| !down(now), begin + 6 * SECOND);
-        failed += usize::from(h.result(call) != Some(Ok(Outcome::Confirmed)));
+        failed += usize::from(h.result(call) != Some(Ok(CallOutcome::Confirmed)));
     }
     assert_eq!(failed, 0, "failed releases out of 50");
 }
@@ -94,7 +94,11 @@ fn waiting_call_finds_starting_server() {
             let call = h.submit(Command::Connect);
             serve(&mut h, |now| now >= up_at, up_at + delay * MS);
             let result = h.result(call);
-            assert_eq!(result, Some(Ok(Outcome::Done)), "{outage} ms, seed {seed}");
+            assert_eq!(
+                result,
+                Some(Ok(CallOutcome::Done)),
+                "{outage} ms, seed {seed}"
+            );
         }
     }
 }

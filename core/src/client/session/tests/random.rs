@@ -64,7 +64,7 @@ impl Simulation {
     fn new(seed: u64) -> Simulation {
         let now = 50 * SECOND;
         let session = |nth: usize| {
-            let config = Config {
+            let config = SessionConfig {
                 id: ClientId([nth as u8; 16]),
                 connect_timeout: Duration::from_secs(1),
                 retry_for: Duration::from_secs(nth as u64),
@@ -225,23 +225,23 @@ impl Simulation {
     fn pump(&mut self, client: usize) {
         while let Some(event) = self.sessions[client].poll_event() {
             match event {
-                Event::Connect { connection, .. } => {
+                ClientEvent::Connect { connection, .. } => {
                     let at = self.now + (1 + self.rng.below(5)) * MS;
                     self.connecting.push((at, client, connection));
                 }
-                Event::Close { connection, .. } => {
+                ClientEvent::Close { connection, .. } => {
                     for path in &mut self.paths {
                         if path.client == client && path.id == connection {
                             path.client_closed = true;
                         }
                     }
                 }
-                Event::Completed { call, result } => self.complete(client, call, result),
-                Event::Lost { lock, .. } => {
+                ClientEvent::Completed { call, result } => self.complete(client, call, result),
+                ClientEvent::Lost { lock, .. } => {
                     assert!(!self.lost.contains(&(client, lock)), "duplicate loss event");
                     self.lost.push((client, lock));
                 }
-                Event::Log(_) | Event::Finished => {}
+                ClientEvent::Log(_) | ClientEvent::Finished => {}
             }
         }
         for path in self
@@ -257,11 +257,11 @@ impl Simulation {
         }
     }
 
-    fn complete(&mut self, client: usize, call: CallId, result: Result<Outcome, Error>) {
+    fn complete(&mut self, client: usize, call: CallId, result: Result<CallOutcome, Error>) {
         assert!(self.calls[client].remove(&call), "completed twice");
         self.acquires[client].retain(|other| *other != call);
         self.deadlines.remove(&(client, call));
-        if let Ok(Outcome::Acquired {
+        if let Ok(CallOutcome::Acquired {
             lock,
             key: held,
             token,

@@ -35,7 +35,7 @@ fn retransmits_until_timeout() {
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn follows_failover() {
     h.reply(1, "N b:1");
     let again = h.line(1);
     h.reply(1, &format!("R k ok {}", tag(&again)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn stale_after_retransmission_is_success() {
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
     assert_eq!(h.lost, [], "no separate loss event");
 
     let grant = h.hold("k", 60_000, false);
@@ -130,16 +130,16 @@ fn stale_after_retransmission_is_success() {
     h.advance(200 * MS);
     let (index, line) = h.all_lines().pop().expect("a retransmission");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
     assert!(h.session.cx.router.is_empty());
 }
 
 #[test]
 fn stale_waits_for_later_transmission() {
     for (second, outcome) in [
-        (Some("stale"), Outcome::Stale),
-        (Some("ok"), Outcome::Confirmed),
-        (None, Outcome::Confirmed),
+        (Some("stale"), CallOutcome::Stale),
+        (Some("ok"), CallOutcome::Confirmed),
+        (None, CallOutcome::Confirmed),
     ] {
         let mut h = Harness::connected(&["a:1"]);
         let grant = h.hold("k", 60_000, false);
@@ -192,7 +192,7 @@ fn stale_after_redirect_or_unavailable_is_stale() {
         });
         let (index, line) = resent.expect("a retransmission");
         h.reply(index, &format!("R k stale {}", tag(&line)));
-        assert_eq!(h.result(call), Some(Ok(Outcome::Stale)), "{reply}");
+        assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)), "{reply}");
     }
 }
 
@@ -269,7 +269,7 @@ fn replays_after_disconnect() {
     let call = release(&mut h, grant.lock);
     let line = h.line(0);
     h.reply(0, &format!("R k ok {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
     h.advance(SECOND);
     h.all_lines();
     h.disconnect(0);
@@ -322,7 +322,7 @@ fn releases_by_token() {
     });
     let (index, line) = h.all_lines().pop().expect("sent");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
 
 fn submit_by_token(h: &mut Harness, renew: bool) -> CallId {
@@ -420,7 +420,7 @@ fn stale_after_unsent_release_is_stale() {
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn stale_after_refused_release_is_stale() {
     let call = release(&mut h, grant.lock);
     let (index, line) = h.all_lines().pop().expect("a release");
     h.reply(index, &format!("R k stale {}", tag(&line)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn release_in_body_suppresses_loss() {
     h.advance(SECOND);
     h.submit(Command::ReleaseLock { lock });
     let call = h.submit(Command::FinishLock { lock });
-    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn unconfirmed_release_only_logs() {
     let lock = h.hold("k", 1_000, false).lock;
     let call = h.submit(Command::FinishLock { lock });
     h.advance(6 * SECOND);
-    assert_eq!(h.result(call), Some(Ok(Outcome::Done)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
     assert!(h.logs.iter().any(|record| record.event == "release_failed"));
 }
 
@@ -52,5 +52,5 @@ fn forced_release_retries_same_token() {
             .all(|(_, line)| line.starts_with("R k 7 force=1"))
     );
     h.reply(lines[1].0, &format!("R k ok {}", tag(&lines[1].1)));
-    assert_eq!(h.result(call), Some(Ok(Outcome::Confirmed)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }

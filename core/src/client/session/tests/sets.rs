@@ -88,7 +88,7 @@ fn release_waits_for_every_key() {
     h.respond("R a 1", "R a ok");
     assert_eq!(h.result(release), None);
     h.respond("R b 2", "R b stale");
-    assert_eq!(h.result(release), Some(Ok(Outcome::Stale)));
+    assert_eq!(h.result(release), Some(Ok(CallOutcome::Stale)));
 }
 
 #[test]
