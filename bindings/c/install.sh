@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds and installs the header, the shared and static libraries, and the pkg-config, CMake and
-# valgrind files. On Windows, run it in Git Bash with the MSVC toolchain.
+# Builds and installs the header, the shared and static libraries, the guides, and the pkg-config,
+# CMake and valgrind files. On Windows, run it in Git Bash with the MSVC toolchain.
 #
 # PREFIX            installation prefix (default: /usr/local)
 # LIBDIR            library directory (default: $PREFIX/lib)
@@ -60,6 +60,12 @@ Windows | MINGW* | MSYS*)
     install -m 644 "$here/fairlock.supp" "$destdir$prefix/share/fairlock/fairlock.supp"
     ;;
 esac
+
+# The header refers to these.
+(cd "$here/../.." && find docs examples/c -type f) | while read -r file; do
+    install -d "$destdir$prefix/share/doc/libfairlock/${file%/*}"
+    install -m 644 "$here/../../$file" "$destdir$prefix/share/doc/libfairlock/$file"
+done
 
 configure() { # file, directory under LIBDIR, replacement for the prefix
     sed -e "s|@PREFIX@|$prefix|" -e "s|@LIBDIR@|$libdir|" -e "s|@INCLUDEDIR@|$includedir|" \

@@ -2,8 +2,8 @@
 /// <reference lib="esnext.disposable" />
 
 // Durations are in milliseconds, and fractions are rounded up. In results, `key` and `value` are
-// text, with U+FFFD in place of invalid UTF-8; `keyBytes` and `valueBytes` are exact. docs/ refers
-// to the directory in the fairlock source tree.
+// text, with U+FFFD in place of invalid UTF-8; `keyBytes` and `valueBytes` are exact. The package
+// has its docs/ directory next to this file.
 
 /** A lock key of 1 to 512 bytes. A string and its UTF-8 encoding are the same key. */
 export type Key = string | Uint8Array

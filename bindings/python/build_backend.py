@@ -1,4 +1,4 @@
-"""A PEP 517 backend that wraps maturin's, to bundle the server with the extension module.
+"""A PEP 517 backend that wraps maturin's, to add the server and the guides to the wheel.
 
 FAIRLOCK_PROFILE selects the Cargo profile (default: release).
 """
@@ -37,6 +37,7 @@ def bundled_server():
     (DATA / "scripts").mkdir(parents=True, exist_ok=True)
     try:
         shutil.copy(next(filter(None, executables)), DATA / "scripts")
+        shutil.copytree(WORKSPACE / "docs", DATA / "platlib/fairlock/docs", dirs_exist_ok=True)
         yield
     finally:
         shutil.rmtree(DATA)
@@ -60,6 +61,7 @@ def build_editable(wheel_directory, config_settings=None, metadata_directory=Non
 def workspace_sources():
     """Yield the sources of all members, because Cargo.lock is valid only with all of them."""
     yield from (WORKSPACE / "Cargo.toml", WORKSPACE / "Cargo.lock")
+    yield from filter(Path.is_file, WORKSPACE.glob("docs/**/*"))
     for crate in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]:
         directory = Path(crate["manifest_path"]).parent
         yield from (Path(target["src_path"]) for target in crate["targets"])

@@ -1,4 +1,4 @@
-"""Checks the relative links of all Markdown files, and builds the book."""
+"""Checks the links of all Markdown files and API references, and builds the book."""
 
 import re
 import subprocess
@@ -42,6 +42,45 @@ def test_links(page):
     assert not broken
 
 
+@pytest.mark.parametrize("page", ["core", "server", "bindings/python", "bindings/node"])
+def test_published_readme_has_no_relative_links(page):
+    """A registry shows the README without the files around it."""
+    urls = map(urlsplit, links(ROOT / page / "README.md"))
+    assert [url.path for url in urls if url.path and not url.scheme] == []
+
+
+def test_c_readme_links_to_packaged_files():
+    packaged = ("#", "http", "include/", "../../docs/", "../../examples/c")
+    urls = links(ROOT / "bindings/c/README.md")
+    assert [url for url in urls if not url.startswith(packaged)] == []
+
+
+def test_packaged_guides_link_only_to_each_other():
+    for page in ROOT.glob("docs/**/*.md"):
+        for url in map(urlsplit, links(page)):
+            assert url.scheme or (page.parent / url.path).resolve().is_relative_to(ROOT / "docs")
+
+
+def test_cited_pages_and_sections_exist():
+    """API documentation cites `"Section" in docs/page.md`, or `docs/page.md, "Section"`."""
+    command = ["git", "grep", "-l", "docs/", "--", "core", "server", "bindings"]
+    citation = re.compile(
+        r'((?:"[A-Z][^"]*",? (?:and |under |in ))*)`?(docs/[\w/-]+\.md)`?(, "[A-Z][^"]*")?'
+    )
+    broken, sections = [], 0
+    for source in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+        text = re.sub(r"\s*\n\s*(//[/!]?|\*|#)? *", " ", (ROOT / source).read_text())
+        for before, page, after in citation.findall(text):
+            if not (ROOT / page).is_file():
+                broken.append((source, page))
+                continue
+            for section in re.findall(r'"([^"]+)"', before + after):
+                sections += 1
+                if not resolves(ROOT / page, "#" + section.lower().replace(" ", "-")):
+                    broken.append((source, page, section))
+    assert sections and not broken
+
+
 def test_summary_lists_every_page():
     pages = {path.relative_to(ROOT / "docs").as_posix() for path in ROOT.glob("docs/**/*.md")}
     assert set(links(ROOT / "docs/SUMMARY.md")) == pages - {"SUMMARY.md"}
@@ -56,6 +95,13 @@ def test_book_builds(tmp_path):
     names = ['id="AsyncLock.token"', "Client.html", "struct.Server.html", "fairlock_acquire"]
     for reference, name in zip(references, names, strict=True):
         assert name in (tmp_path / reference).read_text()
+    for language in ("python", "node", "rust"):
+        cited = {
+            page.parent / target
+            for page in tmp_path.glob(f"api/{language}/**/*.html")
+            for target in re.findall(r'href="([^"]+)">docs/', page.read_text())
+        }
+        assert cited and all(target.is_file() for target in cited), language
 
 
 def test_architecture_paths_exist():

@@ -59,7 +59,7 @@ def test_build_context(tmp_path):
         assert not in_context(excluded, rules), excluded
     files = succeed("git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard").splitlines()
     for file in files:
-        if in_context(file, rules) and (ROOT / file).exists():
+        if in_context(file, rules) and (ROOT / file).is_file():
             (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / file, tmp_path / file)
     # The context must contain the workspace, its lock file and all included files.

@@ -84,6 +84,13 @@ def test_licenses(dist):
             assert sizes.get("THIRD-PARTY-LICENSES", 0) > sizes["LICENSE-APACHE"], archive
 
 
+def test_packages_have_the_guides_that_they_cite(dist):
+    crate = f"fairlock-{VERSION}.crate"
+    for pattern in (ARCHIVE, "libfairlock-*", WHEEL, SDIST, NPM_ROOT, crate):
+        for archive in dist.glob(pattern):
+            assert "semantics.md" in members(archive), archive
+
+
 @linux
 @pytest.mark.skipif(os.environ.get("FAIRLOCK_PROFILE") == "dev", reason="needs a release build")
 def test_library_sizes(dist):

@@ -16,6 +16,8 @@
  * network partition can grant the same key. See `fairlock_fence`, and "Failures" in
  * docs/semantics.md.
  *
+ * Paths that start with docs/ or examples/ are installed in PREFIX/share/doc/libfairlock.
+ *
  * The following contract applies unless a function documents otherwise.
  *
  * Arguments

@@ -23,6 +23,7 @@ const write = (name, text) => fs.writeFileSync(path.join(stage, name), `${text}\
 // The source manifest omits the platform packages, so that a clone installs without a registry.
 function rootPackage() {
   for (const name of ['README.md', ...files]) if (name !== 'build') copy(source(name))
+  copy(source('../../docs'))
   const names = fs.readFileSync(source('lib/native.js'), 'utf8').match(/@fairlock\/[\w-]+/g)
   const optionalDependencies = Object.fromEntries(names.map((name) => [name, manifest.version]))
   return { ...manifest, optionalDependencies }

@@ -5,7 +5,7 @@
         write_order(lock.token)
 
 `AsyncClient` is the asyncio equivalent, and `Server` is an embedded server for tests. All durations
-are seconds or `timedelta` objects.
+are seconds or `timedelta` objects. Pages such as docs/semantics.md are in this package's directory.
 """
 
 from typing import TYPE_CHECKING
