@@ -42,7 +42,8 @@ libs=("-L$prefix/lib" -lfairlock)
 
 installed_files() {
     ls -L "$prefix"/lib/{libfairlock.{a,so,"so.$version"},"$soname"} "$prefix/include/fairlock.h"
-    grep -oE '\b(docs|examples)/[a-z_/]+\.(md|c)' include/fairlock.h | (cd "$prefix/share/doc/libfairlock" && xargs ls)
+    grep -oE '\b(docs|examples)/[a-z_/]+\.(md|c)' include/fairlock.h |
+        (cd "$prefix/share/doc/libfairlock" && xargs ls)
     grep -x "Version: $version" "$prefix/lib/pkgconfig/fairlock.pc"
     readelf -d "$prefix/lib/libfairlock.so" | grep "SONAME.*\[$soname\]"
 }

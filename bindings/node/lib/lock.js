@@ -31,7 +31,7 @@ class Lock {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
     this.#clientState = clientState
     this.#handle = grant.shift()
-    // The batch that delivered the grant may also have aborted the signal, if that is a `lostSignal`.
+    // The batch that delivered the grant may also have aborted the signal, if it is a `lostSignal`.
     if (acquireSignal?.aborted) native().lockDiscard(this.#handle)
     throwIfAborted(acquireSignal)
     this.#keysAndTokens = grant
@@ -128,7 +128,7 @@ class Lock {
     await this.#runRelease((id) => native().lockFinish(id, this.#handle))
   }
 
-  /** Runs a release, and resolves with whether the lock was held. See `CallValue` in src/queue.rs. */
+  /** Resolves with whether the lock was held. See `CallValue` in src/queue.rs. */
   #runRelease(start) {
     if (this.#released) return Promise.resolve(true)
     return call(start, undefined, (result) => {

@@ -359,7 +359,8 @@ impl Pool {
             ClusterVerdict::Wait => format!("the server has joined cluster {id}"),
             _ => format!("the server belongs to another cluster, with the ID {id}"),
         };
-        let is_repeated = matches!(self[slot].failure(), Some(AttemptError::WrongCluster(last)) if *last == reason);
+        let last = self[slot].failure();
+        let is_repeated = matches!(last, Some(AttemptError::WrongCluster(last)) if *last == reason);
         if !is_repeated && verdict != ClusterVerdict::Wait {
             let address = self[slot].address.clone();
             self.log(LogLevel::Warn, "cluster_mismatch", &address, &reason);

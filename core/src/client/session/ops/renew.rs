@@ -2,9 +2,9 @@
 //! turns `release_after_disconnect` off when a lock is detached.
 //!
 //! A *verification* checks that the active node still has a grant, by renewing it for the shortest
-//! lease. A renewal never shortens a lease, so this one changes nothing, and unlike an inspection it
-//! needs no further permission. It also enables `release_after_disconnect` on a new active node, and
-//! shows that its timer is not running.
+//! lease. A renewal never shortens a lease, so this one changes nothing, and unlike an inspection
+//! it needs no further permission. It also enables `release_after_disconnect` on a new active node,
+//! and shows that its timer is not running.
 
 use crate::client::log::LogLevel;
 use crate::client::session::exchange::{Delivery, Exchange, Trigger};
@@ -215,7 +215,7 @@ impl RenewOp {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
                 cx.check_expiry(lock);
                 if renewed.is_some() {
-                    // Every disconnect restarts the verification, so this request followed the last.
+                    // Every disconnect restarts the verification, so this request is more recent.
                     cx.locks.update(lock, |lock| lock.disconnected_at = None);
                 } else {
                     cx.lose_lock(lock, LostReason::Taken);
