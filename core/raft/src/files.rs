@@ -146,6 +146,7 @@ impl Files {
         // A file without frames would look truncated.
         let mut frames = Vec::from_iter(records.iter().map(slice::from_ref));
         frames.resize(frames.len().max(1), &[]);
+        // The file gets its name only after the fsync, so every frame can vouch for all of them.
         let synced = first + frames.len() as u64 - 1;
         self.write(name, || {
             let temporary = temporary(name);
@@ -160,6 +161,7 @@ impl Files {
             }
             file.sync()?;
             self.disk.rename(&temporary, name)?;
+            // Otherwise power loss could restore the old file after appends to the new one.
             self.disk.sync_directory()?;
             Ok((file, synced))
         })
@@ -268,10 +270,13 @@ fn parse<T: DeserializeOwned>(
     while let Some((position, records, next)) = split_frame(rest)
         && last.is_none_or(|last| position.number == last + 1)
     {
+        // The checksum is valid, so records that cannot be decoded are never a torn write.
         let records: Vec<T> = decode(records).map_err(|_| damaged_at(name, bytes, rest.len()))?;
         records.into_iter().for_each(&mut visit);
         (last, synced, rest) = (Some(position.number), synced.max(position.synced), next);
     }
+    // An invalid frame has no reliable length, so every offset is searched for a later frame. If
+    // one shows that the invalid frame had been fsynced, this is damage and not a torn write.
     let mut later = (0..rest.len()).filter_map(|offset| split_frame(&rest[offset..]));
     match last {
         Some(last) if last >= synced && later.all(|(position, ..)| last >= position.synced) => {

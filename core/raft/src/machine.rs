@@ -2,7 +2,7 @@
 //!
 //! A compaction folds these on another thread, so its duration delays no commit or heartbeat.
 
-use crate::api::{Event, History, Host, Payload};
+use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
 use crate::storage::{Recovered, write_snapshot};
 use crate::types::{
@@ -28,7 +28,7 @@ const CATCH_UP_MIN_FACTOR: usize = 8;
 const CATCH_UP_SNAPSHOT_FACTOR: usize = 2;
 
 #[derive(Default)]
-struct State {
+struct AppliedState {
     applied: SnapshotMeta,
     /// The index of the last `Begin`. Snapshots include it, so that all members ignore the same
     /// proposals.
@@ -48,7 +48,7 @@ struct State {
     undelivered: Option<BTreeMap<u64, Payload>>,
 }
 
-impl State {
+impl AppliedState {
     fn new(recovered: Recovered) -> Self {
         let mut state = Self::default();
         if let Some((time, snapshot)) = recovered.snapshot {
@@ -129,7 +129,7 @@ pub(crate) fn replay(
     recovered: Recovered,
     entries: impl Iterator<Item = Entry>,
 ) -> (SnapshotMeta, History) {
-    let mut state = State::new(recovered);
+    let mut state = AppliedState::new(recovered);
     for entry in entries {
         // The log can overlap the snapshot, or predate one that the leader has sent.
         let last = state.applied.last_log_id;
@@ -142,7 +142,7 @@ pub(crate) fn replay(
 
 #[derive(Clone)]
 pub(crate) struct Machine {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<AppliedState>>,
     /// Locked while a snapshot is stored, because a compaction can race with an installation.
     files: Arc<tokio::sync::Mutex<Arc<Files>>>,
     host: Arc<dyn Host>,
@@ -151,19 +151,19 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(files: Arc<Files>, recovered: Recovered, host: Arc<dyn Host>) -> Self {
         Self {
-            state: Arc::new(State::new(recovered).into()),
+            state: Arc::new(AppliedState::new(recovered).into()),
             files: Arc::new(files.into()),
             host,
         }
     }
 
-    /// Returns the event that brings the application up to date.
-    pub(crate) fn take_update(&self) -> Option<Event> {
+    /// Returns the message that brings the application up to date.
+    pub(crate) fn take_update(&self) -> Option<Update> {
         let mut state = lock(&self.state);
         match state.undelivered.replace(BTreeMap::new()) {
-            None => Some(Event::Reset(state.history())),
+            None => Some(Update::Reset(state.history())),
             Some(payloads) if payloads.is_empty() => None,
-            Some(payloads) => Some(Event::Apply(payloads.into_values().collect())),
+            Some(payloads) => Some(Update::Apply(payloads.into_values().collect())),
         }
     }
 

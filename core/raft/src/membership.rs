@@ -1,9 +1,10 @@
 //! Forming a cluster and changing its members.
 
-use crate::api::{Change, ChangeError, MemberStatus, Status};
 use crate::network::Identity;
 use crate::node::RaftNode;
-use crate::types::{Cluster, Member, lock};
+use crate::types::{ClusterIdentity, Member, lock};
+use fairlock_state::cluster::ChangeError;
+use fairlock_state::raft::{MemberStatus, MembershipChange, RaftStatus};
 use openraft::ChangeMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{io, mem};
@@ -21,7 +22,7 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
         match discover_members(node).await {
             Ok(members) => {
                 if config.peers.first() == Some(&config.address)
-                    && node.join(Cluster::new(node.network.id)).await?
+                    && node.join(ClusterIdentity::new(node.network.id)).await?
                 {
                     tracing::info!(members = members.len(), "forming a new cluster");
                     return node
@@ -90,13 +91,13 @@ async fn identify(node: &RaftNode, address: &str) -> Result<Identity, String> {
 }
 
 /// Executes an administrator's change on the leader.
-pub(crate) async fn change(node: &RaftNode, change: Change) -> Result<(), ChangeError> {
+pub(crate) async fn change(node: &RaftNode, change: MembershipChange) -> Result<(), ChangeError> {
     if !node.raft.is_leader() {
         return Err(ChangeError::Interrupted);
     }
     let changes = match change {
-        Change::Add(address) => addition(node, address).await,
-        Change::Remove(address) => removal(node, &address).await,
+        MembershipChange::Add(address) => addition(node, address).await,
+        MembershipChange::Remove(address) => removal(node, &address).await,
     };
     commit(node, changes.map_err(ChangeError::Refused)?).await
 }
@@ -155,10 +156,10 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
         // This may be a retry. The empty change commits only after the earlier attempt has.
         return Ok(Changes::AddVoterIds(BTreeSet::new()));
     };
-    if !member.is_voter {
+    if !member.is_voter() {
         return Ok(Changes::RemoveNodes([member.id].into()));
     }
-    let remains = |other: &&MemberStatus| other.is_voter && other.id != member.id;
+    let remains = |other: &&MemberStatus| other.is_voter() && other.id != member.id;
     let mut synced = 0;
     for voter in &status.members {
         // A voter that has only just failed still looks synced.
@@ -179,14 +180,14 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
 
 /// Returns the step that completes an earlier change, possibly of another leader: leaving a joint
 /// configuration, or promoting the learners that have caught up.
-pub(crate) fn next_step(node: &RaftNode, status: &Status) -> Option<Changes> {
+pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes> {
     if node.metrics().membership_config.get_joint_config().len() > 1 {
         return Some(Changes::AddVoterIds(BTreeSet::new()));
     }
     let ready = status
         .members
         .iter()
-        .filter(|member| !member.is_voter && member.is_synced());
+        .filter(|member| !member.is_voter() && member.is_synced());
     let ids: BTreeSet<_> = ready.map(|member| member.id).collect();
     (!ids.is_empty()).then_some(Changes::AddVoterIds(ids))
 }

@@ -11,7 +11,9 @@
 
 use crate::api::{Config, Host, Stream};
 use crate::probe::Probe;
-use crate::types::{Cluster, Member, Snapshot, SnapshotData, Types, Vote, decode, encode, lock};
+use crate::types::{
+    ClusterIdentity, Member, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
+};
 use crate::wire;
 use bytes::Bytes;
 use fairlock_state::journal::format::{FrameError, decode_frame, encode_frame};
@@ -56,7 +58,7 @@ pub(crate) enum Message {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Header {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterIdentity,
     pub(crate) from: u64,
     pub(crate) to: u64,
     /// The sender's address for clients.
@@ -85,7 +87,7 @@ pub(crate) enum Call {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) id: u64,
-    pub(crate) cluster: Option<Cluster>,
+    pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) address: String,
     pub(crate) advertise: String,
     pub(crate) peers: Vec<String>,
@@ -176,7 +178,7 @@ async fn receive(
 pub(crate) struct Network {
     pub(crate) id: u64,
     /// Set once this node has formed or joined a cluster.
-    pub(crate) cluster: Arc<OnceCell<Cluster>>,
+    pub(crate) cluster: Arc<OnceCell<ClusterIdentity>>,
     pub(crate) config: Arc<Config>,
     pub(crate) host: Arc<dyn Host>,
     /// The queue of each member's probe connection. It is closed when that connection fails.

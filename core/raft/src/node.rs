@@ -1,6 +1,6 @@
 //! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
-use crate::api::{Config, Connecting, Host, MemberStatus, Progress, Status};
+use crate::api::{Config, Connecting, Host};
 use crate::backoff::Backoff;
 use crate::files::Files;
 use crate::log::Log;
@@ -8,9 +8,11 @@ use crate::machine::Machine;
 use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
 use crate::probe::{self, Probes};
 use crate::storage::{Storage, Write};
-use crate::types::{Cluster, LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
+use crate::types::{ClusterIdentity, LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
 use crate::{survivor, wire};
 use bytes::Bytes;
+use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
+use fairlock_state::raft::{MemberStatus, RaftStatus};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
@@ -153,7 +155,7 @@ impl RaftNode {
     }
 
     /// Persists the cluster ID. Returns false if a different one is stored.
-    pub(crate) async fn join(&self, cluster: Cluster) -> io::Result<bool> {
+    pub(crate) async fn join(&self, cluster: ClusterIdentity) -> io::Result<bool> {
         let store = || async {
             self.log
                 .write(Write::Cluster(cluster))
@@ -207,7 +209,7 @@ impl RaftNode {
         samples.previous
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> RaftStatus {
         let (metrics, config) = (self.metrics(), self.config());
         let recent = |elapsed| elapsed < config.failure_timeout;
         let membership = &metrics.membership_config;
@@ -235,16 +237,18 @@ impl RaftNode {
             let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
             let alive = acknowledged.is_some_and(|time| recent(time.elapsed()));
             let lag = (metrics.last_log_index? + 1).saturating_sub(matched.next_index());
-            // The leader counts as healthy, because it gives up its role if it is not.
-            let is_self = id == metrics.id;
             let written = matched.is_some() && matched >= sync_point;
             let applied = probes.report(id).is_none_or(|report| report.applied);
-            Some(Progress {
-                alive: is_self || alive,
-                synced: is_self || (alive && written && applied),
-                connected: is_self || probes.report(id).is_some_and(|report| report.connected),
-                lag,
-            })
+            let connected = probes.report(id).is_some_and(|report| report.connected);
+            let health = match (alive, written && applied, connected) {
+                // The leader counts as healthy, because it gives up its role if it is not.
+                _ if id == metrics.id => MemberHealth::Synced,
+                (false, ..) => MemberHealth::Unreachable,
+                (_, false, _) => MemberHealth::Lagging,
+                (.., false) => MemberHealth::Isolated,
+                (true, true, true) => MemberHealth::Synced,
+            };
+            Some((health, lag))
         };
         let mut members: Vec<_> = membership.nodes().collect();
         if probes.is_removed(membership) {
@@ -262,14 +266,22 @@ impl RaftNode {
                 None if is_self => &config.advertise,
                 None => (probes.report(id)).map_or(&member.advertise, |report| &report.advertise),
             };
+            let role = if contact.is_some() || (is_self && leads_quorum) {
+                MemberRole::Leader
+            } else if membership.voter_ids().any(|voter| voter == id) {
+                MemberRole::Follower
+            } else {
+                MemberRole::Learner
+            };
+            let (health, lag) = progress(id).unzip();
             MemberStatus {
                 id,
                 address: member.address.clone(),
                 advertise: advertise.clone(),
                 is_self,
-                is_leader: contact.is_some() || (is_self && leads_quorum),
-                is_voter: membership.voter_ids().any(|voter| voter == id),
-                progress: progress(id),
+                role,
+                health,
+                lag,
             }
         });
         let fault = if self.log.is_slow() {
@@ -277,8 +289,12 @@ impl RaftNode {
         } else {
             (has_quorum && !connected).then_some("cannot connect to a majority of the voters")
         };
-        Status {
-            cluster_id: self.network.cluster.get().map(|cluster| cluster.id),
+        RaftStatus {
+            cluster_id: self
+                .network
+                .cluster
+                .get()
+                .map(|cluster| ClusterId(cluster.id)),
             term: metrics.current_term,
             commit_index: metrics.last_applied.map_or(0, |id| id.index),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),

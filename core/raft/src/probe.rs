@@ -9,7 +9,7 @@
 
 use crate::network::{Connection, Message};
 use crate::node::{RaftNode, WARNING_INTERVAL};
-use crate::types::{Cluster, Membership, decode, encode, lock};
+use crate::types::{ClusterIdentity, Membership, decode, encode, lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +44,7 @@ pub(crate) struct Report {
     pub(crate) excludes_receiver: Option<Version>,
     /// Whether its application keeps up with its log. If not, it would be slow to take over.
     pub(crate) applied: bool,
-    pub(crate) cluster: Option<Cluster>,
+    pub(crate) cluster: Option<ClusterIdentity>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl Probes {
         self.excluded_by > version(membership)
     }
 
-    fn record(&mut self, report: Report, own: Option<&Cluster>) {
+    fn record(&mut self, report: Report, own: Option<&ClusterIdentity>) {
         if let (Some(&own), Some(other)) = (own, report.cluster) {
             if other.replaces(own) {
                 self.replaced_by = Some(report.advertise.clone());

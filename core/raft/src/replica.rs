@@ -12,15 +12,15 @@
 //!   outcome of a proposal that was in flight is then unknown: if it commits later, it is delivered
 //!   like another leader's.
 
-use crate::api::{
-    Change, ChangeError, Config, Connecting, Event, Host, MemberStatus, Request, Status,
-};
+use crate::api::{Config, Connecting, Host, Update};
 use crate::membership;
 use crate::node::RaftNode;
 use crate::probe;
 use crate::storage::Storage;
 use crate::types::{Command, Types, lock};
-use fairlock_state::cluster::HandoffError;
+use fairlock_protocol::{MemberHealth, MemberRole};
+use fairlock_state::cluster::{ChangeError, HandoffError};
+use fairlock_state::raft::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -46,9 +46,9 @@ const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 /// The replica's ends of the channels to the application.
 pub struct Channels {
     /// Bounded by the protocol: at most one proposal and one change are pending.
-    pub requests: mpsc::UnboundedReceiver<Request>,
+    pub requests: mpsc::UnboundedReceiver<RaftRequest>,
     /// Must be handled in order.
-    pub events: mpsc::Sender<Event>,
+    pub events: mpsc::Sender<Update>,
     /// Connections from authenticated peers. Closing this channel stops the replica.
     pub inbound: mpsc::Receiver<Connecting>,
 }
@@ -77,7 +77,7 @@ pub fn spawn(
             requests: channels.requests,
             events: channels.events,
             ticks,
-            status: Status::default(),
+            status: RaftStatus::default(),
             queued_change: None,
             change: JoinSet::new(),
             synced_since: BTreeMap::new(),
@@ -101,13 +101,13 @@ pub fn spawn(
 
 struct Replica {
     node: Arc<RaftNode>,
-    requests: mpsc::UnboundedReceiver<Request>,
-    events: mpsc::Sender<Event>,
+    requests: mpsc::UnboundedReceiver<RaftRequest>,
+    events: mpsc::Sender<Update>,
     role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     ticks: Interval,
     /// The status that the application has.
-    status: Status,
-    queued_change: Option<Change>,
+    status: RaftStatus,
+    queued_change: Option<MembershipChange>,
     /// The running membership change. It has a result if the application requested it.
     change: JoinSet<Option<Result<(), ChangeError>>>,
     synced_since: BTreeMap<u64, Instant>,
@@ -117,7 +117,7 @@ struct Replica {
     stalled: bool,
     /// Whether an administrator has chosen this leader, which suspends preemption.
     pinned: bool,
-    /// Set while the application has not answered [`Event::Barrier`].
+    /// Set while the application has not answered [`RaftEvent::Barrier`].
     barrier_sent_at: Option<Instant>,
 }
 
@@ -137,12 +137,12 @@ impl Replica {
             } else if let Some(epoch) = self.commit(Command::Begin).await? {
                 self.deliver().await;
                 tracing::debug!(epoch, term = self.status.term, "epoch began");
-                self.send(Event::BecameLeader { epoch }).await;
+                self.send(RaftEvent::BecameLeader { epoch }).await;
                 self.lead(epoch).await?;
                 tracing::debug!(epoch, "epoch ended");
                 // The status goes first, so that the application can redirect to the new leader.
                 self.refresh().await?;
-                self.send(Event::SteppedDown).await;
+                self.send(RaftEvent::SteppedDown).await;
             }
             if mem::take(&mut self.stalled) {
                 self.resign().await?;
@@ -201,43 +201,43 @@ impl Replica {
                 // stops.
                 freezing = must_leave || successor.is_some();
                 if freezing {
-                    self.send(Event::Freeze).await;
+                    self.send(RaftEvent::Freeze).await;
                 } else if requested
                     .take_if(|(id, _)| *id == self.node.network.id)
                     .is_some()
                 {
                     self.pinned = true;
                     self.refresh().await?;
-                    self.send(Event::HandoffEnded(Ok(()))).await;
+                    self.send(RaftEvent::HandoffEnded(Ok(()))).await;
                 } else if requested
                     .take_if(|(_, end)| Instant::now() >= *end)
                     .is_some()
                 {
-                    self.send(Event::HandoffEnded(Err(HandoffError::NotReady)))
+                    self.send(RaftEvent::HandoffEnded(Err(HandoffError::NotReady)))
                         .await;
                 }
             }
             // The leader's application is ahead of its log.
             *lock(&self.node.applied_at) = Some(Instant::now());
             match self.next_request().await? {
-                Some(Request::Propose { epoch, data }) if epoch == current => {
+                Some(RaftRequest::Propose { epoch, data }) if epoch == current => {
                     // The application has made this change already and cannot undo it, so a
                     // proposal that may have failed ends the epoch.
                     let Some(index) = self.commit(Command::Append { epoch, data }).await? else {
                         break;
                     };
                     self.node.machine.mark_delivered(index);
-                    self.send(Event::Committed).await;
+                    self.send(RaftEvent::Committed).await;
                 }
-                Some(Request::Handoff { epoch, target }) if epoch == current => {
+                Some(RaftRequest::Handoff { epoch, target }) if epoch == current => {
                     let deadline = Instant::now() + self.node.config().failure_timeout;
                     requested = Some((target, deadline));
                 }
-                Some(Request::Frozen { epoch }) if epoch == current => {
+                Some(RaftRequest::Frozen { epoch }) if epoch == current => {
                     if let Some(successor) = successor {
                         let was_requested = requested.is_some_and(|(id, _)| id == successor.id);
                         if !self.transfer(successor).await? && was_requested {
-                            self.send(Event::HandoffEnded(Err(HandoffError::Failed)))
+                            self.send(RaftEvent::HandoffEnded(Err(HandoffError::Failed)))
                                 .await;
                         }
                     }
@@ -348,7 +348,8 @@ impl Replica {
             self.next_request().await?;
         }
         let mut members = self.status.members.iter();
-        let succeeded = members.any(|member| member.is_leader && member.id == successor.id);
+        let succeeded =
+            members.any(|member| member.role == MemberRole::Leader && member.id == successor.id);
         if !succeeded {
             tracing::warn!(peer = successor.address, "handoff failed");
         }
@@ -356,20 +357,20 @@ impl Replica {
     }
 
     /// Waits for one event, and handles it unless it is a request that concerns an epoch.
-    async fn next_request(&mut self) -> io::Result<Option<Request>> {
+    async fn next_request(&mut self) -> io::Result<Option<RaftRequest>> {
         tokio::select! {
             Some(request) = self.requests.recv() => match request {
-                Request::Change(change) => self.queued_change = Some(change),
-                Request::Leave => self.node.leave(),
-                Request::Applied => *lock(&self.node.applied_at) = self.barrier_sent_at.take(),
-                Request::Propose { .. } | Request::Frozen { .. } | Request::Handoff { .. } => {
+                RaftRequest::Change(change) => self.queued_change = Some(change),
+                RaftRequest::Leave => self.node.leave(),
+                RaftRequest::Applied => *lock(&self.node.applied_at) = self.barrier_sent_at.take(),
+                RaftRequest::Propose { .. } | RaftRequest::Frozen { .. } | RaftRequest::Handoff { .. } => {
                     return Ok(Some(request));
                 }
             },
             Some(result) = self.change.join_next() => {
                 if let Some(result) = result? {
                     self.refresh().await?;
-                    self.send(Event::MembershipChanged(result)).await;
+                    self.send(RaftEvent::MembershipChanged(result)).await;
                 }
                 // A failed step is retried on the next tick.
                 return Ok(None);
@@ -401,7 +402,7 @@ impl Replica {
         };
         let is_willing = |id| (lock(&node.probes).report(id)).is_some_and(|peer| !peer.backing_off);
         self.synced_since = (status.members.iter())
-            .filter(|member| member.is_voter && member.is_synced() && !member.is_self)
+            .filter(|member| member.is_voter() && member.is_synced() && !member.is_self)
             .filter(|member| is_willing(member.id))
             .map(|member| (member.id, since(member.id)))
             .collect();
@@ -411,19 +412,15 @@ impl Replica {
         if status != self.status {
             log_changes(&self.status, &status);
             self.status = status.clone();
-            self.send(Event::Status(status)).await;
+            self.send(RaftEvent::Status(status)).await;
         }
         lock(&node.backoff).update(self.leads_quorum());
         // A slow leader still commits, but a slow follower acknowledges too late to count.
         let tolerated = node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
             .then(|| self.faulty_since.unwrap_or_else(Instant::now));
-        let mut progress = self
-            .status
-            .members
-            .iter()
-            .filter_map(|member| member.progress);
-        let catching_up = progress.any(|progress| progress.alive && !progress.synced);
+        let mut members = self.status.members.iter();
+        let catching_up = members.any(|member| member.health == Some(MemberHealth::Lagging));
         if node
             .machine
             .needs_compaction(node.config().compaction_bytes, catching_up)
@@ -457,7 +454,12 @@ impl Replica {
     }
 
     fn others_form_majority(&self) -> bool {
-        let voters = || self.status.members.iter().filter(|member| member.is_voter);
+        let voters = || {
+            self.status
+                .members
+                .iter()
+                .filter(|member| member.is_voter())
+        };
         let synced = voters().filter(|member| !member.is_self && member.is_synced());
         synced.count() * 2 > voters().count()
     }
@@ -475,28 +477,28 @@ impl Replica {
     /// Passes on the commits, and periodically measures how far the application is behind them.
     async fn deliver(&mut self) {
         if let Some(update) = self.node.machine.take_update() {
-            self.send(update).await;
+            let _ = self.events.send(update).await;
         }
         let interval = self.node.config().heartbeat_interval;
         let is_due = lock(&self.node.applied_at).is_none_or(|time| time.elapsed() >= interval);
         if is_due && self.status.synced && self.barrier_sent_at.is_none() {
             self.barrier_sent_at = Some(Instant::now());
-            self.send(Event::Barrier).await;
+            self.send(RaftEvent::Barrier).await;
         }
     }
 
-    async fn send(&self, event: Event) {
+    async fn send(&self, event: RaftEvent) {
         // The application closes the channel only when it stops the replica.
-        let _ = self.events.send(event).await;
+        let _ = self.events.send(Update::Event(event)).await;
     }
 }
 
 /// Logs what has changed, except for the indexes that change with every entry.
-fn log_changes(old: &Status, new: &Status) {
+fn log_changes(old: &RaftStatus, new: &RaftStatus) {
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;
     }
-    let own = |status: &Status| (status.term, status.has_quorum, status.synced, status.fault);
+    let own = |status: &RaftStatus| (status.term, status.has_quorum, status.synced, status.fault);
     if own(old) != own(new) || old.leader != new.leader {
         let (term, has_quorum, synced, fault) = own(new);
         let leader = new.leader.as_deref();
@@ -505,15 +507,12 @@ fn log_changes(old: &Status, new: &Status) {
     if old.snapshot_index != new.snapshot_index {
         tracing::debug!(index = new.snapshot_index, "snapshot stored");
     }
-    let summary = |member: &MemberStatus| {
-        let alive = member.progress.map(|progress| progress.alive);
-        (member.is_voter, alive, alive.map(|_| member.is_synced()))
-    };
+    let summary = |member: &MemberStatus| (member.is_voter(), member.health);
     for member in new.members.iter().filter(|member| !member.is_self) {
         let previous = old.members.iter().find(|old| old.id == member.id);
         if previous.map(summary) != Some(summary(member)) {
-            let (peer, id, (voter, alive, synced)) = (&member.address, member.id, summary(member));
-            tracing::debug!(peer, id, voter, alive, synced, "peer status changed");
+            let (peer, id, (voter, health)) = (&member.address, member.id, summary(member));
+            tracing::debug!(peer, id, voter, ?health, "peer status changed");
         }
     }
 }

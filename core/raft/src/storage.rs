@@ -4,7 +4,7 @@
 
 use crate::disk::{Directory, Disk};
 use crate::files::{Files, LogWriter, SNAPSHOT, damaged};
-use crate::types::{Cluster, Entry, LogId, Snapshot, SnapshotData, Vote};
+use crate::types::{ClusterIdentity, Entry, LogId, Snapshot, SnapshotData, Vote};
 use crate::wire;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub(crate) enum Write {
         id: u64,
         address: String,
     },
-    Cluster(Cluster),
+    Cluster(ClusterIdentity),
     Vote(wire::Vote),
     /// An entry, and the [`wall_clock`] when this node first wrote it.
     Entry(wire::Entry, Option<Duration>),
@@ -59,7 +59,7 @@ pub(crate) struct StoredEntry {
 pub(crate) struct LogContents {
     id: u64,
     pub(crate) address: String,
-    pub(crate) cluster: Option<Cluster>,
+    pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) vote: Option<Vote>,
     pub(crate) purged: Option<LogId>,
     pub(crate) entries: BTreeMap<u64, StoredEntry>,
@@ -110,6 +110,8 @@ impl Recovered {
     /// Reads the snapshot that `log` continues.
     pub(crate) fn read(files: &Files, log: &LogContents) -> io::Result<Self> {
         let snapshot = read_snapshot(files)?;
+        // Entries are purged only after a snapshot that covers them is durable. A gap therefore
+        // means that the snapshot was replaced with an older copy.
         if log.purged > (snapshot.as_ref()).and_then(|(_, snapshot)| snapshot.meta.last_log_id) {
             return Err(damaged(SNAPSHOT, "is older than the log"));
         }
@@ -126,7 +128,7 @@ pub struct Storage {
     pub(crate) files: Arc<Files>,
     pub(crate) writer: LogWriter,
     pub(crate) id: u64,
-    pub(crate) cluster: Option<Cluster>,
+    pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) log: LogContents,
     pub(crate) machine: Recovered,
 }
@@ -156,6 +158,7 @@ impl Storage {
         };
         let mut log = LogContents::default();
         let next_frame = files.read_log(Some(owner), |write| log.apply(write))?;
+        // With a copy of another member's files, two nodes would vote under one ID.
         if log.address != address {
             let text = format!(
                 "belongs to node {}, not {address}; check `node` and `data_dir`",

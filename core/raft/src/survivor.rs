@@ -7,7 +7,7 @@ use crate::machine::replay;
 use crate::network::Network;
 use crate::storage::{LogContents, Recovered, Storage, Write, write_snapshot};
 use crate::types::{
-    Cluster, LogId, Member, Membership, Snapshot, SnapshotData, SnapshotMeta, Vote,
+    ClusterIdentity, LogId, Member, Membership, Snapshot, SnapshotData, SnapshotMeta, Vote,
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -97,7 +97,7 @@ impl Storage {
         let snapshot = SnapshotData { epoch: 0, chunks };
         write_snapshot(&self.files, &Snapshot { meta, snapshot })?;
         self.writer.append(&[
-            Write::Cluster(Cluster { id, generation }),
+            Write::Cluster(ClusterIdentity { id, generation }),
             // A vote must not be older than the log.
             Write::Vote(Vote::new(term + 1, node_id).into()),
             Write::Purge(last.into()),
@@ -119,6 +119,8 @@ pub(crate) async fn check_peers_stopped(network: &Network) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 format!("is running and rejects it ({error})")
             }
+            // An unreachable peer is taken to be stopped. If it is not, it exits when a probe shows
+            // it the higher generation.
             _ => return Ok(()),
         };
         Err(io::Error::other(format!(

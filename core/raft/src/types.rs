@@ -1,5 +1,5 @@
-//! The types with which openraft is instantiated. [`Command`], [`Member`] and [`Cluster`] are part
-//! of the disk and peer formats.
+//! The types with which openraft is instantiated. [`Command`], [`Member`] and [`ClusterIdentity`]
+//! are part of the disk and peer formats.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -49,13 +49,13 @@ pub(crate) struct Member {
 
 /// Identifies a cluster among peers. Clients see only `id`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterIdentity {
     pub(crate) id: u64,
     /// Starts at 0. A recovery keeps `id`, and chooses a higher generation.
     pub(crate) generation: u64,
 }
 
-impl Cluster {
+impl ClusterIdentity {
     pub(crate) fn new(id: u64) -> Self {
         Self { id, generation: 0 }
     }

@@ -200,7 +200,7 @@ impl Driver {
         {
             match event {
                 // A follower that is catching up applies only one part of the log per round.
-                Ok(event @ raft::Event::Apply(_)) => {
+                Ok(event @ raft::RaftEvent::Apply(_)) => {
                     self.input(Input::Raft(event));
                     control.wake();
                     break;
@@ -383,11 +383,19 @@ impl Driver {
                 }
                 Output::Raft(request) => {
                     if let Some(raft) = &self.raft {
-                        raft.submit(request, |socket| {
-                            self.connections
-                                .remove(&socket)
-                                .map(OpenConnection::into_stream)
-                        });
+                        raft.submit(request);
+                    }
+                }
+                Output::RaftPeer(socket) => {
+                    if let Some(raft) = &self.raft
+                        && let Some(connection) = self.connections.remove(&socket)
+                    {
+                        raft.accept(connection.into_stream());
+                    }
+                }
+                Output::RaftSecret { secret, revoke } => {
+                    if let Some(raft) = &self.raft {
+                        raft.set_secret(secret, revoke);
                     }
                 }
                 Output::CheckPassword(check) => self.resources.passwords.submit(check),

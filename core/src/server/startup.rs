@@ -174,7 +174,6 @@ fn node_config(
 ) -> Result<Config, ServerError> {
     let mut cluster = settings.cluster_config()?;
     cluster.first_counter = clock::first_token_counter();
-    cluster.secrets = credentials.peer_secrets();
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
     let max_memory = (settings.max_memory).map_or_else(default_max_memory, |size| size.0);
     let total_output = (max_memory / 4).clamp(settings.max_output_buffer.0, MAX_OUTPUT_BUFFER);
@@ -190,6 +189,7 @@ fn node_config(
             .or(settings.node.clone())
             .or(bound),
         secrets: credentials.secrets.get(),
+        cluster_secrets: credentials.peer_secrets(),
         users: credentials.users.get(),
         max_lease: Millis::at_least(settings.max_lease),
         idle_timeout: Millis::at_least(settings.idle_timeout),

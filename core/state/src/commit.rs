@@ -11,18 +11,19 @@
 //! overtake them. A connection's replies to one opcode always stay in order, which is how clients
 //! match untagged replies.
 //!
-//! In Raft mode, every result waits for its batch to commit, and no reply overtakes another on its
-//! connection. A client counts a lease from its last answered request, and a leader cannot restart
-//! the lease of a delayed grant, because it may have been replaced.
+//! The cluster mode decides what is safe, and reports it as [`Watermarks`]. The table shows
+//! priority mode. In Raft mode, every result waits for its batch to commit, and that commit is
+//! *final*. No reply then overtakes another on its connection, because a client counts a lease from
+//! its last answered request, and the gate cannot restart the lease of a delayed grant.
 //!
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
 
+use crate::cluster::ServingState;
 use crate::engine::GrantId;
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Outcome};
-use crate::priority::Cluster;
-use crate::raft::Batches;
+use crate::replication::Watermarks;
 use crate::reply::{Subject, is_table_result, request_opcode};
 use crate::socket::SocketId;
 use crate::store::Store;
@@ -48,9 +49,13 @@ pub(crate) struct Delivery {
     pub(crate) dequeued_at: Option<Time>,
 }
 
+/// Selects the watermark that a reply waits for.
 #[derive(Clone, Copy)]
-enum Body {
-    Plain,
+enum ReplyKind {
+    /// A reply that does not come from the lock table.
+    Other,
+    /// The result of an operation on the lock table that starts no lease.
+    Result,
     /// A reply that starts a lease. It can still become an error or a redirect. A renewal or an
     /// attach has no delivery, and is left to expire if its reply is not sent.
     Lease(Option<Delivery>),
@@ -60,35 +65,52 @@ enum Body {
 
 struct GatedReply {
     socket: SocketId,
-    /// Selects the lane in priority mode.
+    /// Selects the lane.
     opcode: Option<Opcode>,
     /// The log entry or Raft batch that has the latest change as of this reply.
     index: u64,
-    /// Whether it waits for its batch in Raft mode.
-    is_table_result: bool,
     /// The length of the encoded line.
     len: usize,
-    body: Body,
+    kind: ReplyKind,
 }
 
 impl GatedReply {
     /// Returns the bytes that count towards backpressure.
     fn size(&self) -> usize {
-        match self.body {
-            Body::Plain | Body::Lease(_) => self.len,
-            Body::Charge(bytes) => bytes,
+        match self.kind {
+            ReplyKind::Other | ReplyKind::Result | ReplyKind::Lease(_) => self.len,
+            ReplyKind::Charge(bytes) => bytes,
         }
     }
 
-    /// Returns the reply that replaces `line`, if its lease can no longer be confirmed.
-    fn lease_failure<'a>(
+    fn is_lease(&self) -> bool {
+        matches!(self.kind, ReplyKind::Lease(_))
+    }
+
+    fn is_result(&self) -> bool {
+        !matches!(self.kind, ReplyKind::Other)
+    }
+
+    fn is_ready(&self, watermarks: &Watermarks) -> bool {
+        match self.kind {
+            ReplyKind::Other => self.index <= watermarks.others,
+            ReplyKind::Result => self.index <= watermarks.results,
+            ReplyKind::Lease(_) | ReplyKind::Charge(_) => {
+                self.index <= watermarks.leases || self.index > watermarks.failed_after
+            }
+        }
+    }
+
+    /// Restarts the lease of a delayed grant. If a lease can no longer be confirmed, revokes it
+    /// where necessary and returns the reply that replaces `line`.
+    fn recheck_lease<'a>(
         &self,
         line: &'a [u8],
         now: Time,
         store: &'a mut Store,
         delayed: bool,
     ) -> Option<Reply<'a>> {
-        let Body::Lease(delivery) = self.body else {
+        let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
         // Failures are rare, so the line is parsed again instead of storing every reply's key.
@@ -96,7 +118,7 @@ impl GatedReply {
         let grant = delivery.map(|delivery| delivery.grant);
         // The next active node may lack this change, so the client must repeat its request there.
         if !store.engine.is_active() {
-            return Some(subject().redirect(store.redirect_address()));
+            return Some(subject().redirect(store.cluster.redirect_address()));
         }
         if store.journal.rejects_grants() && self.index > store.journal.synced_index() {
             // The client never receives this token, so it cannot release the grant (Durability 6).
@@ -117,7 +139,7 @@ impl GatedReply {
 
     /// Counts a lease, whose outcome is known only now, and returns its delivery.
     fn confirm(&self, counters: &mut Counters) -> Option<Delivery> {
-        let Body::Lease(delivery) = self.body else {
+        let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
         counters.record_outcome(self.opcode, Outcome::Ok);
@@ -145,54 +167,6 @@ impl Stage {
         self.lines.clear();
         self.lines.shrink_to(RETAINED_BYTES);
         self.replies.shrink_to(RETAINED_CAPACITY);
-    }
-}
-
-/// The log indexes up to which replies can leave.
-#[derive(Clone, Copy)]
-struct Watermarks {
-    written: u64,
-    /// Written, and also fsynced and acknowledged as far as the settings require.
-    committed: u64,
-    /// Grants and renewals above this index fail, so they need not wait (Durability 6).
-    failed_after: u64,
-    /// Only decides whether to warn about a grant that too few standbys have.
-    acknowledged: u64,
-}
-
-impl Watermarks {
-    fn of(store: &Store) -> Self {
-        let mut watermarks = Self {
-            written: u64::MAX,
-            committed: u64::MAX,
-            failed_after: u64::MAX,
-            acknowledged: u64::MAX,
-        };
-        // An inactive node commits nothing more, and its log may be replaced.
-        if store.engine.is_active() {
-            let synced = store.journal.synced_index();
-            let acknowledged = acknowledged_index(store);
-            watermarks.written = store.journal.written_index();
-            watermarks.acknowledged = acknowledged.unwrap_or(0);
-            watermarks.committed = match acknowledged {
-                Some(acknowledged) if !store.is_leaving() => synced.min(acknowledged),
-                // The node is about to exit, or has too few standbys to wait for (Clustering 5).
-                _ => synced,
-            };
-            if store.journal.rejects_grants() {
-                watermarks.failed_after = synced;
-            }
-        }
-        watermarks
-    }
-
-    fn allows(self, reply: &GatedReply) -> bool {
-        match reply.body {
-            Body::Plain => reply.index <= self.written,
-            Body::Lease(_) | Body::Charge(_) => {
-                reply.index <= self.committed || reply.index > self.failed_after
-            }
-        }
     }
 }
 
@@ -226,16 +200,12 @@ impl Lane {
         self.released >= RELEASES_PER_STEP && !self.replies.is_empty()
     }
 
-    /// Removes the first reply if it is `ready`. Replies with an index below `void` belong to a
-    /// leadership that has ended. They are not throttled, because they must be gone before the
-    /// next.
-    fn pop(
-        &mut self,
-        void: u64,
-        ready: impl Fn(&GatedReply) -> bool,
-    ) -> Option<(GatedReply, BytesMut)> {
+    /// Removes the first reply if it is ready. The replies of a leadership that has ended are not
+    /// throttled, because the watermarks of the next one would not describe them.
+    fn pop(&mut self, watermarks: &Watermarks) -> Option<(GatedReply, BytesMut)> {
         let (_, reply, _) = self.replies.front()?;
-        if !ready(reply) || (self.is_throttled() && reply.index >= void) {
+        let throttled = self.is_throttled() && reply.index >= watermarks.ended_before;
+        if throttled || !reply.is_ready(watermarks) {
             return None;
         }
         self.released += 1;
@@ -258,8 +228,9 @@ impl Lane {
 /// - Every reply is either staged or in one lane. A flush empties the stage.
 /// - Replies leave a lane only from its front, and a staged reply never overtakes one of its own
 ///   connection in its lane.
-/// - In priority mode, a lease is checked again when it leaves, because the node may have stepped
-///   down or its journal may have failed since the engine decided it.
+/// - Unless commits are final, a lease is checked again when it leaves, because the node may have
+///   stepped down or its journal may have failed since the engine decided it.
+/// - If commits are final, `leases` is empty, so each connection's replies leave in order.
 /// - The replies of a closed connection leave like any others. Its session stays until then, and
 ///   revokes the grants among them (Locks 9).
 #[derive(Default)]
@@ -271,7 +242,7 @@ pub(crate) struct CommitGate {
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
     /// of ended grants. They have their own lane so that a slow fsync or standby delays no release.
     leases: Lane,
-    /// All other delayed replies. Raft mode uses only this lane.
+    /// All other delayed replies.
     others: Lane,
 }
 
@@ -293,11 +264,15 @@ impl CommitGate {
         reply: &Reply<'_>,
     ) {
         counters.record_reply(reply);
-        self.encode(socket, store.latest_index(), reply, Body::Plain);
+        let kind = if is_table_result(reply) {
+            ReplyKind::Result
+        } else {
+            ReplyKind::Other
+        };
+        self.encode(socket, store.latest_index(), reply, kind);
     }
 
-    /// Stages a grant, or a successful renewal or attach. `Subject::of_lease` panics on any other
-    /// reply, but only if the lease fails.
+    /// Stages a grant, or a successful renewal or attach.
     pub(crate) fn push_lease(
         &mut self,
         store: &mut Store,
@@ -305,22 +280,30 @@ impl CommitGate {
         reply: &Reply<'_>,
         delivery: Option<Delivery>,
     ) {
+        // `Subject::of_lease` relies on this, but runs only if the lease fails.
+        debug_assert!(matches!(
+            (reply, delivery),
+            (Reply::Granted { .. }, Some(_))
+                | (
+                    Reply::Renewed { ok: true, .. } | Reply::Attached { token: Some(_), .. },
+                    None
+                )
+        ));
         let index = store.latest_index();
         store.journal.request_sync(index);
-        self.encode(socket, index, reply, Body::Lease(delivery));
+        self.encode(socket, index, reply, ReplyKind::Lease(delivery));
     }
 
     #[inline(always)]
-    fn encode(&mut self, socket: SocketId, index: u64, reply: &Reply<'_>, body: Body) {
+    fn encode(&mut self, socket: SocketId, index: u64, reply: &Reply<'_>, kind: ReplyKind) {
         let start = self.staged.lines.len();
         reply.encode(&mut self.staged.lines);
         self.stage(GatedReply {
             socket,
             opcode: request_opcode(reply),
             index,
-            is_table_result: is_table_result(reply),
             len: self.staged.lines.len() - start,
-            body,
+            kind,
         });
     }
 
@@ -330,12 +313,11 @@ impl CommitGate {
         store.journal.request_sync(index);
         self.stage(GatedReply {
             socket,
-            // These two fields make it wait like a grant in both modes.
+            // It waits in the lane of the grants.
             opcode: Some(Opcode::Acquire),
             index,
-            is_table_result: true,
             len: 0,
-            body: Body::Charge(bytes),
+            kind: ReplyKind::Charge(bytes),
         });
     }
 
@@ -345,7 +327,9 @@ impl CommitGate {
     }
 
     fn stage(&mut self, reply: GatedReply) {
-        if reply.is_table_result {
+        // `Lane::bytes` would not show that the connection has a reply.
+        debug_assert!(reply.size() > 0);
+        if reply.is_result() {
             self.awaited_index = reply.index;
         }
         self.staged.bytes += reply.size();
@@ -376,90 +360,46 @@ impl CommitGate {
         now: Time,
         store: &mut Store,
         counters: &mut Counters,
-        send: impl FnMut(SocketId, &[u8], Option<Delivery>),
-    ) -> BTreeSet<SocketId> {
-        let mut abandoned = BTreeSet::new();
-        match store.cluster.raft() {
-            Some(raft) => abandoned = self.flush_raft(now, raft.batches(), counters, send),
-            None => self.flush_priority(now, store, counters, send),
-        }
-        abandoned
-    }
-
-    /// The next leader may still commit an abandoned batch, so neither a result nor an error would
-    /// be true. The connection is closed instead (Raft mode 5). Its later replies are dropped too,
-    /// because they must not overtake the missing one.
-    fn flush_raft(
-        &mut self,
-        now: Time,
-        batches: &Batches,
-        counters: &mut Counters,
         mut send: impl FnMut(SocketId, &[u8], Option<Delivery>),
     ) -> BTreeSet<SocketId> {
-        let mut abandoned = BTreeSet::new();
-        let ready = |reply: &GatedReply| !reply.is_table_result || reply.index <= batches.settled;
-        let mut emit = |reply: GatedReply, line: &[u8]| {
-            if reply.is_table_result && batches.abandoned.contains(&reply.index) {
-                abandoned.insert(reply.socket);
-            }
-            if !abandoned.contains(&reply.socket) {
-                send(reply.socket, line, reply.confirm(counters));
-            }
-        };
-        while let Some((reply, line)) = self.others.pop(batches.abandoned.end, ready) {
-            emit(reply, &line);
-        }
-        self.staged.drain(|reply, line| {
-            if ready(&reply) && self.others.bytes(reply.socket) == 0 {
-                emit(reply, line);
-            } else {
-                self.others.push(now, reply, line);
-            }
-        });
-        abandoned
-    }
-
-    fn flush_priority(
-        &mut self,
-        now: Time,
-        store: &mut Store,
-        counters: &mut Counters,
-        mut send: impl FnMut(SocketId, &[u8], Option<Delivery>),
-    ) {
         // A standby that misses the deadline no longer counts until it has caught up, so it delays
         // the grants once and not each of them (Clustering 5).
         if let Some((deadline, index)) = self.standby_deadline(store)
             && deadline <= now
-            && let Some(cluster) = store.cluster.priority_mut()
         {
-            cluster.mark_lagging(index, &store.log);
+            store.cluster.mark_lagging(index, &store.log);
         }
-        let watermarks = Watermarks::of(store);
-        // A frozen node cannot restart a lease, and another node may already have replaced it.
-        let frozen = store.engine.is_active() && !store.is_serving();
-        // Staged grants wait only after a pause (Clustering 15). In a handoff the successor
-        // inherits them, and a redirect would orphan the lock of a client without an ID.
-        let paused = store
-            .cluster
-            .priority()
-            .is_some_and(Cluster::is_frozen_after_pause);
-        // After a step-down, leases become redirects. A client must not follow one before the
-        // active node has this node's grants (Clustering 18).
-        let merging = store.cluster.delays_redirects();
-        let (frozen, paused) = (frozen || merging, paused || merging);
-        let void = if store.engine.is_active() {
-            0
-        } else {
-            u64::MAX
+        let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
+        debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
+        let (hold_delayed_leases, hold_staged_leases) = match store.state() {
+            // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
+            // another node may have taken over. In a handoff the successor inherits them, and a
+            // redirect would orphan the lock of a client without an ID.
+            ServingState::Frozen { after_pause } => (true, after_pause),
+            // After a step-down, leases become redirects. A client must not follow one before the
+            // active node has this node's grants (Clustering 18).
+            state => (state.is_merging(), state.is_merging()),
         };
+        let mut abandoned = BTreeSet::new();
         let mut emit = |reply: GatedReply, line: &[u8], delayed| {
-            if let Some(failure) = reply.lease_failure(line, now, store, delayed) {
+            // The next leader may still commit an abandoned batch, so neither a result nor an error
+            // would be true (Raft mode 5). The connection's later replies are dropped too, because
+            // they must not overtake the missing one.
+            if reply.is_result() && watermarks.abandoned.contains(&reply.index) {
+                abandoned.insert(reply.socket);
+            }
+            if abandoned.contains(&reply.socket) {
+                return;
+            }
+            if !watermarks.is_final
+                && let Some(failure) = reply.recheck_lease(line, now, store, delayed)
+            {
                 counters.record_reply(&failure);
                 let mut line = Vec::new();
                 failure.encode(&mut line);
                 return send(reply.socket, &line, None);
             }
-            if matches!(reply.body, Body::Lease(_)) && reply.index > watermarks.acknowledged {
+            if reply.is_lease() && reply.index > watermarks.acknowledged {
                 log_rate_limited!(
                     now,
                     warn,
@@ -469,26 +409,27 @@ impl CommitGate {
             }
             send(reply.socket, line, reply.confirm(counters));
         };
-        let allowed = |reply: &GatedReply| watermarks.allows(reply);
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
-        while !frozen && let Some((reply, line)) = self.leases.pop(void, allowed) {
+        while !hold_delayed_leases && let Some((reply, line)) = self.leases.pop(&watermarks) {
             emit(reply, &line, true);
         }
-        while let Some((reply, line)) = self.others.pop(void, allowed) {
+        while let Some((reply, line)) = self.others.pop(&watermarks) {
             emit(reply, &line, true);
         }
         self.staged.drain(|reply, line| {
             let lane = match reply.opcode {
+                _ if watermarks.is_final => Some(&mut self.others),
                 Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
                 Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
                 _ => Some(&mut self.others),
             };
-            let ready = allowed(&reply) && !(paused && matches!(reply.body, Body::Lease(_)));
+            let ready = reply.is_ready(&watermarks) && !(hold_staged_leases && reply.is_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
                 _ => emit(reply, line, false),
             }
         });
+        abandoned
     }
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
@@ -503,11 +444,7 @@ impl CommitGate {
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
         let (since, reply, _) = self.leases.replies.front()?;
-        let waiting = store.is_serving() && reply.index > acknowledged_index(store)?;
+        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
         waiting.then(|| (since.after(self.standby_timeout), reply.index))
     }
-}
-
-fn acknowledged_index(store: &Store) -> Option<u64> {
-    store.cluster.priority()?.acknowledged_index()
 }

@@ -19,6 +19,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The shared secrets, each of which grants unrestricted access.
     pub secrets: Vec<Secret>,
+    /// Peers must prove one of these secrets. This node presents the first.
+    pub cluster_secrets: Vec<Secret>,
     /// The initial contents of the users file, if there is one.
     pub users: Option<Vec<User>>,
     /// The longest lease that a client may request.
@@ -43,6 +45,7 @@ impl Default for Config {
             raft: false,
             advertise: None,
             secrets: Vec::new(),
+            cluster_secrets: Vec::new(),
             users: None,
             max_lease: Millis(24 * 3_600_000),
             idle_timeout: Millis(15_000),

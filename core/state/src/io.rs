@@ -52,7 +52,7 @@ pub enum Input<'a> {
     /// The result of [`Output::Disk`].
     Disk(Completion),
     /// A message from the Raft log.
-    Raft(raft::Event),
+    Raft(raft::RaftEvent),
     /// The result of [`Output::CheckPassword`].
     PasswordChecked {
         /// The ID of the check.
@@ -98,7 +98,16 @@ pub enum Output {
     /// Execute file operations. Complete an inline job before polling for more output.
     Disk(Job),
     /// Pass a message to the Raft log.
-    Raft(raft::Request),
+    Raft(raft::RaftRequest),
+    /// Pass the socket of a peer, whose handshake is complete, to the Raft log.
+    RaftPeer(SocketId),
+    /// The cluster secrets have changed. This concerns only a driver that has a Raft log.
+    RaftSecret {
+        /// The secret to present from now on.
+        secret: Option<Secret>,
+        /// Whether to end the log's peer connections, because a secret was removed.
+        revoke: bool,
+    },
     /// Verify a password on another thread.
     CheckPassword(PasswordCheck),
     /// Drop a large value on another thread.

@@ -29,8 +29,6 @@ pub mod cluster;
 pub mod priority;
 pub mod raft;
 
-pub mod replication;
-
 pub mod acl;
 mod reply;
 
@@ -38,6 +36,8 @@ pub mod config;
 pub mod incidents;
 pub mod io;
 pub mod metrics;
+
+pub mod replication;
 
 mod store;
 pub mod view;

@@ -55,7 +55,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Recovers the subject from an encoded grant, renewal or attach.
+    /// Recovers the subject from an encoded grant, renewal or attach. Panics on any other line.
     pub(crate) fn of_lease(line: &'a [u8]) -> Self {
         match Reply::parse(line.trim_ascii_end()) {
             Some(Reply::Granted { key, tag, .. }) => Self::new(Opcode::Acquire, key, tag),

@@ -1,13 +1,11 @@
 //! The lock engine, together with the components that persist and replicate it.
 
-use crate::cluster;
 use crate::cluster::auth::NonceSource;
+use crate::cluster::{self, ServingState};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::journal::{Journal, Recovered};
 use crate::log::Log;
-use crate::priority::{Cluster, ServingMode};
-use crate::raft::Raft;
 use crate::replication::Replication;
 use crate::time::Now;
 use fairlock_protocol::{ClusterId, Role};
@@ -15,7 +13,7 @@ use fairlock_protocol::{ClusterId, Role};
 /// A log entry or a Raft batch exceeds this size by at most the records of one call to the engine.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// The state that requests operate on.
+/// The state that requests operate on. Callers borrow the fields separately, so they are visible.
 pub(crate) struct Store {
     pub(crate) engine: Engine,
     pub(crate) log: Log,
@@ -37,22 +35,18 @@ impl Store {
         let has_peers = config.cluster.membership.peers().next().is_some();
         let backlog_bytes = if has_peers { config.backlog_bytes } else { 0 };
         let mut log = Log::new(recovered.position, backlog_bytes);
-        let cluster = if config.raft {
-            Replication::Raft(Box::new(Raft::new(config.cluster.clone(), now.time)))
-        } else {
-            Replication::Priority(Box::new(Cluster::new(
-                config.cluster.clone(),
-                incarnation,
-                nonces,
-                recovered.term.unwrap_or(0),
-                recovered.journal.durability().stores_log(),
-                &mut cluster::Context {
-                    now,
-                    engine: &mut engine,
-                    log: &mut log,
-                },
-            )))
-        };
+        let cluster = Replication::new(
+            config,
+            incarnation,
+            nonces,
+            recovered.term.unwrap_or(0),
+            recovered.journal.durability().stores_log(),
+            &mut cluster::Context {
+                now,
+                engine: &mut engine,
+                log: &mut log,
+            },
+        );
         Self {
             engine,
             log,
@@ -89,42 +83,12 @@ impl Store {
         self.engine.record_bytes() >= MAX_BATCH_BYTES
     }
 
-    /// Returns the ID of this node's cluster, or `None` until it has formed or joined one.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        match &self.cluster {
-            Replication::Priority(cluster) => cluster.cluster_id(&self.engine),
-            Replication::Raft(raft) => raft.status().cluster_id,
-        }
+        self.cluster.cluster_id(&self.engine)
     }
 
-    /// Returns whether this node executes lock requests.
-    pub(crate) fn is_serving(&self) -> bool {
-        matches!(
-            self.cluster.mode(),
-            // A node that exits without a successor still executes releases and renewals.
-            ServingMode::Serve | ServingMode::Leave(None)
-        ) && self.engine.is_active()
-    }
-
-    /// Returns whether this node can neither execute, redirect nor reject lock requests yet.
-    pub(crate) fn is_deferring(&self) -> bool {
-        matches!(
-            self.cluster.mode(),
-            ServingMode::Defer | ServingMode::Freeze
-        )
-    }
-
-    pub(crate) fn is_leaving(&self) -> bool {
-        matches!(self.cluster.mode(), ServingMode::Leave(_))
-    }
-
-    pub(crate) fn redirect_address(&self) -> Option<&str> {
-        match self.cluster.mode() {
-            ServingMode::Redirect(node) | ServingMode::Leave(Some(node)) => {
-                self.cluster.address(node)
-            }
-            _ => None,
-        }
+    pub(crate) fn state(&self) -> ServingState {
+        self.cluster.serving_state(&self.engine)
     }
 
     /// Returns the active node's address. `own` is the address of a node without peers.

@@ -13,7 +13,7 @@ use fairlock_state::cluster::{DialError, Membership};
 use fairlock_state::engine::Stats;
 use fairlock_state::io::MAX_READ;
 use fairlock_state::journal::{self, Completion, Durability, Files, JournalConfig, Queue};
-use fairlock_state::raft::{Event, Request};
+use fairlock_state::raft::{RaftEvent, RaftRequest};
 use fairlock_state::secret::Secret;
 use fairlock_state::time::{Now, Time};
 use fairlock_state::{Config, Input, Node, Output, SocketId};
@@ -138,7 +138,7 @@ impl World {
         world.start(0);
         if raft {
             world.start(1);
-            world.input(0, Input::Raft(Event::BecameLeader { epoch: 1 }));
+            world.input(0, Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
         }
         world.run(|world| world.is_active(0));
         world
@@ -268,13 +268,13 @@ impl World {
                     .extend([(index, socket, far), (other, far, socket)]);
                 self.input(index, Input::Connected(socket));
             }
-            Output::Raft(Request::Propose { data, .. }) if commit => {
+            Output::Raft(RaftRequest::Propose { data, .. }) if commit => {
                 if index == 0 {
-                    self.input(1, Input::Raft(Event::Apply(vec![(now.time, data)])));
+                    self.input(1, Input::Raft(RaftEvent::Apply(vec![(now.time, data)])));
                 }
-                self.input(index, Input::Raft(Event::Committed));
+                self.input(index, Input::Raft(RaftEvent::Committed));
             }
-            Output::Raft(Request::Propose { .. }) => self.server(index).pending.push(output),
+            Output::Raft(RaftRequest::Propose { .. }) => self.server(index).pending.push(output),
             _ => {}
         }
     }
@@ -350,12 +350,12 @@ fn measure(
     // The items of the first connection move to node 1, unless they are observers.
     let inherited = if replicated { count } else { 0 };
     if raft {
-        world.input(0, Input::Raft(Event::SteppedDown));
-        world.input(0, Input::Raft(Event::Reset(Box::default())));
+        world.input(0, Input::Raft(RaftEvent::SteppedDown));
+        world.input(0, Input::Raft(RaftEvent::Reset(Box::default())));
         world.report(items, "step down and replace the table", |world| {
             world.requests(0) == 0
         });
-        world.input(1, Input::Raft(Event::BecameLeader { epoch: 2 }));
+        world.input(1, Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
     } else {
         world.input(0, Input::Closed(client));
         world.report(items, "close the connection", |world| {

@@ -11,8 +11,8 @@ use crate::time::{MS, Micros, SECOND};
 use crate::workload::is_long;
 use crate::world::World;
 use fairlock_state::Node;
+use fairlock_state::cluster::ServingState;
 use fairlock_state::engine::LockTable;
-use fairlock_state::priority::ServingMode;
 use fairlock_state::time::Time;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,11 +132,11 @@ fn wrong_roles(world: &World) -> Option<String> {
         ref serving => return Some(format!("nodes {serving:?} are serving")),
     };
     nodes(world).enumerate().find_map(|(index, node)| {
-        let (mode, status) = (node.cluster().mode(), node.status());
+        let (mode, status) = (node.serving_state(), node.status());
         let problem = status.not_ready.as_deref().or(status.journal_error);
         let expected = match mode {
-            ServingMode::Redirect(_) => status.active.as_ref() == Some(&active),
-            mode => mode == ServingMode::Serve,
+            ServingState::Redirecting => status.active.as_ref() == Some(&active),
+            mode => mode == ServingState::Serving,
         };
         (!expected || problem.is_some())
             .then(|| format!("node {index} is in {mode:?}: {problem:?}"))

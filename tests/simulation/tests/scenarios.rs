@@ -129,7 +129,7 @@ fn remembered_release_needs_key_and_permission() -> Result {
         user("other", &[Permission::Lock]),
         user("admin", &Permission::ALL),
     ]);
-    plan.config.cluster.secrets = vec![Secret::new("peers")];
+    plan.config.cluster_secrets = vec![Secret::new("peers")];
     let cases = [
         ("owner", "key", 0),
         ("admin", "key", 0),

@@ -1,6 +1,8 @@
 use super::world::{Packet, World, empty_files};
 use crate::types::lock;
-use crate::{Change, ChangeError, Request};
+use fairlock_protocol::MemberHealth;
+use fairlock_state::cluster::ChangeError;
+use fairlock_state::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,7 +34,7 @@ async fn isolated_leader_discards_proposals() {
     world.heal();
     world.settle(0, 3).await;
     let data = "\0\0".into();
-    world.request(0, Request::Propose { epoch, data });
+    world.request(0, RaftRequest::Propose { epoch, data });
     world.settle(0, 3).await;
 }
 
@@ -51,8 +53,8 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     let epoch = world.nodes[1].app.epoch;
     world.run_for(10_000).await;
     assert_eq!(world.nodes[1].app.epoch, epoch);
-    let progress = world.nodes[1].app.status.members[0].progress.unwrap();
-    assert!(progress.synced && !progress.connected);
+    let health = world.nodes[1].app.status.members[0].health;
+    assert_eq!(health, Some(MemberHealth::Isolated));
     let status = &world.nodes[0].app.status;
     assert!(status.fault.is_some() && status.leader.is_some());
     world.heal();
@@ -199,11 +201,17 @@ async fn removed_follower_is_told() {
         }
         // A retry succeeds, too.
         for _ in 0..2 {
-            world.change(0, Change::Remove("3".into())).await.unwrap();
+            world
+                .change(0, MembershipChange::Remove("3".into()))
+                .await
+                .unwrap();
         }
         world.start(3);
         world.until(is_told).await;
-        world.change(0, Change::Add("3".into())).await.unwrap();
+        world
+            .change(0, MembershipChange::Add("3".into()))
+            .await
+            .unwrap();
         world.settle(0, 4).await;
         assert!(!world.nodes[3].app.status.needs_membership);
     }
@@ -224,8 +232,8 @@ async fn returning_node_does_not_disrupt() {
 #[tokio::test(start_paused = true)]
 async fn handoff_skips_leaving_node() {
     let mut world = World::running(3, 0).await;
-    world.request(1, Request::Leave);
-    world.request(0, Request::Leave);
+    world.request(1, RaftRequest::Leave);
+    world.request(0, RaftRequest::Leave);
     world.until(|world| world.leader() != Some(0)).await;
     assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
     world.settle(2, 3).await;
@@ -236,7 +244,7 @@ async fn handoff_skips_leaving_node() {
 async fn handoff_skips_node_that_has_just_stopped() {
     let mut world = World::running(3, 0).await;
     world.kill(1).await;
-    world.request(0, Request::Leave);
+    world.request(0, RaftRequest::Leave);
     let start = Instant::now();
     world.until(|world| world.nodes[0].app.freezing).await;
     assert!(start.elapsed().as_millis() < 500, "{:?}", start.elapsed());
@@ -254,7 +262,7 @@ async fn slow_dials_allow_failover_preemption_and_handoff() {
     world.settle(1, 2).await;
     world.start(0);
     world.settle(0, 3).await;
-    world.request(0, Request::Leave);
+    world.request(0, RaftRequest::Leave);
     world.settle(1, 3).await;
 }
 
@@ -264,7 +272,7 @@ async fn leader_whose_dials_hang_hands_off() {
     world.run_for(1000).await;
     let forever = Duration::from_secs(3600);
     lock(&world.network).dial_times.insert(0, forever);
-    world.request(0, Request::Leave);
+    world.request(0, RaftRequest::Leave);
     let start = Instant::now();
     world.until(|world| world.leader() == Some(1)).await;
     // Sooner than a failover.
@@ -323,9 +331,9 @@ async fn follower_is_not_synced_until_it_has_applied_the_log() {
 #[tokio::test(start_paused = true)]
 async fn leaving_successor_hands_off_again() {
     let mut world = World::running(3, 0).await;
-    world.request(0, Request::Leave);
+    world.request(0, RaftRequest::Leave);
     world.until(|world| world.nodes[0].app.freezing).await;
-    world.request(1, Request::Leave);
+    world.request(1, RaftRequest::Leave);
     world.settle(2, 3).await;
 }
 
@@ -378,7 +386,10 @@ async fn lost_disk_cannot_vote_until_added() {
     world.start(1);
     world.settle(1, 2).await;
     assert_eq!(world.nodes[0].app.status.members, []);
-    world.change(1, Change::Add("0".into())).await.unwrap();
+    world
+        .change(1, MembershipChange::Add("0".into()))
+        .await
+        .unwrap();
     world.settle(0, 3).await;
     assert_eq!(world.nodes[0].app.status.members.len(), 3);
 }
@@ -391,7 +402,7 @@ async fn grows_and_shrinks() {
         world.start(index);
         for _ in 0..2 {
             world
-                .change(0, Change::Add(index.to_string()))
+                .change(0, MembershipChange::Add(index.to_string()))
                 .await
                 .unwrap();
         }
@@ -399,12 +410,15 @@ async fn grows_and_shrinks() {
     }
     for index in 0..2 {
         world
-            .change(index, Change::Remove(index.to_string()))
+            .change(index, MembershipChange::Remove(index.to_string()))
             .await
             .unwrap();
         world.settle(index + 1, 2 - index).await;
     }
-    assert_refused(world.change(2, Change::Remove("2".into())).await, "quorum");
+    assert_refused(
+        world.change(2, MembershipChange::Remove("2".into())).await,
+        "quorum",
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -413,13 +427,16 @@ async fn refuses_unsafe_changes() {
     world.kill(2).await;
     world.add_node();
     let mut storage = crate::Storage::recover(world.nodes[3].files.clone(), "3", 3).unwrap();
-    let cluster = crate::storage::Write::Cluster(crate::types::Cluster::new(7));
+    let cluster = crate::storage::Write::Cluster(crate::types::ClusterIdentity::new(7));
     storage.writer.append(&[cluster]).unwrap();
     world.start(3);
     for (change, text) in [
-        (Change::Remove("1".into()), "would lose the quorum"),
-        (Change::Add("9".into()), "cannot reach"),
-        (Change::Add("3".into()), "another cluster"),
+        (
+            MembershipChange::Remove("1".into()),
+            "would lose the quorum",
+        ),
+        (MembershipChange::Add("9".into()), "cannot reach"),
+        (MembershipChange::Add("3".into()), "another cluster"),
     ] {
         assert_refused(world.change(0, change).await, text);
     }

@@ -9,7 +9,8 @@ use crate::network::{Call, Header, Identity, Message};
 use crate::probe::{Probe, Report};
 use crate::storage::{SnapshotRecord, Write, write_snapshot};
 use crate::types::{
-    Cluster, Command, Entry, LogId, Member, Membership, Snapshot, SnapshotData, SnapshotMeta, Vote,
+    ClusterIdentity, Command, Entry, LogId, Member, Membership, Snapshot, SnapshotData,
+    SnapshotMeta, Vote,
 };
 use crate::wire;
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use support::{Samples, Tree};
 const NODE: &str = "127.0.0.1:7421";
 const NOW: Time = Time(1 << 40);
 const WRITTEN: Option<Duration> = Some(Duration::new(1_700_000_000, 5));
-const CLUSTER: Cluster = Cluster {
+const CLUSTER: ClusterIdentity = ClusterIdentity {
     id: 77,
     generation: 6,
 };

@@ -5,7 +5,7 @@ use super::storage::{entry, log_id};
 use crate::Storage;
 use crate::files::{LOG, SNAPSHOT, SYNCED};
 use crate::storage::{Write, write_snapshot};
-use crate::types::{Cluster, Command, Snapshot, SnapshotData, SnapshotMeta, Vote};
+use crate::types::{ClusterIdentity, Command, Snapshot, SnapshotData, SnapshotMeta, Vote};
 use std::io;
 use std::sync::Arc;
 
@@ -57,7 +57,10 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         storage.log.apply(Write::Purge(log_id(start + 1).into()));
         storage.writer.replace(&storage.log.to_writes())?;
         completed(&storage);
-        for write in [Write::Cluster(Cluster::new(7)), Write::Truncate(start + 4)] {
+        for write in [
+            Write::Cluster(ClusterIdentity::new(7)),
+            Write::Truncate(start + 4),
+        ] {
             append(&mut storage, &[write])?;
             completed(&storage);
         }
@@ -93,7 +96,10 @@ fn recovers_state() {
     // Recovery rewrites the log, so the second pass reads another file.
     for _ in 0..2 {
         let storage = Storage::recover(disk.clone(), "a", 2).unwrap();
-        assert_eq!((storage.id, storage.cluster), (1, Some(Cluster::new(7))));
+        assert_eq!(
+            (storage.id, storage.cluster),
+            (1, Some(ClusterIdentity::new(7)))
+        );
         assert_eq!(storage.log.vote, Some(Vote::new(4, 1)));
         assert_eq!(storage.log.purged, Some(log_id(5)));
         assert_eq!(Vec::from_iter(storage.log.entries.into_keys()), [6, 7]);
@@ -204,7 +210,7 @@ fn later_frame_reveals_damage_after_power_loss() {
     for cluster in [1, 2] {
         storage
             .writer
-            .append(&[Write::Cluster(Cluster::new(cluster))])
+            .append(&[Write::Cluster(ClusterIdentity::new(cluster))])
             .unwrap();
     }
     let mut files = disk.files();

@@ -4,7 +4,7 @@ use crate::log::Log;
 use crate::machine::Machine;
 use crate::storage::Write;
 use crate::types::{Command, Entry, LogId, SnapshotData, SnapshotMeta, Types, encode};
-use crate::{Event, Storage};
+use crate::{Storage, Update};
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
@@ -82,7 +82,7 @@ async fn ignores_stale_epoch_after_restart() {
         apply(&mut machine, index, Command::Append { epoch, data }).await;
     }
     assert!(
-        matches!(machine.take_update(), Some(Event::Reset(history)) if restore(&history) == [2])
+        matches!(machine.take_update(), Some(Update::Reset(history)) if restore(&history) == [2])
     );
 }
 

@@ -2,7 +2,8 @@
 
 use super::world::{TestHost, World, empty_files, restore};
 use crate::types::lock;
-use crate::{Change, Host, Storage, Survivor};
+use crate::{Host, Storage, Survivor};
+use fairlock_state::raft::MembershipChange;
 use std::time::Duration;
 
 /// Replaces a stopped node's files with those of a new cluster, and returns its state.
@@ -34,14 +35,17 @@ async fn any_member_can_start_a_new_cluster() {
         (lock(&world.network).dial_times).insert(3, Duration::from_secs(3600));
         world.add_node();
         world.start(3);
-        world.change(0, Change::Add("3".into())).await.unwrap();
+        world
+            .change(0, MembershipChange::Add("3".into()))
+            .await
+            .unwrap();
         world.until(|w| w.nodes[3].app.list.len() > 30).await;
         world.isolate(2);
         world.run_for(3000).await;
         world.isolate(0);
         world.run_for(300).await;
         let status = world.nodes[survivor].app.status.clone();
-        assert!(status.snapshot_index > 0 && !status.members[3].is_voter);
+        assert!(status.snapshot_index > 0 && !status.members[3].is_voter());
         let known = world.nodes[survivor].app.list.clone();
         kill_all(&mut world).await;
         lock(&world.network).dial_times.clear();
@@ -58,7 +62,7 @@ async fn any_member_can_start_a_new_cluster() {
         world.settle(survivor, 1).await;
         world.nodes[1].files = empty_files();
         world.start(1);
-        let add = Change::Add("1".into());
+        let add = MembershipChange::Add("1".into());
         world.change(survivor, add).await.unwrap();
         world.settle(survivor, 2).await;
         assert_eq!(world.nodes[1].app.status.cluster_id, status.cluster_id);

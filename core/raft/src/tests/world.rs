@@ -7,7 +7,8 @@ use super::disk::MemoryDisk;
 use crate::types::{decode, encode, lock};
 use crate::*;
 use bytes::Bytes;
-use fairlock_state::cluster::HandoffError;
+use fairlock_state::cluster::{ChangeError, HandoffError};
+use fairlock_state::raft::{MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -127,8 +128,9 @@ impl Host for TestHost {
 pub(super) struct Application {
     pub(super) list: Vec<u64>,
     pub(super) epoch: Option<u64>,
-    pub(super) status: Status,
+    pub(super) status: RaftStatus,
     pub(super) resets: usize,
+    pub(super) epochs: usize,
     pub(super) freezing: bool,
     /// The number of bytes to append to the next proposal.
     pub(super) padding: usize,
@@ -142,9 +144,29 @@ pub(super) struct Application {
     changed: Option<Result<(), ChangeError>>,
 }
 
+impl Application {
+    fn handle(&mut self, event: RaftEvent) {
+        match event {
+            RaftEvent::Reset(_) | RaftEvent::Apply(_) => panic!("the log decoded a payload"),
+            RaftEvent::BecameLeader { epoch } => {
+                (self.epoch, self.epochs) = (Some(epoch), self.epochs + 1)
+            }
+            RaftEvent::Committed => self.proposing = false,
+            RaftEvent::Freeze => self.freezing = true,
+            RaftEvent::SteppedDown => {
+                (self.epoch, self.proposing, self.freezing) = (None, false, false)
+            }
+            RaftEvent::Status(status) => self.status = status,
+            RaftEvent::MembershipChanged(result) => self.changed = Some(result),
+            RaftEvent::HandoffEnded(result) => self.handoff = Some(result),
+            RaftEvent::Barrier => self.barrier = true,
+        }
+    }
+}
+
 struct Process {
-    requests: mpsc::UnboundedSender<Request>,
-    events: mpsc::Receiver<Event>,
+    requests: mpsc::UnboundedSender<RaftRequest>,
+    events: mpsc::Receiver<Update>,
     task: JoinHandle<io::Result<()>>,
 }
 
@@ -266,13 +288,17 @@ impl World {
         lock(&self.network).filter = None;
     }
 
-    pub(super) fn request(&self, index: usize, request: Request) {
+    pub(super) fn request(&self, index: usize, request: RaftRequest) {
         let process = self.nodes[index].process.as_ref().unwrap();
         process.requests.send(request).unwrap();
     }
 
-    pub(super) async fn change(&mut self, index: usize, change: Change) -> Result<(), ChangeError> {
-        self.request(index, Request::Change(change));
+    pub(super) async fn change(
+        &mut self,
+        index: usize,
+        change: MembershipChange,
+    ) -> Result<(), ChangeError> {
+        self.request(index, RaftRequest::Change(change));
         self.until(|world| world.nodes[index].app.changed.is_some())
             .await;
         self.nodes[index].app.changed.take().unwrap()
@@ -283,7 +309,7 @@ impl World {
         let leader = self.leader().unwrap();
         let app = &self.nodes[leader].app;
         let (epoch, target) = (app.epoch.unwrap(), app.status.members[to].id);
-        self.request(leader, Request::Handoff { epoch, target });
+        self.request(leader, RaftRequest::Handoff { epoch, target });
         self.until(|world| {
             let app = &world.nodes[leader].app;
             app.handoff.is_some() || app.epoch != Some(epoch)
@@ -301,7 +327,7 @@ impl World {
         let length = self.committed.len() + 2;
         self.until(|world| {
             let members = world.nodes[leader].app.status.members.iter();
-            let synced = members.filter(|member| member.is_voter && member.is_synced());
+            let synced = members.filter(|member| member.is_voter() && member.is_synced());
             let current = world
                 .nodes
                 .iter()
@@ -336,26 +362,19 @@ impl Node {
             return;
         };
 
-        while let Ok(event) = process.events.try_recv() {
+        while let Ok(update) = process.events.try_recv() {
             let is_committed = matches!(
-                event,
-                Event::Reset(_) | Event::Apply(_) | Event::BecameLeader { .. } | Event::Committed
+                update,
+                Update::Reset(_)
+                    | Update::Apply(_)
+                    | Update::Event(RaftEvent::BecameLeader { .. } | RaftEvent::Committed)
             );
-            match event {
-                Event::Reset(history) => {
+            match update {
+                Update::Reset(history) => {
                     (app.list, app.resets) = (restore(&history), app.resets + 1)
                 }
-                Event::Apply(payloads) => apply(&mut app.list, &payloads),
-                Event::BecameLeader { epoch } => app.epoch = Some(epoch),
-                Event::Committed => app.proposing = false,
-                Event::Freeze => app.freezing = true,
-                Event::SteppedDown => {
-                    (app.epoch, app.proposing, app.freezing) = (None, false, false)
-                }
-                Event::Status(status) => app.status = status,
-                Event::MembershipChanged(result) => app.changed = Some(result),
-                Event::HandoffEnded(result) => app.handoff = Some(result),
-                Event::Barrier => app.barrier = true,
+                Update::Apply(payloads) => apply(&mut app.list, &payloads),
+                Update::Event(event) => app.handle(event),
             }
             if is_committed {
                 let common = committed.len().min(app.list.len());
@@ -364,18 +383,18 @@ impl Node {
             }
         }
         if !app.busy && std::mem::take(&mut app.barrier) {
-            let _ = process.requests.send(Request::Applied);
+            let _ = process.requests.send(RaftRequest::Applied);
         }
         let has_work = !app.idle || app.padding > 0 || app.freezing;
         if let Some(epoch) = app.epoch.filter(|_| has_work && !app.proposing) {
             app.proposing = true;
             let request = if app.freezing {
-                Request::Frozen { epoch }
+                RaftRequest::Frozen { epoch }
             } else {
                 let padding = vec![0u8; std::mem::take(&mut app.padding)];
                 let data = encode(&(app.list.len(), epoch, padding)).into();
                 app.list.push(epoch);
-                Request::Propose { epoch, data }
+                RaftRequest::Propose { epoch, data }
             };
             let _ = process.requests.send(request);
         }

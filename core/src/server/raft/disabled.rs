@@ -4,8 +4,7 @@ use super::connection::ServerStream;
 use super::error::{ServerError, SettingError};
 use super::settings::Settings;
 use crate::net::Dialer;
-use fairlock_state::SocketId;
-use fairlock_state::raft::{Event, Request};
+use fairlock_state::raft::{RaftEvent, RaftRequest};
 use fairlock_state::secret::Secret;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,15 +22,22 @@ impl RaftThread {
         Err(SettingError::new("cluster_mode", "raft", expected).into())
     }
 
-    pub(super) fn submit(
-        &self,
-        _: Request,
-        _: impl FnOnce(SocketId) -> Option<Pin<Box<dyn ServerStream>>>,
-    ) {
+    pub(super) fn submit(&self, _: RaftRequest) {
         match *self {}
     }
 
-    pub(super) fn poll_event(&mut self, _: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+    pub(super) fn accept(&self, _: Pin<Box<dyn ServerStream>>) {
+        match *self {}
+    }
+
+    pub(super) fn set_secret(&self, _: Option<Secret>, _: bool) {
+        match *self {}
+    }
+
+    pub(super) fn poll_event(
+        &mut self,
+        _: &mut Context<'_>,
+    ) -> Poll<Result<RaftEvent, ServerError>> {
         match *self {}
     }
 }

@@ -60,6 +60,7 @@ impl LockHost {
                 HandshakeStep::Done(verdict) => {
                     return match verdict.outcome {
                         Err(reason) => Err(io_error(DialError::Rejected(reason))),
+                        // There is only one message format so far, so the version is unused.
                         Ok(_) => Ok(Revocable::wrap(stream, revocations)),
                     };
                 }

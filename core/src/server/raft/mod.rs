@@ -1,7 +1,6 @@
 //! Runs the replicated log of Raft mode on its own thread, so that a busy node still sends
 //! heartbeats.
 
-mod events;
 mod host;
 pub(crate) mod recover;
 mod revocable;
@@ -13,12 +12,11 @@ use super::settings::Settings;
 use crate::net::Dialer;
 use crate::sys;
 use bytes::Bytes;
-use fairlock_raft::{self as log, Change, Channels, Config, Connecting, Host, Storage};
-use fairlock_state::SocketId;
-use fairlock_state::raft::{Event, RaftStatus, Request};
+use fairlock_raft::{Channels, Config, Connecting, Host, Payload, Storage, Update};
+use fairlock_state::raft::{RaftEvent, RaftRequest, RaftStatus};
 use fairlock_state::secret::Secret;
 use fairlock_state::time::Time;
-use host::LockHost;
+use host::{LockHost, local_time, restore};
 use revocable::{PeerSecret, Revocable};
 use std::collections::VecDeque;
 use std::io;
@@ -40,12 +38,14 @@ const RETAINED_BYTES: usize = 4 << 20;
 /// How long a stopping server waits for running writes and compactions.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
+const REJECTED: &str = "a peer has rejected this node, whose log has the reason";
+
 /// The driver's handle to the log. Dropping it stops the thread and unlocks the data directory.
 pub(super) struct RaftThread {
-    requests: mpsc::UnboundedSender<log::Request>,
+    requests: mpsc::UnboundedSender<RaftRequest>,
     inbound: mpsc::Sender<Connecting>,
     secret: PeerSecret,
-    events: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<RaftEvent>,
     /// Committed payloads that the node has yet to apply. They precede the events in the channel.
     unapplied: VecDeque<(Time, Bytes)>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -82,17 +82,12 @@ impl RaftThread {
             let storage = match storage {
                 Some(storage) => storage,
                 None => {
-                    let status = RaftStatus {
-                        needs_membership: true,
-                        ..RaftStatus::default()
-                    };
-                    let _ = to_node.send(Event::Status(status)).await;
-                    await_peer(&config, &host, &inbound).await;
+                    await_peer(&config, &host, &inbound, &to_node).await;
                     open(&path, &config.address)?
                 }
             };
             let (events, mut from_log) = mpsc::channel(MAX_PENDING_EVENTS);
-            let replica = log::spawn(
+            let replica = fairlock_raft::spawn(
                 config,
                 storage,
                 host,
@@ -102,8 +97,8 @@ impl RaftThread {
                     inbound,
                 },
             );
-            while let Some(event) = from_log.recv().await {
-                let _ = to_node.send(events::convert(event).await?).await;
+            while let Some(update) = from_log.recv().await {
+                let _ = to_node.send(decode(update).await?).await;
             }
             replica.await?
         };
@@ -133,43 +128,34 @@ impl RaftThread {
         })
     }
 
-    /// Passes on a request of the node. `detach` takes a socket from the driver.
-    pub(super) fn submit(
-        &self,
-        request: Request,
-        detach: impl FnOnce(SocketId) -> Option<Pin<Box<dyn ServerStream>>>,
-    ) {
+    pub(super) fn submit(&self, request: RaftRequest) {
         // If the thread has stopped, `poll_event` reports it.
-        let _ = self.requests.send(match request {
-            Request::Accept(socket) => {
-                if let Some(stream) = detach(socket) {
-                    let stream = Revocable::wrap(stream, self.secret.subscribe());
-                    let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
-                }
-                return;
-            }
-            Request::SetSecret { secret, revoke } => {
-                self.secret.send_if_modified(|current| {
-                    *current = secret;
-                    revoke
-                });
-                return;
-            }
-            Request::Propose { epoch, data } => log::Request::Propose { epoch, data },
-            Request::Frozen { epoch } => log::Request::Frozen { epoch },
-            Request::AddMember(address) => log::Request::Change(Change::Add(address)),
-            Request::RemoveMember(address) => log::Request::Change(Change::Remove(address)),
-            Request::Handoff { epoch, target } => log::Request::Handoff { epoch, target },
-            Request::Applied => log::Request::Applied,
-            Request::Leave => log::Request::Leave,
+        let _ = self.requests.send(request);
+    }
+
+    /// Takes over the connection of an authenticated peer.
+    pub(super) fn accept(&self, stream: Pin<Box<dyn ServerStream>>) {
+        let stream = Revocable::wrap(stream, self.secret.subscribe());
+        // If the queue is full, the connection is closed and the peer dials again.
+        let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
+    }
+
+    pub(super) fn set_secret(&self, secret: Option<Secret>, revoke: bool) {
+        // Dials always read the latest value. A notification ends the open connections.
+        self.secret.send_if_modified(|current| {
+            *current = secret;
+            revoke
         });
     }
 
     /// Polls for the next event. An error is fatal.
-    pub(super) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+    pub(super) fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<RaftEvent, ServerError>> {
         if self.unapplied.is_empty() {
             match ready!(self.poll_channel(cx))? {
-                Event::Apply(payloads) => self.unapplied = payloads.into(),
+                RaftEvent::Apply(payloads) => self.unapplied = payloads.into(),
                 event => return Poll::Ready(Ok(event)),
             }
         }
@@ -180,10 +166,10 @@ impl RaftThread {
             bytes += payload.len();
             payloads.push((time, payload));
         }
-        Poll::Ready(Ok(Event::Apply(payloads)))
+        Poll::Ready(Ok(RaftEvent::Apply(payloads)))
     }
 
-    fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ServerError>> {
+    fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<RaftEvent, ServerError>> {
         let event = ready!(self.events.poll_recv(cx));
         Poll::Ready(
             event.ok_or_else(|| match self.thread.take().map(JoinHandle::join) {
@@ -202,6 +188,21 @@ impl Drop for RaftThread {
         self.events.close();
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// Builds the table of a reset on another thread, because that takes time linear in its size.
+async fn decode(update: Update) -> io::Result<RaftEvent> {
+    Ok(match update {
+        Update::Reset(history) => {
+            let table = tokio::task::spawn_blocking(move || restore(&history)).await?;
+            RaftEvent::Reset(Box::new(table.map_err(io::Error::other)?))
+        }
+        Update::Apply(payloads) => {
+            let timed = |payload: Payload| (local_time(payload.time), payload.data);
+            RaftEvent::Apply(payloads.into_iter().map(timed).collect())
+        }
+        Update::Event(event) => event,
+    })
 }
 
 fn config(settings: &Settings) -> Config {
@@ -236,12 +237,30 @@ fn open(directory: &Path, address: &str) -> io::Result<Storage> {
 
 /// Waits for a handshake in either direction, so that a node that was started in the wrong mode
 /// does not claim an empty data directory.
-async fn await_peer(config: &Config, host: &LockHost, inbound: &mpsc::Receiver<Connecting>) {
+async fn await_peer(
+    config: &Config,
+    host: &LockHost,
+    inbound: &mpsc::Receiver<Connecting>,
+    to_node: &mpsc::Sender<RaftEvent>,
+) {
+    let report = |fault| {
+        to_node.send(RaftEvent::Status(RaftStatus {
+            needs_membership: true,
+            fault,
+            ..RaftStatus::default()
+        }))
+    };
+    let _ = report(None).await;
     let dial = async {
         let peers = config.peers.iter().filter(|peer| **peer != config.address);
         for peer in peers.cycle() {
-            if let Ok(Ok(_)) = timeout(config.failure_timeout * 2, host.connect(peer)).await {
-                return;
+            match timeout(config.failure_timeout * 2, host.connect(peer)).await {
+                Ok(Ok(_)) => return,
+                // This stays until a handshake succeeds, even if that peer stops.
+                Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    let _ = report(Some(REJECTED)).await;
+                }
+                _ => {}
             }
             sleep(config.heartbeat_interval).await;
         }

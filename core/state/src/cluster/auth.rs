@@ -186,6 +186,7 @@ impl OutboundHandshake {
         let Some((line, _)) = split_line(&self.input).map_err(|_| stranger())? else {
             return Ok(HandshakeStep::Receive);
         };
+        // Anyone can send this, so it has no `Responder` and cannot exclude this node.
         if let Some(Reply::Error { text, .. }) = Reply::parse(line) {
             return Err(DialError::Rejected(sanitize(text)));
         }
@@ -234,6 +235,8 @@ impl InboundHandshake {
         line: &'a [u8],
     ) -> Option<AuthenticatedDialer<'a>> {
         let Self(mut transcript) = self;
+        // All secrets are accepted, so that nodes can switch to a new one in any order. The empty
+        // key is accepted only if there is no secret.
         let mut keys = (secrets.iter().map(Some)).chain(secrets.is_empty().then_some(None));
         let (secret, request) = keys.find_map(|secret| {
             let request = transcript.receive_proof(secret, Direction::FromDialer, line)?;

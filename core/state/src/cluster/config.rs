@@ -4,7 +4,6 @@ use super::auth::FRAMING_BYTES;
 use super::handshake::{PRIORITY, PeerHandshake};
 use super::membership::Membership;
 use super::timing::Timing;
-use crate::secret::Secret;
 use fairlock_protocol::Millis;
 
 /// How long waiters keep their positions after a restart. Clients reconnect every 3 s.
@@ -17,8 +16,6 @@ pub struct ClusterConfig {
     pub membership: Membership,
     /// The address for clients. Defaults to this node's entry in `membership`.
     pub advertise: Option<String>,
-    /// Peers must prove one of these secrets. This node presents the first.
-    pub secrets: Vec<Secret>,
     /// The election's timeouts.
     pub timing: Timing,
     /// How long waiters keep their positions after a failover or handoff.
@@ -37,7 +34,6 @@ impl Default for ClusterConfig {
         Self {
             membership: Membership::single("127.0.0.1:7420"),
             advertise: None,
-            secrets: Vec::new(),
             timing: Timing::default(),
             failover_grace: Millis(2000),
             sync_standbys: 0,

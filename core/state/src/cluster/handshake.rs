@@ -281,6 +281,7 @@ impl<'a> PeerHandshake<'a> {
         if !(1..=limits::ADDRESS_BYTES).contains(&self.public.len()) {
             return Err(HandshakeError::InvalidAdvertise(self.public.to_owned()));
         }
+        // The sender has dialed itself, or two processes have the same `node`.
         if node == to {
             return Err(HandshakeError::DuplicateName(node));
         }

@@ -1,9 +1,9 @@
-//! The cluster's inputs and outputs.
+//! The inputs, outputs and serving state of a cluster mode.
 
 use super::membership::NodeId;
 use crate::engine::Engine;
 use crate::log::{Entry, Log, Position};
-use crate::priority::ServingMode;
+use crate::secret::Secret;
 use crate::time::Now;
 use bytes::Bytes;
 use fairlock_protocol::{Role, Token};
@@ -16,6 +16,63 @@ pub struct Context<'a> {
     pub engine: &'a mut Engine,
     /// The log, whose last entry the engine has applied.
     pub log: &'a mut Log,
+}
+
+/// How a node treats lock requests. Only the cluster mode decides this.
+///
+/// In the first three states the node is *active*: its engine may create records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServingState {
+    /// Requests are executed.
+    Serving,
+    /// The node exits without a successor. It rejects acquires, but executes releases and renewals.
+    Draining,
+    /// Requests and timers are deferred, for example during a handoff. The node may resume.
+    Frozen {
+        /// The process was paused, so another node may have taken over (Clustering 15).
+        after_pause: bool,
+    },
+    /// Requests are deferred, because there is no node to which clients may be sent yet.
+    Deferring {
+        /// See [`Self::is_merging`].
+        merging: bool,
+    },
+    /// Requests are redirected to the active node.
+    Redirecting,
+    /// The node is about to exit. It redirects requests if it knows the active node.
+    Leaving {
+        /// See [`Self::is_merging`].
+        merging: bool,
+    },
+}
+
+impl ServingState {
+    /// Returns whether the node executes lock requests.
+    pub(crate) fn is_serving(self) -> bool {
+        matches!(self, Self::Serving | Self::Draining)
+    }
+
+    /// Returns whether the node can neither execute, redirect nor reject lock requests yet.
+    pub(crate) fn is_deferring(self) -> bool {
+        matches!(self, Self::Frozen { .. } | Self::Deferring { .. })
+    }
+
+    pub(crate) fn is_frozen(self) -> bool {
+        matches!(self, Self::Frozen { .. })
+    }
+
+    pub(crate) fn is_leaving(self) -> bool {
+        matches!(self, Self::Draining | Self::Leaving { .. })
+    }
+
+    /// Returns whether the new active node has yet to confirm that it has this node's grants. Until
+    /// then, the requests from this node's time as the active node get no reply (Clustering 18).
+    pub fn is_merging(self) -> bool {
+        matches!(
+            self,
+            Self::Deferring { merging: true } | Self::Leaving { merging: true }
+        )
+    }
 }
 
 /// Identifies one connection to or from a peer. Ids are never reused, and stale ones are ignored.
@@ -53,11 +110,22 @@ pub enum HandoffError {
     Failed,
 }
 
+/// Why a membership change did not complete.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The change is invalid or unsafe, and had no effect.
+    #[error("{0}")]
+    Refused(String),
+    /// The change may still take effect.
+    #[error("membership change was interrupted")]
+    Interrupted,
+}
+
 /// An event for the cluster.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A dial succeeded, including its TLS handshake.
-    Connected(LinkId),
+    /// A dial succeeded, including its TLS handshake. The peer handshake presents this secret.
+    Connected(LinkId, Option<Secret>),
     /// A dial failed. This can follow `Connected`, because TLS 1.3 reports a rejected client
     /// certificate on the first read.
     DialFailed(LinkId, DialError),
@@ -107,8 +175,10 @@ pub enum Output {
     Append(Entry),
     /// The lock table was replaced, and the log continues from this position.
     SnapshotInstalled(Position),
-    /// The serving mode changed.
-    Mode(ServingMode),
+    /// The [`ServingState`] or the active node has changed.
+    ServingChanged,
+    /// The result of a membership change.
+    MembershipChanged(Result<(), ChangeError>),
     /// Answers [`Input::Handoff`], unless this node stops being active first.
     HandoffEnded(Result<(), HandoffError>),
     /// The shutdown is complete.

@@ -10,7 +10,9 @@ mod timing;
 
 pub use config::ClusterConfig;
 pub(crate) use config::RESTART_GRACE;
-pub use io::{Context, DialError, HandoffError, Input, LinkId, NodeView, Output};
+pub use io::{
+    ChangeError, Context, DialError, HandoffError, Input, LinkId, NodeView, Output, ServingState,
+};
 pub(crate) use membership::NodeSet;
 pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};
 pub use timing::Timing;

@@ -8,7 +8,7 @@ mod tests;
 
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
-use crate::cluster::{self, LinkId};
+use crate::cluster::{self, LinkId, ServingState};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Deadlock, Engine};
@@ -18,8 +18,7 @@ use crate::journal::{Journal, Queue, Recovered};
 use crate::log::Log;
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
-use crate::priority::Cluster;
-use crate::raft::{self, Raft};
+use crate::raft;
 use crate::record::Owner;
 use crate::replication::{Peer, Replication};
 use crate::reply::JOURNAL_FAILING;
@@ -205,14 +204,12 @@ impl Node {
     /// Removing a secret closes all peer connections. Genuine peers reconnect at once, and a
     /// disconnect alone causes no failover.
     fn set_cluster_secrets(&mut self, now: Now, secrets: Vec<Secret>) {
-        let previous = std::mem::replace(&mut self.config.cluster.secrets, secrets.clone());
-        let revoke = previous.iter().any(|secret| !secrets.contains(secret));
-        let Some(cluster) = self.store.cluster.priority_mut() else {
-            let secret = secrets.first().cloned();
-            let request = raft::Request::SetSecret { secret, revoke };
-            return self.outputs.push_back(Output::Raft(request));
-        };
-        cluster.set_secrets(secrets);
+        let mut previous = self.config.cluster_secrets.iter();
+        let revoke = previous.any(|secret| !secrets.contains(secret));
+        let secret = secrets.first().cloned();
+        self.outputs
+            .push_back(Output::RaftSecret { secret, revoke });
+        self.config.cluster_secrets = secrets;
         if revoke {
             for link in self.peer_sockets.links() {
                 self.close_link(link);
@@ -232,24 +229,16 @@ impl Node {
                         .notify_cluster(now, cluster::Input::Received(link, &rest));
                 }
             }
-            Some((Peer::Raft, _)) => self
-                .outputs
-                .push_back(Output::Raft(raft::Request::Accept(socket))),
+            Some((Peer::Raft, _)) => self.outputs.push_back(Output::RaftPeer(socket)),
             None => {}
         }
     }
 
-    fn handle_raft(&mut self, now: Now, event: raft::Event) {
-        let cx = &mut self.split(now).0;
-        match &event {
-            raft::Event::MembershipChanged(result) => members::changed(cx, result),
-            raft::Event::HandoffEnded(result) => members::handoff_ended(cx, *result),
-            _ => {}
-        }
-        let error = self.store.with_cluster(now, |cluster, cx| {
-            cluster.raft_mut()?.handle_event(cx, event).err()
-        });
-        if let Some(error) = error {
+    fn handle_raft(&mut self, now: Now, event: raft::RaftEvent) {
+        let result = self
+            .store
+            .with_cluster(now, |cluster, cx| cluster.handle_event(cx, event));
+        if let Err(error) = result {
             self.lifecycle = Lifecycle::Failed;
             self.outputs.push_back(Output::Fatal(error));
         }
@@ -257,7 +246,9 @@ impl Node {
 
     fn handle_peer(&mut self, now: Now, socket: SocketId, link: LinkId, input: Input<'_>) {
         let input = match input {
-            Input::Connected(_) => cluster::Input::Connected(link),
+            Input::Connected(_) => {
+                cluster::Input::Connected(link, self.config.cluster_secrets.first().cloned())
+            }
             Input::Received { data, .. } => cluster::Input::Received(link, data),
             Input::Sent { len, .. } => cluster::Input::Sent(link, len),
             Input::DialFailed { error, .. } => {
@@ -371,7 +362,7 @@ impl Node {
         let (mut cx, sessions, _) = self.split(now);
         sessions.flush(&mut cx);
         if self.lifecycle == Lifecycle::Running
-            && self.store.is_leaving()
+            && self.store.state().is_leaving()
             && self.sessions.connection_count() == 0
         {
             self.lifecycle = Lifecycle::Drained;
@@ -384,7 +375,7 @@ impl Node {
     }
 
     fn poll_cluster(&mut self, now: Now) {
-        while let Some(request) = self.store.cluster.raft_mut().and_then(Raft::poll_request) {
+        while let Some(request) = self.store.cluster.poll_request() {
             self.outputs.push_back(Output::Raft(request));
         }
         while let Some(output) = self.store.cluster.poll_output() {
@@ -405,7 +396,10 @@ impl Node {
                 cluster::Output::SnapshotInstalled(position) => {
                     self.store.journal.replace(position)
                 }
-                cluster::Output::Mode(mode) => self.sweeper.mode_changed(mode, &self.store.cluster),
+                cluster::Output::ServingChanged => self.sweeper.serving_changed(&self.store),
+                cluster::Output::MembershipChanged(result) => {
+                    members::changed(&mut self.split(now).0, result)
+                }
                 cluster::Output::HandoffEnded(result) => {
                     members::handoff_ended(&mut self.split(now).0, result)
                 }
@@ -430,8 +424,7 @@ impl Node {
     }
 
     fn record_split_brain(&mut self, now: Time) {
-        let cluster = self.store.cluster.priority();
-        let detected = cluster.is_some_and(Cluster::is_split_brain);
+        let detected = self.store.cluster.is_split_brain();
         if !std::mem::replace(&mut self.recorded_split_brain, detected) && detected {
             self.incidents
                 .record(Incident::new(now, IncidentKind::SplitBrain));
@@ -444,7 +437,7 @@ impl Node {
         if from == to {
             return;
         }
-        let cause = self.store.cluster.priority().and_then(Cluster::role_reason);
+        let cause = self.store.cluster.role_reason();
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
         self.incidents.record(Incident {
             reason: Some(format!("{from} to {to}{cause}").into()),
@@ -496,6 +489,11 @@ impl Node {
     /// Returns the current role.
     pub fn role(&self) -> Role {
         self.store.cluster.role()
+    }
+
+    /// Returns how the node treats lock requests.
+    pub fn serving_state(&self) -> ServingState {
+        self.store.state()
     }
 
     /// Returns the lock engine.
@@ -554,12 +552,10 @@ impl Node {
             Vec::new()
         };
         let synced = nodes.iter().any(|node| node.is_self && node.synced);
-        let raft = cluster.raft().map(Raft::status);
-        let raft_problem =
-            raft.and_then(|raft| raft.fault.or((!raft.has_quorum).then_some(raft::NO_QUORUM)));
+        let (raft, fault) = (cluster.raft_status(), cluster.fault());
         let not_ready = match self.role() {
             _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
-            Role::Starting | Role::Standby if raft_problem.is_some() => raft_problem,
+            Role::Starting | Role::Standby if fault.is_some() => fault,
             Role::Starting => Some("starting, no active node found yet"),
             Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
             Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
@@ -568,10 +564,7 @@ impl Node {
         };
         let mut counters = self.counters.clone();
         counters.journal_errors = journal.errors();
-        if let Some(raft) = cluster.raft() {
-            counters.raft_commit_times = raft.commit_times().clone();
-            counters.raft_leader_changes = raft.leader_changes();
-        }
+        cluster.report_counters(&mut counters);
         let stats = engine.stats();
         let mut wait_times = engine.wait_times().clone();
         wait_times.record_many(0, stats.granted - stats.granted_to_waiters);
@@ -584,7 +577,7 @@ impl Node {
             not_ready: cluster.config_error().or(not_ready.map(str::to_owned)),
             preemption_suspended: cluster.is_preemption_suspended(),
             // A node stops if its Raft log fails.
-            journal_healthy: journal.is_healthy() || self.config.raft,
+            journal_healthy: journal.is_healthy() || raft.is_some(),
             journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
             connections: self.sessions.connection_count(),
             deferred: self.deferred.len() as u64,

@@ -190,6 +190,7 @@ impl Link {
 
     pub(super) fn dial_failed(&mut self, now: Time, id: LinkId, error: DialError) {
         if self.dial.take_if(|dial| dial.id == id).is_none() {
+            // The ID belongs to an established connection, or is stale.
             return self.lost(now, id, "closed by peer");
         }
         self.last_handshake = None;
@@ -212,6 +213,7 @@ impl Link {
             }
         };
         self.incoming.extend(event.map(Incoming::Event));
+        // An outage alternates between these errors, and they add nothing to an earlier message.
         let unspecific = matches!(
             error,
             DialError::Aborted | DialError::TimedOut | DialError::Other(_)
@@ -266,6 +268,8 @@ impl Link {
     pub(super) fn received(&mut self, now: Time, id: LinkId, data: &[u8]) -> bool {
         if let Some(inbound) = self.inbound.as_mut().filter(|inbound| inbound.id == id) {
             inbound.buffer.extend_from_slice(data);
+            // The peer switches to this connection only once it has the verdict, which its first
+            // bytes show.
             if !data.is_empty() && !std::mem::replace(&mut inbound.received_data, true) {
                 self.incoming.push_back(Incoming::Reconnected);
             }
@@ -278,6 +282,8 @@ impl Link {
                 Ok(HandshakeStep::Receive) => {}
                 Ok(HandshakeStep::Send(data)) => self.send_handshake(now, data),
                 Ok(HandshakeStep::Done(verdict)) => match verdict.outcome {
+                    // There is only one frame format so far, so the link does not store the
+                    // version.
                     Ok(_) => self.established(now, id, verdict.responder),
                     Err(reason) => {
                         self.abort_dial(now, id, DialError::Rejected(reason.clone()));
@@ -368,6 +374,8 @@ impl Link {
         }
         self.dial = None;
         self.last_handshake = Some(HandshakeResult::Accepted(responder));
+        // The peer has restarted, or the inbound connection is from a second process with its name.
+        // Only the process that listens at the address may send frames.
         if let Some(inbound) = &self.inbound
             && inbound.incarnation != responder.incarnation
         {

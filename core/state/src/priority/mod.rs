@@ -34,11 +34,11 @@ use crate::cluster::auth::NonceSource;
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
 use crate::cluster::{
     ClusterConfig, Context, Input, LinkId, MAX_NODES, NodeId, NodeView, Output, RESTART_GRACE,
+    ServingState,
 };
 use crate::engine::{Engine, Leases, Term, TermError, node_of, term_of};
 use crate::log::{Entry, Log, Position};
 use crate::log_rate_limited;
-use crate::secret::Secret;
 use crate::time::Time;
 use crate::version::RELEASE;
 use admission::Admission;
@@ -74,7 +74,7 @@ pub struct Cluster {
     replica: LocalReplica,
     client_terms: ClientTerms,
     journal_failed: bool,
-    /// The last [`Output::Mode`].
+    /// The mode as of the last [`Output::ServingChanged`].
     announced_mode: ServingMode,
     /// `None` while this node is starting.
     role_change: Option<RoleChange>,
@@ -165,9 +165,8 @@ impl Cluster {
     pub fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
         let now = cx.now.time;
         match input {
-            Input::Connected(id) => {
+            Input::Connected(id, secret) => {
                 let nonce = self.nonces.generate();
-                let secret = self.config.secrets.first().cloned();
                 self.with_link(cx, id.peer, |link| link.connected(now, id, nonce, secret))
             }
             Input::DialFailed(id, error) => {
@@ -197,11 +196,6 @@ impl Cluster {
             Input::Drained => self.dispatch(cx, ElectionEvent::Drained),
         }
         self.run_election(cx);
-    }
-
-    /// Replaces the secrets for future dials.
-    pub(crate) fn set_secrets(&mut self, secrets: Vec<Secret>) {
-        self.config.secrets = secrets;
     }
 
     /// Describes this node in the verdict on an authenticated `request`.
@@ -305,7 +299,7 @@ impl Cluster {
         self.journal_failed = failed && self.has_peers();
     }
 
-    /// Returns how to treat lock requests.
+    /// Returns the election's mode, unless redirects must wait for a merge (Clustering 18).
     pub fn mode(&self) -> ServingMode {
         match self.election.mode() {
             ServingMode::Redirect(_) | ServingMode::Leave(Some(_))
@@ -317,10 +311,32 @@ impl Cluster {
         }
     }
 
-    /// Returns whether to hold the replies to requests from this node's time as the active node.
-    /// They become redirects once its successor has its grants (Clustering 18).
-    pub fn delays_redirects(&self) -> bool {
-        self.replica.awaits_confirmation(self.last_tick)
+    /// Returns how to treat lock requests.
+    pub(crate) fn serving_state(&self, engine: &Engine) -> ServingState {
+        let merging = self.replica.awaits_confirmation(self.last_tick);
+        debug_assert!(!(merging && engine.is_active()));
+        // The election's mode alone does not show whether a leaving node was the active one. And if
+        // the engine has refused a term, the node must not serve although it was elected.
+        match (self.mode(), engine.is_active()) {
+            (ServingMode::Serve, true) => ServingState::Serving,
+            (ServingMode::Leave(None), true) => ServingState::Draining,
+            (ServingMode::Freeze, true) => ServingState::Frozen {
+                after_pause: self.was_paused,
+            },
+            (ServingMode::Defer | ServingMode::Freeze, _) => ServingState::Deferring { merging },
+            (ServingMode::Redirect(_) | ServingMode::Serve, _) => ServingState::Redirecting,
+            (ServingMode::Leave(_), _) => ServingState::Leaving { merging },
+        }
+    }
+
+    /// Returns the address to which requests are redirected.
+    pub(crate) fn redirect_address(&self) -> Option<&str> {
+        match self.mode() {
+            ServingMode::Redirect(node) | ServingMode::Leave(Some(node)) => {
+                Some(self.address(node))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the role to report to clients.
@@ -348,11 +364,6 @@ impl Cluster {
     /// Returns whether a requested handoff keeps higher-priority nodes from taking over.
     pub fn is_preemption_suspended(&self) -> bool {
         self.election.is_preemption_suspended()
-    }
-
-    /// Returns whether this node is frozen after a pause, during which it may have been replaced.
-    pub fn is_frozen_after_pause(&self) -> bool {
-        self.was_paused && self.mode() == ServingMode::Freeze
     }
 
     /// Returns whether the cluster has more than one node.
@@ -789,7 +800,7 @@ impl Cluster {
             let (redirects_to, merging) = (self.active(), self.election.is_merging());
             let active = redirects_to.map(|node| self.address(node));
             tracing::debug!(?mode, active, merging, "serving mode changed");
-            self.outputs.push_back(Output::Mode(mode));
+            self.outputs.push_back(Output::ServingChanged);
         }
         let dials = self.links.values().filter_map(Link::poll_timeout);
         let deadlines = dials

@@ -2,17 +2,15 @@
 //!
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
-use crate::cluster::HandoffError;
+use crate::cluster::{ChangeError, HandoffError};
 use crate::engine::{Histogram, LockTable};
-use crate::secret::Secret;
-use crate::socket::SocketId;
 use crate::time::Time;
 use bytes::Bytes;
-use fairlock_protocol::{ClusterId, ErrorCode, MemberHealth, MemberRole};
+use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 
 /// A message from the log.
 #[derive(Debug)]
-pub enum Event {
+pub enum RaftEvent {
     /// The committed table, which replaces this node's.
     Reset(Box<LockTable>),
     /// Committed payloads, each with the time at which it arrived.
@@ -24,33 +22,24 @@ pub enum Event {
     },
     /// A majority has fsynced the proposal.
     Committed,
-    /// Leadership will be transferred after [`Request::Frozen`].
+    /// Leadership will be transferred after [`RaftRequest::Frozen`].
     Freeze,
-    /// The epoch has ended. Unless the node was frozen, [`Event::Reset`] follows.
+    /// The epoch has ended. Unless the node was frozen, [`RaftEvent::Reset`] follows.
     SteppedDown,
     /// The status has changed.
     Status(RaftStatus),
-    /// The result of [`Request::AddMember`] or [`Request::RemoveMember`].
-    MembershipChanged(Result<(), (ErrorCode, String)>),
-    /// Answers [`Request::Handoff`], unless the epoch ends first.
+    /// The result of [`RaftRequest::Change`].
+    MembershipChanged(Result<(), ChangeError>),
+    /// Answers [`RaftRequest::Handoff`], unless the epoch ends first.
     HandoffEnded(Result<(), HandoffError>),
-    /// Asks for [`Request::Applied`], which shows that the node has handled the earlier events.
+    /// Asks for [`RaftRequest::Applied`], which shows that the node has handled the earlier events.
     Barrier,
 }
 
 /// A message to the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
-    /// Take over the socket of a peer, whose handshake is complete.
-    Accept(SocketId),
-    /// The cluster secrets have changed.
-    SetSecret {
-        /// The secret to present from now on.
-        secret: Option<Secret>,
-        /// Whether to end the open peer connections, because a secret was removed.
-        revoke: bool,
-    },
-    /// Commit a payload in this epoch. At most one is pending.
+pub enum RaftRequest {
+    /// Commit a payload in this epoch. An empty one confirms leadership. At most one is pending.
     Propose {
         /// The epoch in which the changes were made. They are ignored if it has ended.
         epoch: u64,
@@ -62,10 +51,8 @@ pub enum Request {
         /// The epoch that is ending.
         epoch: u64,
     },
-    /// Add the node at this address. At most one change or handoff is pending.
-    AddMember(String),
-    /// Remove the member at this address.
-    RemoveMember(String),
+    /// Change the membership. At most one change or handoff is pending.
+    Change(MembershipChange),
     /// Transfer the leadership to a voter. If that is this node, suspend preemption instead.
     Handoff {
         /// The epoch of the request. It is ignored if that has ended.
@@ -73,10 +60,19 @@ pub enum Request {
         /// The voter's ID.
         target: u64,
     },
-    /// Answers [`Event::Barrier`].
+    /// Answers [`RaftEvent::Barrier`].
     Applied,
-    /// The node is shutting down.
+    /// The node is shutting down. Transfer the leadership, now and whenever it is gained again.
     Leave,
+}
+
+/// A change of the members.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MembershipChange {
+    /// Adds the running node at this address, replacing any earlier member there.
+    Add(String),
+    /// Removes the member at this address, if there is one.
+    Remove(String),
 }
 
 /// A Raft cluster as seen from this node.
@@ -112,8 +108,8 @@ pub struct RaftStatus {
 impl RaftStatus {
     /// Returns the number of members that vote.
     pub fn voters(&self) -> u64 {
-        let roles = self.members.iter().map(|member| member.role);
-        roles.filter(|role| *role != MemberRole::Learner).count() as u64
+        let voters = self.members.iter().filter(|member| member.is_voter());
+        voters.count() as u64
     }
 }
 
@@ -134,4 +130,16 @@ pub struct MemberStatus {
     pub health: Option<MemberHealth>,
     /// How many entries it has not acknowledged. Known only on the leader.
     pub lag: Option<u64>,
+}
+
+impl MemberStatus {
+    /// Returns whether it votes and can lead.
+    pub fn is_voter(&self) -> bool {
+        self.role != MemberRole::Learner
+    }
+
+    /// Returns whether it keeps up with the leader and can connect to a majority.
+    pub fn is_synced(&self) -> bool {
+        self.health == Some(MemberHealth::Synced)
+    }
 }

@@ -17,21 +17,20 @@
 
 mod io;
 
-pub use io::{Event, MemberStatus, RaftStatus, Request};
+pub use io::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
-use crate::cluster::{ClusterConfig, Context, Input, NodeId, NodeView, Output, RESTART_GRACE};
+use crate::cluster::{
+    ClusterConfig, Context, Input, NodeId, NodeView, Output, RESTART_GRACE, ServingState,
+};
 use crate::engine::{Engine, Histogram, Leases, Term};
 use crate::log_rate_limited;
-use crate::priority::ServingMode;
 use crate::time::Time;
 use crate::version::RELEASE;
 use fairlock_protocol::{MemberHealth, MemberRole, Millis, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-/// The placeholder ID of the leader in redirects.
-const LEADER: NodeId = NodeId(0);
 /// A handoff that takes more failure timeouts than this counts as a failover, because holders could
 /// not renew meanwhile.
 const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
@@ -43,7 +42,7 @@ const MAX_RELEASES: usize = 64;
 pub(crate) const NO_QUORUM: &str = "no quorum";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum Leadership {
     Following,
     Leading(u64),
     /// Committing the last batches of an epoch.
@@ -70,7 +69,7 @@ pub(crate) struct Batches {
 pub struct Raft {
     config: ClusterConfig,
     started_at: Time,
-    state: State,
+    state: Leadership,
     status: RaftStatus,
     /// The software version of each node that has connected. That can precede its membership.
     releases: BTreeMap<String, String>,
@@ -89,7 +88,7 @@ pub struct Raft {
     /// Set during a shutdown.
     exit_at: Option<Time>,
     outputs: VecDeque<Output>,
-    requests: VecDeque<Request>,
+    requests: VecDeque<RaftRequest>,
 }
 
 impl Raft {
@@ -97,7 +96,7 @@ impl Raft {
         Self {
             config,
             started_at: now,
-            state: State::Following,
+            state: Leadership::Following,
             status: RaftStatus::default(),
             releases: BTreeMap::new(),
             proposed: 0,
@@ -124,8 +123,8 @@ impl Raft {
         match input {
             Input::Shutdown if self.exit_at.is_none() => {
                 self.exit_at = Some(cx.now.time.after(self.config.timing.drain_timeout));
-                self.requests.push_back(Request::Leave);
-                self.outputs.push_back(Output::Mode(self.mode()));
+                self.requests.push_back(RaftRequest::Leave);
+                self.outputs.push_back(Output::ServingChanged);
             }
             Input::Drained => self.exit_at = Some(Time::IMMEDIATELY),
             // Peer connection and term inputs apply only to priority mode.
@@ -137,46 +136,49 @@ impl Raft {
     pub(crate) fn handle_event(
         &mut self,
         cx: &mut Context<'_>,
-        event: Event,
+        event: RaftEvent,
     ) -> Result<(), String> {
-        let (from, mode) = (self.role(), self.mode());
+        let (from, serving) = (self.role(), self.serving_state());
         let mut leader_changed = false;
         match event {
-            Event::Reset(table) => cx.engine.install(*table),
-            Event::Apply(payloads) => {
+            RaftEvent::Reset(table) => cx.engine.install(*table),
+            RaftEvent::Apply(payloads) => {
                 for (time, payload) in payloads {
                     let applied = cx.engine.apply(time, &payload);
                     applied.map_err(|error| format!("cannot apply the Raft log: {error}"))?;
                 }
             }
-            Event::BecameLeader { epoch } => self.promote(cx, epoch)?,
-            Event::Committed => {
+            RaftEvent::BecameLeader { epoch } => self.promote(cx, epoch)?,
+            RaftEvent::Committed => {
+                debug_assert_eq!(self.proposed, self.batches.settled + 1);
                 self.batches.settled = self.proposed;
                 let micros = cx.now.time.0.saturating_sub(self.proposed_at.0);
                 self.commit_times.record(micros);
             }
-            Event::Freeze => {
+            RaftEvent::Freeze => {
                 // These records are in the last batch, and let the successor keep the running
                 // timers and the deadlines (Raft mode 4).
-                if let State::Leading(epoch) = self.state {
-                    self.state = State::Freezing(epoch);
+                if let Leadership::Leading(epoch) = self.state {
+                    self.state = Leadership::Freezing(epoch);
                     cx.engine.set_paused(true);
                     cx.engine.record_disconnect_timers(cx.now.time);
                     cx.engine.record_handoff(cx.now.time);
                 }
             }
-            Event::SteppedDown => self.demote(cx.engine),
-            Event::Status(status) => {
+            RaftEvent::SteppedDown => self.demote(cx.engine),
+            RaftEvent::Status(status) => {
                 leader_changed = status.leader != self.status.leader;
                 self.set_status(cx, status);
             }
-            Event::Barrier => self.requests.push_back(Request::Applied),
-            Event::MembershipChanged(_) | Event::HandoffEnded(_) => {}
+            RaftEvent::Barrier => self.requests.push_back(RaftRequest::Applied),
+            RaftEvent::MembershipChanged(result) => {
+                self.outputs.push_back(Output::MembershipChanged(result))
+            }
+            RaftEvent::HandoffEnded(result) => self.outputs.push_back(Output::HandoffEnded(result)),
         }
         self.has_seen_leader |= self.active_address().is_some();
-        // Every leader has the same placeholder ID, so the mode does not show a change of leader.
-        if self.mode() != mode || leader_changed {
-            self.outputs.push_back(Output::Mode(self.mode()));
+        if self.serving_state() != serving || leader_changed {
+            self.outputs.push_back(Output::ServingChanged);
         }
         let (to, active) = (self.role(), self.status.leader.as_deref());
         if to != from {
@@ -201,7 +203,7 @@ impl Raft {
         }
         self.quorum_lost_at = (!new.has_quorum).then(|| self.quorum_lost_at.unwrap_or(cx.now.time));
         // A voter that has just caught up cannot tell how old the last entry is.
-        if matches!(self.state, State::Leading(_)) && live_voters(new) > live_voters(&old) {
+        if matches!(self.state, Leadership::Leading(_)) && live_voters(new) > live_voters(&old) {
             cx.engine.record_time(cx.now.time);
         }
     }
@@ -221,7 +223,7 @@ impl Raft {
             Some(clock) if clock.handing_off && recent(clock.arrived) => Leases::Exact,
             _ => Leases::Restart,
         };
-        self.state = State::Leading(epoch);
+        self.state = Leadership::Leading(epoch);
         let promoted = cx.engine.promote(cx.now.time, next_term(cx), leases, grace);
         promoted.map_err(|error| format!("terms exhausted: {error}"))?;
         cx.engine.record_time(cx.now.time);
@@ -230,9 +232,9 @@ impl Raft {
 
     fn demote(&mut self, engine: &mut Engine) {
         let unproposed = engine.take_records();
-        debug_assert!(self.state != State::Frozen || unproposed.is_none());
+        debug_assert!(self.state != Leadership::Frozen || unproposed.is_none());
         engine.demote();
-        self.state = State::Following;
+        self.state = Leadership::Following;
         // At most one batch is in flight, and only settled batches have been abandoned.
         debug_assert!((self.batches.settled..=self.batches.settled + 1).contains(&self.proposed));
         debug_assert!(self.batches.abandoned.end <= self.batches.settled + 1);
@@ -248,11 +250,11 @@ impl Raft {
 
     /// Proposes the next batch if there are records, or if a reply is waiting for it.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>, awaited: u64) {
-        let (State::Leading(epoch) | State::Freezing(epoch)) = self.state else {
+        let (Leadership::Leading(epoch) | Leadership::Freezing(epoch)) = self.state else {
             return;
         };
         // During a handoff, a new term would clear the timers that were recorded for the successor.
-        if self.state == State::Leading(epoch)
+        if self.state == Leadership::Leading(epoch)
             && cx.engine.needs_next_term()
             && cx.engine.advance_term(cx.now.time, next_term(cx)).is_err()
         {
@@ -267,11 +269,12 @@ impl Raft {
             self.proposed += 1;
             self.proposed_at = cx.now.time;
             let data = cx.engine.take_records().unwrap_or_default();
-            self.requests.push_back(Request::Propose { epoch, data });
-        } else if self.state == State::Freezing(epoch) {
+            self.requests
+                .push_back(RaftRequest::Propose { epoch, data });
+        } else if self.state == Leadership::Freezing(epoch) {
             // Nothing is in flight or left to propose, so the successor will have every change.
-            self.state = State::Frozen;
-            self.requests.push_back(Request::Frozen { epoch });
+            self.state = Leadership::Frozen;
+            self.requests.push_back(RaftRequest::Frozen { epoch });
         }
     }
 
@@ -282,8 +285,8 @@ impl Raft {
     /// Returns the batch that a reply decided now must wait for, or 0.
     pub(crate) fn next_batch(&self) -> u64 {
         match self.state {
-            State::Leading(_) | State::Freezing(_) => self.proposed + 1,
-            State::Following | State::Frozen => 0,
+            Leadership::Leading(_) | Leadership::Freezing(_) => self.proposed + 1,
+            Leadership::Following | Leadership::Frozen => 0,
         }
     }
 
@@ -313,8 +316,8 @@ impl Raft {
         Ok(())
     }
 
-    pub(crate) fn change_members(&mut self, request: Request) {
-        self.requests.push_back(request);
+    pub(crate) fn change_members(&mut self, change: MembershipChange) {
+        self.requests.push_back(RaftRequest::Change(change));
     }
 
     /// Returns the member whose `node` or `advertise` setting is `address`.
@@ -325,8 +328,9 @@ impl Raft {
     }
 
     pub(crate) fn hand_off(&mut self, target: u64) {
-        if let State::Leading(epoch) = self.state {
-            self.requests.push_back(Request::Handoff { epoch, target });
+        if let Leadership::Leading(epoch) = self.state {
+            self.requests
+                .push_back(RaftRequest::Handoff { epoch, target });
         }
     }
 
@@ -334,7 +338,7 @@ impl Raft {
         self.outputs.pop_front()
     }
 
-    pub(crate) fn poll_request(&mut self) -> Option<Request> {
+    pub(crate) fn poll_request(&mut self) -> Option<RaftRequest> {
         self.requests.pop_front()
     }
 
@@ -360,30 +364,43 @@ impl Raft {
         Some(self.quorum_lost_at?.after(limit))
     }
 
-    pub(crate) fn mode(&self) -> ServingMode {
-        let leader = self.status.leader.is_some().then_some(LEADER);
+    pub(crate) fn serving_state(&self) -> ServingState {
+        // Every reply waits for a commit, so neither a pause nor a new leader needs a merge.
         match self.state {
-            State::Leading(_) => ServingMode::Serve,
-            State::Freezing(_) | State::Frozen => ServingMode::Freeze,
-            State::Following if self.exit_at.is_some() => ServingMode::Leave(leader),
-            State::Following => leader.map_or(ServingMode::Defer, ServingMode::Redirect),
+            Leadership::Leading(_) => ServingState::Serving,
+            Leadership::Freezing(_) | Leadership::Frozen => {
+                ServingState::Frozen { after_pause: false }
+            }
+            Leadership::Following if self.exit_at.is_some() => {
+                ServingState::Leaving { merging: false }
+            }
+            Leadership::Following if self.status.leader.is_some() => ServingState::Redirecting,
+            Leadership::Following => ServingState::Deferring { merging: false },
         }
+    }
+
+    pub(crate) fn redirect_address(&self) -> Option<&str> {
+        let leader = self.status.leader.as_deref();
+        leader.filter(|_| self.state == Leadership::Following)
     }
 
     pub(crate) fn role(&self) -> Role {
         match self.state {
-            State::Following if self.exit_at.is_some() => Role::Leaving,
-            State::Following if self.has_seen_leader => Role::Standby,
-            State::Following => Role::Starting,
+            Leadership::Following if self.exit_at.is_some() => Role::Leaving,
+            Leadership::Following if self.has_seen_leader => Role::Standby,
+            Leadership::Following => Role::Starting,
             _ => Role::Active,
         }
     }
 
     pub(crate) fn config_error(&self) -> Option<String> {
-        (self.status.needs_membership && self.state == State::Following).then(|| {
+        (self.status.needs_membership && self.state == Leadership::Following).then(|| {
             let node = self.config.membership.own_address();
-            // A new member also sees memberships without itself while it catches up.
-            if self.status.members.is_empty() || self.status.has_quorum {
+            if let Some(fault) = self.status.fault.filter(|_| self.status.members.is_empty()) {
+                // The advice below cannot work until this is corrected.
+                format!("not a cluster member; {fault}")
+            } else if self.status.members.is_empty() || self.status.has_quorum {
+                // A new member also sees memberships without itself while it catches up.
                 format!(
                     "not a cluster member; start all `peers` to form a new cluster, or run \
                      `fairlock member add {node}` to join an existing one"
@@ -398,16 +415,16 @@ impl Raft {
     }
 
     pub(crate) fn is_handing_off(&self) -> bool {
-        self.mode() == ServingMode::Freeze
+        self.serving_state().is_frozen()
     }
 
     pub(crate) fn is_preemption_suspended(&self) -> bool {
-        self.status.preemption_suspended && self.state != State::Following
+        self.status.preemption_suspended && self.state != Leadership::Following
     }
 
     pub(crate) fn active_address(&self) -> Option<&str> {
         match self.state {
-            State::Following => self.status.leader.as_deref(),
+            Leadership::Following => self.status.leader.as_deref(),
             _ => Some(self.config.client_address()),
         }
     }
@@ -424,9 +441,7 @@ impl Raft {
 
     pub(crate) fn standby_list(&self) -> String {
         self.advertised_addresses(|member| {
-            member.role == MemberRole::Follower
-                && !member.is_self
-                && member.health == Some(MemberHealth::Synced)
+            member.role == MemberRole::Follower && !member.is_self && member.is_synced()
         })
     }
 
@@ -442,10 +457,8 @@ impl Raft {
             let (alive, synced) = match member.health {
                 _ if member.is_self => (
                     true,
-                    self.state != State::Following
-                        || (self.status.synced
-                            && self.status.fault.is_none()
-                            && member.role != MemberRole::Learner),
+                    self.state != Leadership::Following
+                        || (self.status.synced && self.status.fault.is_none() && member.is_voter()),
                 ),
                 Some(health) => (
                     health != MemberHealth::Unreachable,
@@ -479,7 +492,7 @@ impl Raft {
 
 fn live_voters(status: &RaftStatus) -> usize {
     let is_live = |member: &&MemberStatus| {
-        member.role != MemberRole::Learner
+        member.is_voter()
             && (member.health).is_some_and(|health| health != MemberHealth::Unreachable)
     };
     status.members.iter().filter(is_live).count()

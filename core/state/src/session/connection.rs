@@ -99,7 +99,7 @@ impl Session {
             slot: SocketClass::Connecting,
             input: Vec::new(),
             eof: false,
-            draining: cx.store.is_leaving(),
+            draining: cx.store.state().is_leaving(),
             reading_paused: false,
             turn_cost: 0,
             record_bytes: 0,
@@ -365,7 +365,7 @@ impl Session {
     fn accept_peer(&mut self, cx: &mut Context<'_>, handshake: InboundHandshake, line: &[u8]) {
         // The proof comes first, because a verdict reveals the peer list and this node's proof.
         let config = cx.config;
-        let Some(dialer) = handshake.verify(&config.cluster.secrets, line) else {
+        let Some(dialer) = handshake.verify(&config.cluster_secrets, line) else {
             return self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
         };
         let Some(request) = PeerHandshake::parse(dialer.request) else {

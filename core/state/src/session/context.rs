@@ -47,7 +47,8 @@ impl Context<'_> {
     /// Returns whether new requests must stay in their connections' buffers for now. Deferred
     /// requests go first (Locks 2).
     pub(super) fn holds_back_requests(&self) -> bool {
-        self.store.is_batch_full() || !(self.deferred.is_empty() || self.store.is_deferring())
+        self.store.is_batch_full()
+            || !(self.deferred.is_empty() || self.store.state().is_deferring())
     }
 
     pub(super) fn reply(&mut self, socket: SocketId, reply: &Reply<'_>) {
@@ -70,7 +71,7 @@ impl Context<'_> {
         }
         // After a step-down, completions stay in the engine until the active node has this node's
         // grants (Clustering 18).
-        while !self.store.cluster.delays_redirects()
+        while !self.store.state().is_merging()
             && let Some(done) = self.store.engine.poll_completion()
         {
             if let Some(&socket) = self.sockets.get(&done.connection) {
@@ -229,7 +230,7 @@ impl Context<'_> {
     }
 
     pub(super) fn redirect(&mut self, socket: SocketId, subject: Subject<'_>) {
-        let reply = subject.redirect(self.store.redirect_address());
+        let reply = subject.redirect(self.store.cluster.redirect_address());
         self.gate.push(self.store, self.counters, socket, &reply);
     }
 }

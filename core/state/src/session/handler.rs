@@ -9,7 +9,7 @@ use crate::cluster;
 use crate::engine::{
     AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantTerms, Observer, RejectReason,
 };
-use crate::raft::{NO_QUORUM, Raft};
+use crate::raft::RaftStatus;
 use crate::record::{Owner, StaleRelease, UserId};
 use crate::reply::{Subject, holder};
 use crate::socket::SocketId;
@@ -173,7 +173,7 @@ impl Handler {
             Request::Hello(_) | Request::Ping { .. } | Request::Status
         ) {
             self.execute(cx, request);
-        } else if cx.store.is_deferring() || !cx.deferred.is_empty() {
+        } else if cx.store.state().is_deferring() || !cx.deferred.is_empty() {
             // Even the first line of a connection must not overtake deferred requests (Locks 2).
             self.defer(cx, request, line);
         } else {
@@ -196,7 +196,7 @@ impl Handler {
             Request::Cancel { .. } | Request::Observe { .. } => longest,
             // Fail promptly in an outage. That also leaves the connection idle, so that a client
             // behind a load balancer can replace it (Clients 16).
-            _ => match cluster.raft().and_then(Raft::election_deadline) {
+            _ => match cluster.election_deadline() {
                 Some(deadline) => deadline.since(cx.now.time).min(longest),
                 None => longest,
             },
@@ -246,7 +246,7 @@ impl Handler {
             // The time for which the request was deferred counts against its wait (Clustering 11).
             *wait = deferred.received.after(*wait).since(cx.now.time);
             // Without an active node, a timeout would wrongly suggest that the key is held.
-            let has_active = !cx.store.is_deferring() || cx.store.cluster.is_handing_off();
+            let has_active = !cx.store.state().is_deferring() || cx.store.cluster.is_handing_off();
             if *wait == Millis(0) && has_active {
                 return cx.reply_with_timeout(
                     self.endpoint.socket,
@@ -257,12 +257,10 @@ impl Handler {
                 );
             }
         }
-        if cx.store.is_deferring() {
+        if cx.store.state().is_deferring() {
             let error = cx.store.cluster.config_error();
-            let text = error.as_deref().unwrap_or(match cx.store.cluster.raft() {
-                Some(raft) if !raft.status().has_quorum => NO_QUORUM,
-                _ => "timed out waiting for an active node",
-            });
+            let text = error.as_deref().or(cx.store.cluster.quorum_error());
+            let text = text.unwrap_or("timed out waiting for an active node");
             self.reply(
                 cx,
                 &Subject::of(&request).error(ErrorCode::Unavailable, text),
@@ -277,8 +275,8 @@ impl Handler {
         let subject = || Subject::of(request);
         let shutting_down =
             || subject().error(ErrorCode::Unavailable, RejectReason::ShuttingDown.text());
-        if !cx.store.is_serving() {
-            return match cx.store.redirect_address() {
+        if !cx.store.state().is_serving() {
+            return match cx.store.cluster.redirect_address() {
                 Some(_) => cx.redirect(self.endpoint.socket, subject()),
                 None => self.reply(cx, &shutting_down()),
             };
@@ -319,7 +317,7 @@ impl Handler {
                 return self.reply(cx, &subject().journal_failure());
             }
         }
-        if matches!(request, Request::Acquire { .. }) && cx.store.is_leaving() {
+        if matches!(request, Request::Acquire { .. }) && cx.store.state().is_leaving() {
             return self.reply(cx, &shutting_down());
         }
         self.execute(cx, request);
@@ -562,7 +560,7 @@ impl Handler {
             standbys: AddressList(&standbys),
             server: version::RELEASE,
             cluster: cx.store.cluster_id(),
-            voters: cx.store.cluster.raft().map(|raft| raft.status().voters()),
+            voters: cx.store.cluster.raft_status().map(RaftStatus::voters),
             preemption_suspended: cx.store.cluster.is_preemption_suspended(),
             config_error: config_error.as_deref().map(EscapedText),
         });

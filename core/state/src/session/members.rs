@@ -5,13 +5,12 @@
 
 use super::context::Context;
 use super::table::Sessions;
-use crate::cluster::{self, HandoffError};
+use crate::cluster::{ChangeError, HandoffError};
 use crate::engine::RejectReason;
-use crate::raft;
-use crate::replication::Replication;
+use crate::raft::MembershipChange;
 use crate::reply::Subject;
 use crate::socket::SocketId;
-use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, MemberRole, Reply, Request, Tag};
+use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, Reply, Request, Tag};
 
 type Refusal = (ErrorCode, String);
 
@@ -38,30 +37,23 @@ pub(super) fn execute(
     tag: Option<Tag>,
 ) {
     let owned = change.map(|change| change.map(str::to_owned));
-    let started = match (change, &*cx.pending_change, cx.store.cluster.raft_mut()) {
+    let started = match (change, &*cx.pending_change) {
         // This may be a retry. Clients repeat it after this error, and so get the result.
-        (Some(_), Some(pending), _) if Some(&pending.change) == owned.as_ref() => {
+        (Some(_), Some(pending)) if Some(&pending.change) == owned.as_ref() => {
             Err((ErrorCode::Unavailable, "this change is in progress".into()))
         }
-        (Some(_), Some(_), _) => {
+        (Some(_), Some(_)) => {
             let text = "another handoff or membership change is in progress";
             Err((ErrorCode::Busy, text.into()))
         }
-        (Some(MemberChange::Handoff(address)), ..) => start_handoff(cx, address),
-        (_, _, None) => {
-            let text = "membership requests need cluster_mode = raft; in priority mode, see \
-                        `fairlock status`, and edit `peers` to change the nodes";
-            Err((ErrorCode::Member, text.into()))
+        (Some(MemberChange::Handoff(address)), None) => start_handoff(cx, address),
+        (Some(MemberChange::Add(address)), None) => {
+            start_change(cx, Some(MembershipChange::Add(address.to_owned())))
         }
-        (Some(MemberChange::Add(address)), _, Some(raft)) => {
-            raft.change_members(raft::Request::AddMember(address.to_owned()));
-            Ok(())
+        (Some(MemberChange::Remove(address)), None) => {
+            start_change(cx, Some(MembershipChange::Remove(address.to_owned())))
         }
-        (Some(MemberChange::Remove(address)), _, Some(raft)) => {
-            raft.change_members(raft::Request::RemoveMember(address.to_owned()));
-            Ok(())
-        }
-        (None, ..) => Ok(()),
+        (None, _) => start_change(cx, None),
     };
     match (started, owned) {
         (Ok(()), Some(change)) => {
@@ -75,41 +67,34 @@ pub(super) fn execute(
     }
 }
 
+fn start_change(cx: &mut Context<'_>, change: Option<MembershipChange>) -> Result<(), Refusal> {
+    let started = cx.store.cluster.change_members(change);
+    started.map_err(|text| (ErrorCode::Member, text))
+}
+
 fn start_handoff(cx: &mut Context<'_>, address: &str) -> Result<(), Refusal> {
     let refuse = |text: String| (ErrorCode::Member, text);
     if !cx.store.cluster.has_peers() {
         return Err(refuse("a single node cannot hand off".into()));
     }
-    if cx.store.is_leaving() {
+    if cx.store.state().is_leaving() {
         let text = RejectReason::ShuttingDown.text();
         return Err((ErrorCode::Unavailable, text.into()));
     }
-    let unknown = || {
-        refuse(format!(
-            "{address} is not a node of this cluster; see `fairlock status`"
-        ))
-    };
-    match &mut cx.store.cluster {
-        Replication::Priority(cluster) => {
-            let input = cluster::Input::Handoff(cluster.find(address).ok_or_else(unknown)?);
-            cx.store.notify_cluster(cx.now, input);
-        }
-        Replication::Raft(raft) => {
-            let member = raft.find(address).ok_or_else(unknown)?;
-            if member.role == MemberRole::Learner {
-                let text = format!("{address} is a learner, and cannot lead until it is synced");
-                return Err(refuse(text));
-            }
-            raft.hand_off(member.id);
-        }
-    }
-    Ok(())
+    cx.store
+        .with_cluster(cx.now, |cluster, cx| cluster.hand_off(cx, address))
+        .map_err(refuse)
 }
 
 /// Answers the client that requested a change.
-pub(crate) fn changed(cx: &mut Context<'_>, result: &Result<(), Refusal>) {
+pub(crate) fn changed(cx: &mut Context<'_>, result: Result<(), ChangeError>) {
+    let result = result.map_err(|error| match error {
+        ChangeError::Refused(text) => (ErrorCode::Member, text),
+        // Clients repeat the request after this error, and so learn the outcome.
+        ChangeError::Interrupted => (ErrorCode::Unavailable, error.to_string()),
+    });
     if let Some(PendingChange { socket, tag, .. }) = cx.pending_change.take() {
-        reply(cx, socket, tag, result);
+        reply(cx, socket, tag, &result);
     }
 }
 
@@ -117,8 +102,8 @@ pub(crate) fn changed(cx: &mut Context<'_>, result: &Result<(), Refusal>) {
 pub(crate) fn handoff_ended(cx: &mut Context<'_>, result: Result<(), HandoffError>) {
     let pending = cx.pending_change.as_ref();
     if let Some(target) = pending.and_then(PendingChange::handoff_target) {
-        let result = result.map_err(|error| (ErrorCode::Member, format!("{target} {error}")));
-        changed(cx, &result);
+        let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
+        changed(cx, result);
     }
 }
 
@@ -134,6 +119,7 @@ pub(crate) fn redirect_handoff(cx: &mut Context<'_>, sessions: &mut Sessions) {
         change: pending.handoff_target().map(MemberChange::Handoff),
         tag: pending.tag,
     };
+    // The handler needs the line to defer the request while the successor is unknown.
     let mut line = Vec::new();
     request.encode(&mut line);
     sessions.update(pending.socket, |session| {
@@ -149,13 +135,8 @@ fn reply(cx: &mut Context<'_>, socket: SocketId, tag: Option<Tag>, result: &Resu
         return cx.reply(socket, &subject.error(*code, text));
     }
     let mut count = 0;
-    for member in cx
-        .store
-        .cluster
-        .raft()
-        .into_iter()
-        .flat_map(|raft| &raft.status().members)
-    {
+    let status = cx.store.cluster.raft_status();
+    for member in status.into_iter().flat_map(|status| &status.members) {
         let row = Reply::MemberRow {
             address: &member.address,
             id: member.id,

@@ -7,8 +7,7 @@ use super::context::Context;
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
 use super::table::Sessions;
-use crate::priority::ServingMode;
-use crate::replication::Replication;
+use crate::cluster::ServingState;
 use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;
 use crate::store::Store;
@@ -42,17 +41,16 @@ impl Sweeper {
         self.step(cx, sessions);
     }
 
-    pub(crate) fn mode_changed(&mut self, mode: ServingMode, cluster: &Replication) {
-        let active = match mode {
+    pub(crate) fn serving_changed(&mut self, store: &Store) {
+        let (state, cluster) = (store.state(), &store.cluster);
+        let active = match state {
             // This node is still the active one, and may resume.
-            ServingMode::Freeze => return,
-            ServingMode::Defer => None,
-            ServingMode::Serve => cluster.active_address().filter(|_| cluster.has_peers()),
-            ServingMode::Redirect(node) => cluster.address(node),
-            ServingMode::Leave(successor) => successor.and_then(|node| cluster.address(node)),
+            ServingState::Frozen { .. } => return,
+            ServingState::Serving => cluster.active_address().filter(|_| cluster.has_peers()),
+            _ => cluster.redirect_address(),
         };
         // The same sweep drains the sessions in a shutdown, even if there is nothing to announce.
-        if active != self.announced.as_deref() || matches!(mode, ServingMode::Leave(_)) {
+        if active != self.announced.as_deref() || state.is_leaving() {
             self.announced = active.map(str::to_owned);
             self.announce_cursor = Some(SocketId::default());
         }
@@ -65,7 +63,7 @@ impl Sweeper {
             || must_notify_observers(store)
             || must_redirect_observers(store)
             || store.engine.observers().has_closed()
-            || (pending && !store.is_deferring());
+            || (pending && !store.state().is_deferring());
         let timeout = has_work
             .then_some(Time::IMMEDIATELY)
             .or(deferred.next_deadline());
@@ -88,7 +86,9 @@ impl Sweeper {
         resume_deferred(cx, sessions);
         answer_observers(cx);
         // This is last, because in a shutdown it closes the connections that need those replies.
-        if cx.deferred.is_empty() && !cx.store.is_deferring() && !must_redirect_observers(cx.store)
+        if cx.deferred.is_empty()
+            && !cx.store.state().is_deferring()
+            && !must_redirect_observers(cx.store)
         {
             self.announce(cx, sessions);
         }
@@ -96,7 +96,7 @@ impl Sweeper {
 
     /// A reload removes waiters, so it must wait while the table is frozen.
     fn can_reload(&self, store: &Store) -> bool {
-        self.reload.is_some() && store.cluster.mode() != ServingMode::Freeze
+        self.reload.is_some() && !store.state().is_frozen()
     }
 
     fn reload_users(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
@@ -168,11 +168,11 @@ impl Sweeper {
         if let Some(handler) = session.handler() {
             if let Some(address) = &self.announced {
                 handler.announce_active(cx, address);
-            } else if cx.store.is_leaving() && handler.reject_waiters(cx, BATCH) {
+            } else if cx.store.state().is_leaving() && handler.reject_waiters(cx, BATCH) {
                 return false;
             }
         }
-        if cx.store.is_leaving() {
+        if cx.store.state().is_leaving() {
             session.drain(cx);
         }
         true
@@ -181,7 +181,7 @@ impl Sweeper {
 
 fn resume_deferred(cx: &mut Context<'_>, sessions: &mut Sessions) {
     for _ in 0..BATCH {
-        let next = if cx.store.is_deferring() {
+        let next = if cx.store.state().is_deferring() {
             cx.deferred.pop_expired(cx.now.time)
         } else {
             cx.deferred.pop()
@@ -200,17 +200,17 @@ fn resume_deferred(cx: &mut Context<'_>, sessions: &mut Sessions) {
 }
 
 fn must_redirect_waiters(store: &Store) -> bool {
-    store.engine.has_redirects() && !store.cluster.delays_redirects()
+    store.engine.has_redirects() && !store.state().is_merging()
 }
 
 fn must_notify_observers(store: &Store) -> bool {
-    store.engine.observers().has_changes() && store.is_serving()
+    store.engine.observers().has_changes() && store.state().is_serving()
 }
 
 fn must_redirect_observers(store: &Store) -> bool {
     store.engine.observers().len() > 0
-        && (!store.engine.is_active() || store.is_leaving())
-        && !store.cluster.delays_redirects()
+        && (!store.engine.is_active() || store.state().is_leaving())
+        && !store.state().is_merging()
 }
 
 /// Answers a batch of observers (Observers 2 and 5).

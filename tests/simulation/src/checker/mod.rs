@@ -24,9 +24,9 @@ use counter::Counters;
 use durability::Durability;
 use endings::Endings;
 use fairlock_protocol::{KeyRef, Leader, Millis, Mode, Opcode, Reply, Token, ValueRef};
+use fairlock_state::cluster::ServingState;
 use fairlock_state::engine::node_of;
 use fairlock_state::log::Position;
-use fairlock_state::priority::ServingMode;
 use fairlock_state::time::Time;
 use fairlock_state::{Node, journal};
 use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
@@ -389,7 +389,7 @@ impl Checker {
                             expirations: node.engine().stats().expired,
                         })
                 };
-                let deferred = node.cluster().mode() != ServingMode::Serve;
+                let deferred = node.serving_state() != ServingState::Serving;
                 for request in self.replies.read(now, connection, data, deferred, blocker) {
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);

@@ -4,7 +4,7 @@ use crate::coverage::{Case, Coverage};
 use crate::time::Micros;
 use bytes::Bytes;
 use fairlock_state::engine::{LockTable, SnapshotCursor, SnapshotLoader};
-use fairlock_state::raft::Event;
+use fairlock_state::raft::RaftEvent;
 use fairlock_state::time::Time;
 
 const CHUNK_BYTES: usize = 512;
@@ -151,11 +151,11 @@ impl LogCopy {
     }
 
     /// Returns the event that brings the node up to date.
-    pub(super) fn take_update(&mut self, log: &Log) -> Option<Event> {
+    pub(super) fn take_update(&mut self, log: &Log) -> Option<RaftEvent> {
         match self.delivered.replace(self.applied) {
-            None => Some(Event::Reset(Box::new(self.restore(log)))),
+            None => Some(RaftEvent::Reset(Box::new(self.restore(log)))),
             Some(from) if from == self.applied => None,
-            Some(from) => Some(Event::Apply(self.batches(log, from).collect())),
+            Some(from) => Some(RaftEvent::Apply(self.batches(log, from).collect())),
         }
     }
 

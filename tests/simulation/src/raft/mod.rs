@@ -1,4 +1,4 @@
-//! A model of the replicated log behind `fairlock_state::raft::{Request, Event}`.
+//! A model of the replicated log behind `fairlock_state::raft::{RaftRequest, RaftEvent}`.
 //!
 //! It replaces `fairlock-raft`, whose timers and threads a seed cannot reproduce. Replicas exchange
 //! no packets: they read each other's state if the network connects them. The model promises the
@@ -16,7 +16,7 @@ use crate::plan::{Plan, one_in};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_state::cluster::HandoffError;
 use fairlock_state::engine::LockTable;
-use fairlock_state::raft::{Event, Request};
+use fairlock_state::raft::{RaftEvent, RaftRequest};
 use fastrand::Rng;
 use log::{Log, LogCopy};
 use replica::{Phase, Progress, Replica, Thread, View, Write};
@@ -108,18 +108,24 @@ impl RaftModel {
     }
 
     /// Handles a request of `node`.
-    pub(crate) fn submit(&mut self, now: Micros, network: &Network, node: usize, request: Request) {
+    pub(crate) fn submit(
+        &mut self,
+        now: Micros,
+        network: &Network,
+        node: usize,
+        request: RaftRequest,
+    ) {
         self.now = now;
         let phase = self.replicas[node].thread.phase;
         match (request, phase) {
             (
-                Request::Propose { epoch, data },
+                RaftRequest::Propose { epoch, data },
                 Phase::Leading(current) | Phase::Freezing(current, _),
             ) if epoch == current => {
                 self.log.propose(epoch, data, &mut self.coverage);
                 self.start_write(network, node);
             }
-            (Request::Frozen { epoch }, Phase::Freezing(current, successor))
+            (RaftRequest::Frozen { epoch }, Phase::Freezing(current, successor))
                 if epoch == current =>
             {
                 let pending = self.replicas[node].thread.write.is_some();
@@ -131,14 +137,21 @@ impl RaftModel {
                 }
                 self.replicas[node].thread.phase = Phase::Transferring(until);
             }
-            (Request::Handoff { epoch, target }, Phase::Leading(current)) if epoch == current => {
+            (RaftRequest::Handoff { epoch, target }, Phase::Leading(current))
+                if epoch == current =>
+            {
                 let deadline = now + self.failure_timeout();
                 self.replicas[node].thread.requested = Some((target as usize, deadline));
             }
-            (Request::Propose { .. } | Request::Frozen { .. } | Request::Handoff { .. }, _) => {
+            (
+                RaftRequest::Propose { .. }
+                | RaftRequest::Frozen { .. }
+                | RaftRequest::Handoff { .. },
+                _,
+            ) => {
                 self.coverage.hit(Case::RequestAfterEpoch);
             }
-            (Request::Leave, _) => {
+            (RaftRequest::Leave, _) => {
                 self.replicas[node].thread.leaving = true;
                 self.wake(node);
             }
@@ -152,12 +165,12 @@ impl RaftModel {
         replica.map_or(NEVER, |replica| replica.thread.next_event())
     }
 
-    pub(crate) fn poll_event(&mut self, now: Micros, node: usize) -> Option<Event> {
+    pub(crate) fn poll_event(&mut self, now: Micros, node: usize) -> Option<RaftEvent> {
         let event = self.replicas.get_mut(node)?.thread.poll_event(now)?;
         match &event {
-            Event::Reset(_) => tracing::debug!("Reset"),
-            Event::Apply(batches) => tracing::debug!("Apply({} batches)", batches.len()),
-            Event::Status(status) => tracing::debug!(status.term, status.leader, "Status"),
+            RaftEvent::Reset(_) => tracing::debug!("Reset"),
+            RaftEvent::Apply(batches) => tracing::debug!("Apply({} batches)", batches.len()),
+            RaftEvent::Status(status) => tracing::debug!(status.term, status.leader, "Status"),
             event => tracing::debug!("{event:?}"),
         }
         Some(event)
@@ -228,7 +241,7 @@ impl RaftModel {
                 );
                 self.replicas[node].thread.write = None;
                 self.replicas[node].copy.mark_diverged();
-                self.send(node, Event::SteppedDown);
+                self.send(node, RaftEvent::SteppedDown);
                 self.deliver(node);
                 Phase::Following
             }
@@ -237,7 +250,7 @@ impl RaftModel {
                 if !leaving && successor.is_none() {
                     return self.answer_request(node);
                 }
-                self.send(node, Event::Freeze);
+                self.send(node, RaftEvent::Freeze);
                 Phase::Freezing(epoch, successor)
             }
             Phase::Transferring(until) if self.now >= until || leader.is_some() => {
@@ -247,9 +260,9 @@ impl RaftModel {
                 });
                 let requested = self.replicas[node].thread.requested;
                 if !leaving && requested.is_some_and(|(target, _)| leader != Some(target)) {
-                    self.send(node, Event::HandoffEnded(Err(HandoffError::Failed)));
+                    self.send(node, RaftEvent::HandoffEnded(Err(HandoffError::Failed)));
                 }
-                self.send(node, Event::SteppedDown);
+                self.send(node, RaftEvent::SteppedDown);
                 Phase::Following
             }
             Phase::Beginning | Phase::Freezing(..) | Phase::Transferring(_) => return,
@@ -266,7 +279,7 @@ impl RaftModel {
         };
         thread.requested = None;
         thread.pinned |= result.is_ok();
-        self.send(node, Event::HandoffEnded(result));
+        self.send(node, RaftEvent::HandoffEnded(result));
     }
 
     fn start_write(&mut self, network: &Network, node: usize) {
@@ -305,10 +318,10 @@ impl RaftModel {
         if phase == Phase::Beginning {
             (replica.thread.phase, replica.thread.requested) = (Phase::Leading(epoch), None);
             self.deliver(node);
-            self.send(node, Event::BecameLeader { epoch });
+            self.send(node, RaftEvent::BecameLeader { epoch });
         } else {
             replica.copy.mark_delivered(index);
-            self.send(node, Event::Committed);
+            self.send(node, RaftEvent::Committed);
         }
     }
 
@@ -490,14 +503,14 @@ impl RaftModel {
     fn deliver(&mut self, node: usize) {
         if let Some(update) = self.replicas[node].copy.take_update(&self.log) {
             match &update {
-                Event::Reset(table) => self.coverage.add(Case::TableReloaded, table.held() > 0),
+                RaftEvent::Reset(table) => self.coverage.add(Case::TableReloaded, table.held() > 0),
                 _ => self.coverage.hit(Case::BatchesApplied),
             }
             self.send(node, update);
         }
     }
 
-    fn send(&mut self, node: usize, event: Event) {
+    fn send(&mut self, node: usize, event: RaftEvent) {
         let thread = &mut self.replicas[node].thread;
         thread.send(self.now, &mut self.rng, event);
     }

@@ -5,7 +5,7 @@ use crate::network::node_address;
 use crate::plan::{MAX_NODES, one_in};
 use crate::time::{Clock, MS, Micros, NEVER};
 use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
-use fairlock_state::raft::{Event, MemberStatus, RaftStatus};
+use fairlock_state::raft::{MemberStatus, RaftEvent, RaftStatus};
 use fairlock_state::time::Time;
 use fastrand::Rng;
 use std::collections::VecDeque;
@@ -85,13 +85,13 @@ pub(super) struct Thread {
     pub(super) forced: bool,
     pub(super) next_step: Micros,
     view: Option<View>,
-    events: VecDeque<(Micros, Event)>,
+    events: VecDeque<(Micros, RaftEvent)>,
 }
 
 impl Thread {
     /// Queues an event. A busy node receives it late, but always in order.
-    pub(super) fn send(&mut self, now: Micros, rng: &mut Rng, event: Event) {
-        let slow = matches!(event, Event::Reset(_)) || one_in(rng, 32);
+    pub(super) fn send(&mut self, now: Micros, rng: &mut Rng, event: RaftEvent) {
+        let slow = matches!(event, RaftEvent::Reset(_)) || one_in(rng, 32);
         let delay = rng.u64(..if slow { 40 * MS } else { 200 });
         self.events.push_back((now + delay, event));
     }
@@ -100,13 +100,18 @@ impl Thread {
         self.events.front().map_or(NEVER, |(due, _)| *due)
     }
 
-    pub(super) fn poll_event(&mut self, now: Micros) -> Option<Event> {
+    pub(super) fn poll_event(&mut self, now: Micros) -> Option<RaftEvent> {
         self.events.front().filter(|(due, _)| *due <= now)?;
         self.events.pop_front().map(|(_, event)| event)
     }
 
     /// Returns the status of `node`, one of `nodes`, if it has changed.
-    pub(super) fn update_view(&mut self, view: View, node: usize, nodes: usize) -> Option<Event> {
+    pub(super) fn update_view(
+        &mut self,
+        view: View,
+        node: usize,
+        nodes: usize,
+    ) -> Option<RaftEvent> {
         if self.view.replace(view) == Some(view) {
             return None;
         }
@@ -128,7 +133,7 @@ impl Thread {
             lag: None,
         };
         let other_leader = view.leader.filter(|leader| *leader != node);
-        Some(Event::Status(RaftStatus {
+        Some(RaftEvent::Status(RaftStatus {
             cluster_id: Some(ClusterId(1)),
             term: view.term,
             has_quorum: view.leader.is_some(),

@@ -12,7 +12,7 @@ use crate::plan::MAX_NODES;
 use crate::time::{Clock, Micros, NEVER, SECOND};
 use disk::Disk;
 use fairlock_state::Node;
-use fairlock_state::cluster::Membership;
+use fairlock_state::cluster::{Membership, ServingState};
 use fairlock_state::journal;
 use fairlock_state::log::Position;
 use fairlock_state::metrics::Limit;
@@ -66,12 +66,12 @@ impl Server {
         !self.paused
             && self
                 .node()
-                .is_some_and(|node| node.cluster().mode() == ServingMode::Serve)
+                .is_some_and(|node| node.serving_state() == ServingState::Serving)
     }
 
     /// Returns the time of the last demotion and the first redirect target after it, once.
     pub(crate) fn poll_redirect(&mut self) -> Option<(Micros, usize)> {
-        match self.node()?.cluster().mode() {
+        match self.node()?.cluster().priority()?.mode() {
             ServingMode::Redirect(to) | ServingMode::Leave(Some(to)) => {
                 Some((self.demoted_at.take()?, usize::from(to.0)))
             }

@@ -149,7 +149,8 @@ impl Process {
             }
             Output::CheckPassword(_) => unreachable!("no user has a password hash"),
             Output::Raft(request) => cx.raft.submit(cx.now, &cx.network, self.index, request),
-            Output::Free(_) => {}
+            Output::RaftPeer(_) => unreachable!("the model of the log has no connections"),
+            Output::RaftSecret { .. } | Output::Free(_) => {}
             Output::StopListening => cx.network.stop_listening(host),
             Output::Stopped => return Err(Exit::Stopped),
             Output::Fatal(error) => {

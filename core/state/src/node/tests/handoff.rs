@@ -4,7 +4,7 @@ use super::harness::{Group, Harness, assert_prefix};
 use super::raft::leader;
 use crate::Input;
 use crate::cluster::HandoffError;
-use crate::raft::{Event, MemberStatus, RaftStatus, Request};
+use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberRole, Role};
 
 fn start() -> Group<3> {
@@ -97,7 +97,7 @@ fn raft_leader_refuses_learners_and_reports_failures() {
         health: None,
         lag: None,
     };
-    node.input(Input::Raft(Event::Status(RaftStatus {
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
         members: vec![
             member(1, MemberRole::Follower),
             member(2, MemberRole::Learner),
@@ -109,8 +109,10 @@ fn raft_leader_refuses_learners_and_reports_failures() {
     assert_prefix(&reply, "E G - member node:2 is a learner");
     assert_eq!(node.request(client, "G handoff public:1"), "");
     let (epoch, target) = (1, 1);
-    assert_eq!(node.raft, [Request::Handoff { epoch, target }]);
-    node.input(Input::Raft(Event::HandoffEnded(Err(HandoffError::Failed))));
+    assert_eq!(node.raft, [RaftRequest::Handoff { epoch, target }]);
+    node.input(Input::Raft(RaftEvent::HandoffEnded(Err(
+        HandoffError::Failed,
+    ))));
     assert_prefix(
         &node.read(client),
         "E G - member public:1 did not take over",

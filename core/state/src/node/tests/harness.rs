@@ -30,7 +30,7 @@ pub(super) struct Harness {
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) send_order: Vec<SocketId>,
     pub(super) checks: Vec<PasswordCheck>,
-    pub(super) raft: Vec<crate::raft::Request>,
+    pub(super) raft: Vec<crate::raft::RaftRequest>,
     pub(super) exit: Option<Result<(), String>>,
     pub(super) dials: Vec<(SocketId, String)>,
 }
@@ -187,7 +187,10 @@ impl Harness {
             }
             Output::CheckPassword(check) => self.checks.push(check),
             Output::Raft(request) => self.raft.push(request),
-            Output::StopListening | Output::Free(_) => {}
+            Output::StopListening
+            | Output::Free(_)
+            | Output::RaftPeer(_)
+            | Output::RaftSecret { .. } => {}
             Output::Stopped => self.exit = Some(Ok(())),
             Output::Fatal(error) => self.exit = Some(Err(error)),
         }

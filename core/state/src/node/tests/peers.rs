@@ -1,9 +1,8 @@
 //! Silent links and misconfigured nodes.
 
 use super::harness::Harness;
-use crate::cluster::{DialError, Membership};
+use crate::cluster::{DialError, Membership, ServingState};
 use crate::journal::Durability;
-use crate::priority::ServingMode;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::Role;
@@ -45,7 +44,7 @@ impl Network {
         let mut config = Config::default();
         config.cluster.membership =
             Membership::new(list.iter().map(String::as_str), &address(node)).unwrap();
-        config.cluster.secrets = self.secret.as_slice().to_vec();
+        config.cluster_secrets = self.secret.as_slice().to_vec();
         self.starts += 1;
         let harness = Harness::with_seed(config, Durability::Write, self.starts);
         self.hosts.insert(host, harness);
@@ -120,7 +119,7 @@ impl Network {
     }
 
     fn serving(&self) -> String {
-        let serves = |host: &&char| self.hosts[host].node.cluster().mode() == ServingMode::Serve;
+        let serves = |host: &&char| self.hosts[host].node.serving_state() == ServingState::Serving;
         self.hosts.keys().filter(serves).collect()
     }
 

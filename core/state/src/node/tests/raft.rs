@@ -3,7 +3,7 @@
 use super::harness::Harness;
 use crate::engine::{SnapshotCursor, SnapshotLoader, Term};
 use crate::journal::Durability;
-use crate::raft::{Event, MemberStatus, RaftStatus, Request};
+use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
 use crate::time::Time;
 use crate::{Config, Input};
 use bytes::Bytes;
@@ -20,17 +20,17 @@ fn follower() -> Harness {
 
 pub(super) fn leader() -> Harness {
     let mut node = follower();
-    node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
     commit(&mut node);
     node
 }
 
 #[track_caller]
 pub(super) fn commit(node: &mut Harness) -> Bytes {
-    let [Request::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
+    let [RaftRequest::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
         panic!("expected one proposal");
     };
-    node.input(Input::Raft(Event::Committed));
+    node.input(Input::Raft(RaftEvent::Committed));
     payload.clone()
 }
 
@@ -172,9 +172,9 @@ fn uncommitted_replies_close_connection() {
         node.request(clients[1], "A b 30 0");
         for epoch in 2..2 + epochs {
             for event in [
-                Event::SteppedDown,
-                Event::Reset(Box::default()),
-                Event::BecameLeader { epoch },
+                RaftEvent::SteppedDown,
+                RaftEvent::Reset(Box::default()),
+                RaftEvent::BecameLeader { epoch },
             ] {
                 node.node.handle(node.now, Input::Raft(event));
             }
@@ -194,19 +194,19 @@ fn handoff_commits_then_redirects() {
     let mut node = leader();
     let client = node.connect();
     node.request(client, "A k 1 0\nA k 1 0");
-    node.input(Input::Raft(Event::Freeze));
+    node.input(Input::Raft(RaftEvent::Freeze));
     assert_eq!(node.request(client, "I k"), "");
     commit(&mut node);
     assert!(node.read(client).starts_with("A k "));
     node.advance(1500);
     commit(&mut node);
-    assert_eq!(node.raft, [Request::Frozen { epoch: 1 }]);
+    assert_eq!(node.raft, [RaftRequest::Frozen { epoch: 1 }]);
     let status = RaftStatus {
         leader: Some("b:1".into()),
         ..RaftStatus::default()
     };
-    node.input(Input::Raft(Event::Status(status)));
-    node.input(Input::Raft(Event::SteppedDown));
+    node.input(Input::Raft(RaftEvent::Status(status)));
+    node.input(Input::Raft(RaftEvent::SteppedDown));
     assert_eq!(node.read(client), "M A k b:1\nM I k b:1");
 }
 
@@ -221,14 +221,14 @@ fn observers_see_only_committed_leaders() {
         commit(&mut node);
     }
     assert!(node.read(observer).ends_with(" value=v #1"));
-    node.input(Input::Raft(Event::SteppedDown));
+    node.input(Input::Raft(RaftEvent::SteppedDown));
     assert!(node.read(observer).starts_with("E O other unavailable #2 "));
 }
 
 /// Returns a leader and its log, 10 s after it granted a lease and a `min_hold` of 60 s each.
 fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
     let mut node = follower();
-    node.input(Input::Raft(Event::BecameLeader { epoch: 1 }));
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
     let mut log = vec![commit(&mut node)];
     let client = node.connect();
     node.advance(3000);
@@ -245,7 +245,7 @@ fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
 /// Delivers a whole log at once, as to a new member.
 fn catch_up(node: &mut Harness, log: &[Bytes]) {
     let payloads = log.iter().map(|payload| (node.now.time, payload.clone()));
-    node.input(Input::Raft(Event::Apply(payloads.collect())));
+    node.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
 }
 
 /// Returns the remaining milliseconds of the keys of [`leader_with_deadlines`].
@@ -260,14 +260,14 @@ fn remaining(node: &Harness) -> [u64; 2] {
 #[test]
 fn prompt_handoff_keeps_deadlines() {
     let (mut old, mut log) = leader_with_deadlines();
-    old.input(Input::Raft(Event::Freeze));
+    old.input(Input::Raft(RaftEvent::Freeze));
     log.push(commit(&mut old));
     for (delay, expected) in [(100, [49_900, 49_900]), (5000, [60_000, 45_000])] {
         let mut new = follower();
         new.advance(777_000);
         catch_up(&mut new, &log);
         new.advance(delay);
-        new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+        new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
         assert_eq!(remaining(&new), expected);
         new.node.engine().check_invariants();
         new.advance(expected[1] - 1);
@@ -280,13 +280,13 @@ fn prompt_handoff_keeps_deadlines() {
 #[test]
 fn handoff_recovered_from_disk_restarts_leases() {
     let (mut old, mut log) = leader_with_deadlines();
-    old.input(Input::Raft(Event::Freeze));
+    old.input(Input::Raft(RaftEvent::Freeze));
     log.push(commit(&mut old));
     let mut new = follower();
     let written = Time(new.now.time.0 - 1);
     let payloads = log.into_iter().map(|payload| (written, payload));
-    new.input(Input::Raft(Event::Apply(payloads.collect())));
-    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    new.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
     assert_eq!(remaining(&new)[0], 60_000);
 }
 
@@ -302,11 +302,11 @@ fn snapshot_keeps_deadlines() {
     while let Some(chunk) = cursor.next_chunk(table, compactor.now.time, 1) {
         loader.load_chunk(new.now.time, 0, &chunk).unwrap();
     }
-    old.input(Input::Raft(Event::Freeze));
+    old.input(Input::Raft(RaftEvent::Freeze));
     loader.apply(new.now.time, 1, &commit(&mut old)).unwrap();
     let table = Box::new(loader.finish().unwrap());
-    new.input(Input::Raft(Event::Reset(table)));
-    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    new.input(Input::Raft(RaftEvent::Reset(table)));
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
     assert_eq!(remaining(&new), [50_000, 50_000]);
 }
 
@@ -326,14 +326,14 @@ fn new_voter_keeps_min_hold_in_failover() {
         }],
         ..RaftStatus::default()
     };
-    old.input(Input::Raft(Event::Status(status.clone())));
+    old.input(Input::Raft(RaftEvent::Status(status.clone())));
     log.push(commit(&mut old));
     let mut new = follower();
     catch_up(&mut new, &log);
-    new.input(Input::Raft(Event::Status(status)));
+    new.input(Input::Raft(RaftEvent::Status(status)));
     assert_eq!(remaining(&new), [50_000, 50_000]);
     new.advance(1500);
-    new.input(Input::Raft(Event::BecameLeader { epoch: 2 }));
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
     assert_eq!(remaining(&new), [60_000, 48_500]);
 }
 
@@ -344,9 +344,9 @@ fn outage_fails_requests_with_no_quorum() {
         has_quorum,
         ..RaftStatus::default()
     };
-    node.input(Input::Raft(Event::Status(status(true))));
+    node.input(Input::Raft(RaftEvent::Status(status(true))));
     node.advance(60_000);
-    node.input(Input::Raft(Event::Status(status(false))));
+    node.input(Input::Raft(RaftEvent::Status(status(false))));
     let client = node.connect();
     // At first, an election may be in progress.
     assert_eq!(node.request(client, "A k 1 0\nI k"), "");
@@ -365,7 +365,7 @@ fn outage_fails_requests_with_no_quorum() {
 #[test]
 fn follower_with_fault_is_not_ready() {
     let mut node = follower();
-    node.input(Input::Raft(Event::Status(RaftStatus {
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
         has_quorum: true,
         synced: true,
         fault: Some("broken"),
@@ -376,6 +376,18 @@ fn follower_with_fault_is_not_ready() {
 }
 
 #[test]
+fn empty_node_reports_its_fault_instead_of_advice() {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        needs_membership: true,
+        fault: Some("rejected"),
+        ..RaftStatus::default()
+    })));
+    let reason = node.node.status().not_ready;
+    assert_eq!(reason.as_deref(), Some("not a cluster member; rejected"));
+}
+
+#[test]
 fn counts_commit_times_and_leader_changes() {
     let mut node = leader();
     let client = node.connect();
@@ -383,7 +395,7 @@ fn counts_commit_times_and_leader_changes() {
     node.advance(250);
     commit(&mut node);
     for (term, has_quorum) in [(1, true), (1, false), (1, true), (2, false), (3, true)] {
-        node.input(Input::Raft(Event::Status(RaftStatus {
+        node.input(Input::Raft(RaftEvent::Status(RaftStatus {
             term,
             has_quorum,
             ..RaftStatus::default()

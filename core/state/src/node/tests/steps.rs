@@ -4,7 +4,7 @@ use super::harness::Harness;
 use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::{Durability, Queue};
-use crate::raft::Event;
+use crate::raft::RaftEvent;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::Millis;
@@ -108,7 +108,7 @@ fn stepping_down() {
     }
     let sent = steps(
         &mut server,
-        Input::Raft(Event::SteppedDown),
+        Input::Raft(RaftEvent::SteppedDown),
         replies(client),
     );
     assert_spread(&sent, 2 * ITEMS, 512);
@@ -123,7 +123,7 @@ fn releasing_delayed_replies() {
     commit(&mut server);
     let sent = steps(
         &mut server,
-        Input::Raft(Event::Committed),
+        Input::Raft(RaftEvent::Committed),
         replies(observer),
     );
     assert_spread(&sent, ITEMS, 4096);
