@@ -129,8 +129,9 @@ impl Replica {
             if !self.node.raft.is_leader() || !self.await_quorum().await? {
                 continue;
             }
-            if self.node.is_leaving() {
-                // An election or a transfer may have been in flight when the shutdown began.
+            if self.node.is_leaving() || self.is_removed() {
+                // An election or a transfer may have been in flight when the shutdown began, or no
+                // successor was ready. A new epoch would only freeze again.
                 if let Some(successor) = self.choose_successor(true, None).await {
                     self.transfer(successor).await?;
                 }

@@ -395,6 +395,26 @@ async fn lost_disk_cannot_vote_until_added() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_leader_without_successor_begins_no_epoch() {
+    // The follower must leave during the removal, which the latencies of only some seeds allow.
+    for seed in 0..6 {
+        let mut world = World::running(2, seed).await;
+        world.nodes[0].app.idle = true;
+        world.run_for(1000).await;
+        let app = &world.nodes[0].app;
+        let (epochs, index) = (app.epochs, app.status.commit_index);
+        world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
+        world
+            .until(|world| world.nodes[0].app.status.commit_index > index)
+            .await;
+        world.request(1, RaftRequest::Leave);
+        world.run_for(3000).await;
+        let app = &world.nodes[0].app;
+        assert_eq!((app.epoch, app.epochs), (None, epochs));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn grows_and_shrinks() {
     let mut world = World::running(1, 0).await;
     for index in 1..3 {
