@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// The settings of one replica.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct ReplicaConfig {
     /// The address at which peers reach this node.
     pub address: String,
     /// The address at which clients reach this node.

@@ -5,7 +5,7 @@ use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 
 /// A directory.
-pub(crate) trait Disk: Send + Sync {
+pub(crate) trait RaftDisk: Send + Sync {
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
     /// Creates a file, or truncates it if it exists.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
@@ -23,19 +23,19 @@ pub(crate) trait File: Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
-pub(crate) struct Directory {
+pub(crate) struct RaftDirectory {
     path: PathBuf,
     sync: fn(&Path) -> io::Result<()>,
 }
 
-impl Directory {
+impl RaftDirectory {
     pub(crate) fn new(path: &Path, sync: fn(&Path) -> io::Result<()>) -> Self {
         let path = path.to_owned();
         Self { path, sync }
     }
 }
 
-impl Disk for Directory {
+impl RaftDisk for RaftDirectory {
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         fs::read(self.path.join(name))
     }

@@ -6,7 +6,7 @@
 //! synced     the number of the log's last fsynced frame (u64 LE); overwritten
 //!
 //! file = "fairlock raft, version 1\n", frames as in the journal
-//! body = `Position` (postcard), list of records (postcard)
+//! body = `FramePosition` (postcard), list of records (postcard)
 //! ```
 //!
 //! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. All three always exist.
@@ -21,7 +21,7 @@
 //! but is not fsynced itself, so it costs neither a second fsync nor a second page per write. Power
 //! loss can leave it out of date, so each frame also records what was fsynced before it.
 
-use crate::disk::{Disk, File};
+use crate::disk::{File, RaftDisk};
 use crate::types::{decode, encode, lock};
 use fairlock_state::engine::Histogram;
 use fairlock_state::journal::format::{decode_frame, encode_frame};
@@ -40,7 +40,7 @@ const KIND: &str = "raft";
 const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Serialize, Deserialize)]
-struct Position {
+struct FramePosition {
     /// Frames are numbered consecutively. The log's numbers continue when it is replaced.
     number: u64,
     /// The last frame that was fsynced before this one became part of the file.
@@ -48,14 +48,14 @@ struct Position {
 }
 
 pub(crate) struct Files {
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn RaftDisk>,
     /// The first write error.
     failure: OnceLock<String>,
     fsync_times: Mutex<Histogram>,
 }
 
 impl Files {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
+    pub(crate) fn new(disk: Arc<dyn RaftDisk>) -> Self {
         Self {
             disk,
             failure: OnceLock::new(),
@@ -97,7 +97,7 @@ impl Files {
         }
         let (last, torn) = parse(LOG, &log, last_synced, visit)?;
         if last == 0 && first.is_some() {
-            // `LogWriter::new` replaces frame 0, so the other files may never have been created.
+            // `RaftLogWriter::new` replaces frame 0, so the other files may not exist yet.
             self.write_snapshot::<()>(&[])?;
             self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
         } else if synced.is_none() {
@@ -153,7 +153,7 @@ impl Files {
             let mut file = self.disk.create(&temporary)?;
             let mut buffer = version::header(KIND).into_bytes();
             for (number, records) in (first..).zip(frames) {
-                push_frame(Position { number, synced }, records, &mut buffer);
+                push_frame(FramePosition { number, synced }, records, &mut buffer);
                 if buffer.len() >= BUFFER_BYTES || number == synced {
                     file.append(&buffer)?;
                     buffer.clear();
@@ -178,7 +178,7 @@ impl Files {
 }
 
 /// Writes the log. Each write is fsynced. The writer must not be used after an error.
-pub(crate) struct LogWriter {
+pub(crate) struct RaftLogWriter {
     files: Arc<Files>,
     log: Box<dyn File>,
     synced: Box<dyn File>,
@@ -186,7 +186,7 @@ pub(crate) struct LogWriter {
     last: u64,
 }
 
-impl LogWriter {
+impl RaftLogWriter {
     /// Replaces the log with its recovered `records`. This drops a torn write. It also makes the
     /// records durable: they may have been read from the page cache, even after a failed fsync.
     pub(crate) fn new<T: Serialize>(
@@ -210,7 +210,7 @@ impl LogWriter {
     pub(crate) fn append<T: Serialize>(&mut self, records: &[T]) -> io::Result<()> {
         let (number, synced) = (self.last + 1, self.last);
         let mut frame = Vec::new();
-        push_frame(Position { number, synced }, records, &mut frame);
+        push_frame(FramePosition { number, synced }, records, &mut frame);
         let start = Instant::now();
         self.files.write(LOG, || {
             self.log.append(&frame)?;
@@ -230,7 +230,7 @@ impl LogWriter {
         self.last = last;
         let (mut bytes, position) = (
             version::header(KIND).into_bytes(),
-            Position {
+            FramePosition {
                 number: 0,
                 synced: 0,
             },
@@ -244,12 +244,12 @@ fn temporary(name: &str) -> String {
     format!("{name}.tmp")
 }
 
-fn push_frame<T: Serialize>(position: Position, records: &[T], out: &mut Vec<u8>) {
+fn push_frame<T: Serialize>(position: FramePosition, records: &[T], out: &mut Vec<u8>) {
     encode_frame(&encode(&position), &encode(&records), out);
 }
 
 /// Returns the position and the records of the frame at the start of `bytes`, and the rest.
-fn split_frame(bytes: &[u8]) -> Option<(Position, &[u8], &[u8])> {
+fn split_frame(bytes: &[u8]) -> Option<(FramePosition, &[u8], &[u8])> {
     let (body, rest) = decode_frame(bytes).ok()?;
     let (position, records) = postcard::take_from_bytes(body).ok()?;
     Some((position, records, rest))

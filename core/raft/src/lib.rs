@@ -1,7 +1,7 @@
 //! The replicated log of fairlock's Raft mode ("Raft mode" in `docs/semantics.md`).
 //!
 //! Elections, replication and membership come from [`openraft`]. This crate adds storage, a peer
-//! protocol and a non-generic interface: the [`Channels`]. Payloads are opaque.
+//! protocol and a non-generic interface: the [`ReplicaChannels`]. Payloads are opaque.
 //!
 //! The application keeps one copy of its state. As a follower, it applies committed payloads. As
 //! the leader, it changes its state first and proposes the changes afterwards. Such a period is an
@@ -29,7 +29,7 @@ mod tests;
 mod types;
 mod wire;
 
-pub use api::{Config, Connecting, History, Host, Payload, Stream, Transport, Update};
-pub use replica::{Channels, spawn};
+pub use api::{Connecting, History, Host, Payload, ReplicaConfig, Stream, Transport, Update};
+pub use replica::{ReplicaChannels, spawn};
 pub use storage::Storage;
 pub use survivor::Survivor;

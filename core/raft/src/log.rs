@@ -1,6 +1,6 @@
 //! Openraft's log store. Reads come from memory, and concurrent writes share an fsync.
 
-use crate::files::LogWriter;
+use crate::files::RaftLogWriter;
 use crate::storage::{LogContents, Write};
 use crate::types::{Entry, LogId, Types, Vote, entry_size, lock};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -18,7 +18,7 @@ const BATCH_BYTES: usize = 128 << 10;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-struct Job {
+struct WriteJob {
     writes: Vec<Write>,
     /// Whether `writes` are the whole log, and replace the file.
     replace: bool,
@@ -26,16 +26,16 @@ struct Job {
 }
 
 #[derive(Clone)]
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     contents: Arc<Mutex<LogContents>>,
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<WriteJob>,
     /// When the running write counts as slow, or the time since which every write has been.
     slow_from: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Log {
+impl RaftLog {
     /// Starts the writer. A write is slow if it takes `slow_after` or longer.
-    pub(crate) fn new(writer: LogWriter, contents: LogContents, slow_after: Duration) -> Self {
+    pub(crate) fn new(writer: RaftLogWriter, contents: LogContents, slow_after: Duration) -> Self {
         let (jobs, receiver) = mpsc::channel(MAX_PENDING_JOBS);
         let slow_from = Arc::<Mutex<_>>::default();
         tokio::spawn(write_jobs(writer, receiver, slow_from.clone(), slow_after));
@@ -70,7 +70,7 @@ impl Log {
         if replace {
             writes = contents.to_writes();
         }
-        permit.send(Job {
+        permit.send(WriteJob {
             writes,
             replace,
             done,
@@ -112,8 +112,8 @@ impl Log {
 }
 
 async fn write_jobs(
-    mut writer: LogWriter,
-    mut receiver: mpsc::Receiver<Job>,
+    mut writer: RaftLogWriter,
+    mut receiver: mpsc::Receiver<WriteJob>,
     slow_from: Arc<Mutex<Option<Instant>>>,
     slow_after: Duration,
 ) {
@@ -151,7 +151,7 @@ async fn write_jobs(
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Send>(
         &mut self,
         range: R,
@@ -168,7 +168,7 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<Types> for RaftLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
@@ -202,7 +202,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     /// Does not wait for the new file, which would delay heartbeats. After a crash, the entries
-    /// are purged again. An error is reported by [`Log::failure`].
+    /// are purged again. An error is reported by [`RaftLog::failure`].
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         let writes = vec![Write::Purge(last.into())];
         self.submit(writes, Box::new(drop)).await

@@ -4,9 +4,9 @@
 
 use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
-use crate::storage::{Recovered, write_snapshot};
+use crate::storage::{RecoveredMachine, write_snapshot};
 use crate::types::{
-    Command, Entry, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
+    Entry, LogCommand, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
     lock,
 };
 use futures_util::{Stream, TryStreamExt};
@@ -49,7 +49,7 @@ struct AppliedState {
 }
 
 impl AppliedState {
-    fn new(recovered: Recovered) -> Self {
+    fn new(recovered: RecoveredMachine) -> Self {
         let mut state = Self::default();
         if let Some((time, snapshot)) = recovered.snapshot {
             state.set_snapshot(time, snapshot);
@@ -68,8 +68,8 @@ impl AppliedState {
             EntryPayload::Membership(membership) => {
                 self.applied.last_membership = Membership::new(Some(entry.log_id), membership);
             }
-            EntryPayload::Normal(Command::Begin) => self.epoch = index,
-            EntryPayload::Normal(Command::Append { epoch, data }) => {
+            EntryPayload::Normal(LogCommand::Begin) => self.epoch = index,
+            EntryPayload::Normal(LogCommand::Append { epoch, data }) => {
                 // The proposer may have lost and regained the leadership without noticing. Its
                 // change was then decided on a state that lacks the other leader's.
                 if epoch != self.epoch {
@@ -126,7 +126,7 @@ impl AppliedState {
 
 /// Applies the `entries` that continue the snapshot, as if they were committed.
 pub(crate) fn replay(
-    recovered: Recovered,
+    recovered: RecoveredMachine,
     entries: impl Iterator<Item = Entry>,
 ) -> (SnapshotMeta, History) {
     let mut state = AppliedState::new(recovered);
@@ -149,7 +149,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(files: Arc<Files>, recovered: Recovered, host: Arc<dyn Host>) -> Self {
+    pub(crate) fn new(files: Arc<Files>, recovered: RecoveredMachine, host: Arc<dyn Host>) -> Self {
         Self {
             state: Arc::new(AppliedState::new(recovered).into()),
             files: Arc::new(files.into()),

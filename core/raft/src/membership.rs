@@ -1,8 +1,8 @@
 //! Forming a cluster and changing its members.
 
-use crate::network::Identity;
+use crate::network::NodeIdentity;
 use crate::node::RaftNode;
-use crate::types::{ClusterIdentity, Member, lock};
+use crate::types::{ClusterIdentity, RaftMember, lock};
 use fairlock_state::cluster::ChangeError;
 use fairlock_state::raft::{MemberStatus, MembershipChange, RaftStatus};
 use openraft::ChangeMembers;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 const MAX_MEMBERS: usize = 16;
 
-type Changes = ChangeMembers<u64, Member>;
+type Changes = ChangeMembers<u64, RaftMember>;
 
 /// Returns once this node belongs to a cluster. The first peer forms one if all peers are empty.
 pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
@@ -44,11 +44,11 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
 }
 
 /// Returns the members of a new cluster, or the reason not to form one.
-async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, Member>, String> {
+async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, String> {
     let config = node.config();
     let mut members = BTreeMap::new();
     for (rank, address) in (0..).zip(&config.peers) {
-        let Identity {
+        let NodeIdentity {
             id,
             cluster,
             address,
@@ -70,7 +70,7 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, Member>, Stri
         }
         members.insert(
             id,
-            Member {
+            RaftMember {
                 address,
                 advertise,
                 rank,
@@ -80,7 +80,7 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, Member>, Stri
     Ok(members)
 }
 
-async fn identify(node: &RaftNode, address: &str) -> Result<Identity, String> {
+async fn identify(node: &RaftNode, address: &str) -> Result<NodeIdentity, String> {
     let config = node.config();
     if address == config.address {
         return Ok(node.identity());
@@ -103,7 +103,7 @@ pub(crate) async fn change(node: &RaftNode, change: MembershipChange) -> Result<
 }
 
 async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
-    let Identity {
+    let NodeIdentity {
         id,
         cluster,
         advertise,
@@ -140,7 +140,7 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
             .max()
             .unwrap_or(0),
     };
-    let member = Member {
+    let member = RaftMember {
         address,
         advertise,
         rank,

@@ -9,10 +9,10 @@
 //! While a request is incomplete, the server acknowledges each read with a zero byte. A call times
 //! out only if it makes no progress, so a large one can cross a slow link.
 
-use crate::api::{Config, Host, Stream};
+use crate::api::{Host, ReplicaConfig, Stream};
 use crate::probe::Probe;
 use crate::types::{
-    ClusterIdentity, Member, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
+    ClusterIdentity, RaftMember, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
 };
 use crate::wire;
 use bytes::Bytes;
@@ -48,11 +48,11 @@ const MIN_DISK_RATE: f64 = 1e6;
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Message {
-    /// Answered with an [`Identity`], also outside a cluster.
+pub(crate) enum PeerMessage {
+    /// Answered with an [`NodeIdentity`], also outside a cluster.
     Identify,
-    Call(Header, Box<Call>),
-    /// Answered with a [`Report`](crate::probe::Report), also outside a cluster.
+    Call(Header, Box<RaftCall>),
+    /// Answered with a [`ProbeReport`](crate::probe::ProbeReport), also outside a cluster.
     Probe(Probe),
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Header {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Call {
+pub(crate) enum RaftCall {
     Append(wire::AppendRequest),
     PreVote(wire::VoteRequest),
     Vote(wire::VoteRequest),
@@ -85,7 +85,7 @@ pub(crate) enum Call {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     pub(crate) id: u64,
     pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) address: String,
@@ -94,9 +94,9 @@ pub(crate) struct Identity {
     pub(crate) leaving: bool,
 }
 
-pub(crate) struct Connection(Stream);
+pub(crate) struct PeerConnection(Stream);
 
-impl Connection {
+impl PeerConnection {
     pub(crate) fn new(stream: Stream) -> Self {
         Self(stream)
     }
@@ -179,7 +179,7 @@ pub(crate) struct Network {
     pub(crate) id: u64,
     /// Set once this node has formed or joined a cluster.
     pub(crate) cluster: Arc<OnceCell<ClusterIdentity>>,
-    pub(crate) config: Arc<Config>,
+    pub(crate) config: Arc<ReplicaConfig>,
     pub(crate) host: Arc<dyn Host>,
     /// The queue of each member's probe connection. It is closed when that connection fails.
     pub(crate) probe_queues: Arc<Mutex<BTreeMap<u64, mpsc::Sender<SharedCall>>>>,
@@ -202,10 +202,10 @@ impl Network {
     }
 
     /// Identifies a member by the same route, and within the same time, as a transfer to it.
-    pub(crate) async fn identify_member(&self, id: u64, address: &str) -> io::Result<Identity> {
+    pub(crate) async fn identify_member(&self, id: u64, address: &str) -> io::Result<NodeIdentity> {
         let timeout = self.config.failure_timeout / 2;
         let call = async {
-            match self.call_shared(id, encode(&Message::Identify)).await {
+            match self.call_shared(id, encode(&PeerMessage::Identify)).await {
                 Some(identity) => Ok(identity),
                 None => self.identify(address, timeout).await,
             }
@@ -213,12 +213,16 @@ impl Network {
         time::timeout(timeout, call).await?
     }
 
-    pub(crate) async fn identify(&self, address: &str, timeout: Duration) -> io::Result<Identity> {
+    pub(crate) async fn identify(
+        &self,
+        address: &str,
+        timeout: Duration,
+    ) -> io::Result<NodeIdentity> {
         let call = async {
-            let mut connection = Connection::new(self.host.connect(address).await?);
+            let mut connection = PeerConnection::new(self.host.connect(address).await?);
             decode(
                 &connection
-                    .exchange(&encode(&Message::Identify), timeout)
+                    .exchange(&encode(&PeerMessage::Identify), timeout)
                     .await?,
             )
         };
@@ -227,16 +231,16 @@ impl Network {
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Client;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, member: &Member) -> Client {
+    async fn new_client(&mut self, target: u64, member: &RaftMember) -> PeerClient {
         let (jobs, receiver) = mpsc::channel(1);
         tokio::spawn(run_jobs(
             self.host.clone(),
             member.address.clone(),
             receiver,
         ));
-        Client {
+        PeerClient {
             network: self.clone(),
             target,
             jobs,
@@ -244,7 +248,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-struct Job {
+struct PendingCall {
     request: Vec<u8>,
     timeout: Duration,
     response: oneshot::Sender<io::Result<Vec<u8>>>,
@@ -252,8 +256,8 @@ struct Job {
 
 /// Owns a client's connection. Openraft abandons a heartbeat after one interval, which must not
 /// cancel a dial that takes longer.
-async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver<Job>) {
-    let mut idle: Option<(Instant, Connection)> = None;
+async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver<PendingCall>) {
+    let mut idle: Option<(Instant, PeerConnection)> = None;
     while let Some(job) = jobs.recv().await {
         if job.response.is_closed() {
             continue;
@@ -261,7 +265,9 @@ async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver
         let call = async {
             let mut connection = match idle.take() {
                 Some((since, connection)) if since.elapsed() < IDLE_TIMEOUT / 2 => connection,
-                _ => Connection::new(time::timeout(job.timeout, host.connect(&address)).await??),
+                _ => {
+                    PeerConnection::new(time::timeout(job.timeout, host.connect(&address)).await??)
+                }
             };
             let response = connection.exchange(&job.request, job.timeout).await?;
             idle = Some((Instant::now(), connection));
@@ -272,21 +278,21 @@ async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver
     }
 }
 
-pub(crate) struct Client {
+pub(crate) struct PeerClient {
     network: Network,
     target: u64,
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<PendingCall>,
 }
 
-impl Client {
-    async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Unreachable<Types>> {
+impl PeerClient {
+    async fn call<T: DeserializeOwned>(&self, call: RaftCall) -> Result<T, Unreachable<Types>> {
         self.send(self.encode(call), Duration::ZERO).await
     }
 
     /// Avoids a dial if possible. The call must be idempotent, because it may be sent twice.
     async fn call_urgently<T: DeserializeOwned>(
         &self,
-        call: Call,
+        call: RaftCall,
     ) -> Result<T, Unreachable<Types>> {
         let request = self.encode(call);
         if let Some(response) = self.network.call_shared(self.target, request.clone()).await {
@@ -295,7 +301,7 @@ impl Client {
         self.send(request, Duration::ZERO).await
     }
 
-    fn encode(&self, call: Call) -> Vec<u8> {
+    fn encode(&self, call: RaftCall) -> Vec<u8> {
         let Network {
             id,
             cluster,
@@ -310,7 +316,7 @@ impl Client {
             to: self.target,
             advertise: config.advertise.clone(),
         };
-        encode(&Message::Call(header, Box::new(call)))
+        encode(&PeerMessage::Call(header, Box::new(call)))
     }
 
     async fn send<T: DeserializeOwned>(
@@ -323,7 +329,7 @@ impl Client {
         let (response, result) = oneshot::channel();
         let _ = self
             .jobs
-            .send(Job {
+            .send(PendingCall {
                 request,
                 timeout,
                 response,
@@ -358,7 +364,7 @@ pub(crate) fn skip_commit_notices(
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetworkV2<Types> for Client {
+impl RaftNetworkV2<Types> for PeerClient {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -366,7 +372,7 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
-        let response: wire::AppendResponse = self.call(Call::Append(request.into())).await?;
+        let response: wire::AppendResponse = self.call(RaftCall::Append(request.into())).await?;
         Ok(response.into())
     }
 
@@ -386,8 +392,9 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let response: wire::VoteResponse =
-            self.call_urgently(Call::PreVote(request.into())).await?;
+        let response: wire::VoteResponse = self
+            .call_urgently(RaftCall::PreVote(request.into()))
+            .await?;
         Ok(response.into())
     }
 
@@ -396,7 +403,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let response: wire::VoteResponse = self.call_urgently(Call::Vote(request.into())).await?;
+        let response: wire::VoteResponse =
+            self.call_urgently(RaftCall::Vote(request.into())).await?;
         Ok(response.into())
     }
 
@@ -405,8 +413,9 @@ impl RaftNetworkV2<Types> for Client {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
-        let response: Result<(), wire::TransferError> =
-            self.call_urgently(Call::Transfer(request.into())).await?;
+        let response: Result<(), wire::TransferError> = self
+            .call_urgently(RaftCall::Transfer(request.into()))
+            .await?;
         Ok(response.map_err(Into::into))
     }
 
@@ -422,9 +431,10 @@ impl RaftNetworkV2<Types> for Client {
         let write_time = Duration::from_secs_f64(bytes as f64 / MIN_DISK_RATE);
         let send = async {
             for (index, data) in chunks.into_iter().enumerate() {
-                self.call::<()>(Call::SnapshotChunk { index, data }).await?;
+                self.call::<()>(RaftCall::SnapshotChunk { index, data })
+                    .await?;
             }
-            let end = Call::SnapshotEnd {
+            let end = RaftCall::SnapshotEnd {
                 vote: vote.into(),
                 meta: meta.into(),
                 epoch,

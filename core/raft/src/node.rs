@@ -1,11 +1,13 @@
 //! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
-use crate::api::{Config, Connecting, Host};
+use crate::api::{Connecting, Host, ReplicaConfig};
 use crate::backoff::Backoff;
 use crate::files::Files;
-use crate::log::Log;
+use crate::log::RaftLog;
 use crate::machine::Machine;
-use crate::network::{Call, Connection, Header, IDLE_TIMEOUT, Identity, Message, Network};
+use crate::network::{
+    Header, IDLE_TIMEOUT, Network, NodeIdentity, PeerConnection, PeerMessage, RaftCall,
+};
 use crate::probe::{self, Probes};
 use crate::storage::{Storage, Write};
 use crate::types::{ClusterIdentity, LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
@@ -30,7 +32,7 @@ pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last message from a leader.
 #[derive(Clone)]
-struct Contact {
+struct LeaderContact {
     leader: u64,
     advertise: String,
     term: u64,
@@ -61,9 +63,9 @@ pub(crate) struct RaftNode {
     pub(crate) change_error: Mutex<Option<String>>,
     /// Set if this node started without a log.
     started_empty: bool,
-    pub(crate) log: Log,
+    pub(crate) log: RaftLog,
     files: Arc<Files>,
-    contact: Mutex<Option<Contact>>,
+    contact: Mutex<Option<LeaderContact>>,
     commits: Mutex<CommitSamples>,
     /// When a misdirected message was last logged.
     warned_at: Mutex<Option<Instant>>,
@@ -72,7 +74,7 @@ pub(crate) struct RaftNode {
 
 impl RaftNode {
     pub(crate) async fn start(
-        config: Config,
+        config: ReplicaConfig,
         storage: Storage,
         host: Arc<dyn Host>,
     ) -> io::Result<Self> {
@@ -83,7 +85,7 @@ impl RaftNode {
         );
         let started_empty = storage.log.entries.is_empty() && storage.machine.snapshot.is_none();
         let is_unused_recovery = storage.is_unused_recovery();
-        let log = Log::new(storage.writer, storage.log, config.failure_timeout);
+        let log = RaftLog::new(storage.writer, storage.log, config.failure_timeout);
         let machine = Machine::new(storage.files.clone(), storage.machine, host.clone());
         let network = Network {
             id: storage.id,
@@ -126,7 +128,7 @@ impl RaftNode {
         })
     }
 
-    pub(crate) fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &ReplicaConfig {
         &self.network.config
     }
 
@@ -143,8 +145,8 @@ impl RaftNode {
         self.leaving.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        Identity {
+    pub(crate) fn identity(&self) -> NodeIdentity {
+        NodeIdentity {
             id: self.network.id,
             cluster: self.network.cluster.get().copied(),
             address: self.config().address.clone(),
@@ -182,7 +184,7 @@ impl RaftNode {
         term: u64,
         committed: Option<LogId>,
     ) {
-        let contact = Contact {
+        let contact = LeaderContact {
             leader,
             advertise,
             term,
@@ -330,13 +332,13 @@ impl RaftNode {
     }
 
     async fn serve(&self, connecting: Connecting) -> io::Result<()> {
-        let mut connection = Connection::new(timeout(IDLE_TIMEOUT, connecting).await??);
+        let mut connection = PeerConnection::new(timeout(IDLE_TIMEOUT, connecting).await??);
         let mut chunks = Vec::new();
         loop {
             let response = match decode(&connection.read().await?)? {
-                Message::Identify => encode(&self.identity()),
-                Message::Probe(request) => encode(&probe::answer(self, request)),
-                Message::Call(header, call) => {
+                PeerMessage::Identify => encode(&self.identity()),
+                PeerMessage::Probe(request) => encode(&probe::answer(self, request)),
+                PeerMessage::Call(header, call) => {
                     let response = self.handle(header, *call, &mut chunks).await;
                     response.map_err(io::Error::other)?
                 }
@@ -362,7 +364,7 @@ impl RaftNode {
     async fn handle(
         &self,
         header: Header,
-        call: Call,
+        call: RaftCall,
         chunks: &mut Vec<Bytes>,
     ) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>> {
         // A node that lost its disk has a new ID, and must not vote or acknowledge entries as the
@@ -372,7 +374,7 @@ impl RaftNode {
             return Err("message is for another member or cluster".into());
         }
         Ok(match call {
-            Call::Append(request) => {
+            RaftCall::Append(request) => {
                 let request = AppendEntriesRequest::from(request);
                 let (term, committed) = (request.vote.leader_id.term, request.leader_commit);
                 let response = self.raft.append_entries(request).await?;
@@ -381,15 +383,15 @@ impl RaftNode {
                 }
                 encode(&wire::AppendResponse::from(response))
             }
-            Call::PreVote(request) => {
+            RaftCall::PreVote(request) => {
                 let response = self.raft.pre_vote(request.into()).await?;
                 encode(&wire::VoteResponse::from(response))
             }
-            Call::Vote(request) => {
+            RaftCall::Vote(request) => {
                 let response = self.raft.vote(request.into()).await?;
                 encode(&wire::VoteResponse::from(response))
             }
-            Call::Transfer(request) => {
+            RaftCall::Transfer(request) => {
                 let request = TransferLeaderRequest::from(request);
                 if *request.to_node_id() == self.network.id {
                     lock(&self.backoff).nominate();
@@ -398,12 +400,12 @@ impl RaftNode {
                 encode(&response.map_err(wire::TransferError::from))
             }
             // Chunk 0 starts again, because an abandoned transfer may have used this connection.
-            Call::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {
+            RaftCall::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {
                 chunks.truncate(index);
                 chunks.push(data);
                 encode(&())
             }
-            Call::SnapshotEnd {
+            RaftCall::SnapshotEnd {
                 vote,
                 meta,
                 epoch,
@@ -420,14 +422,14 @@ impl RaftNode {
                     .await?;
                 encode(&wire::Vote::from(response.vote))
             }
-            Call::SnapshotChunk { .. } | Call::SnapshotEnd { .. } => {
+            RaftCall::SnapshotChunk { .. } | RaftCall::SnapshotEnd { .. } => {
                 return Err("snapshot chunks are missing or out of order".into());
             }
         })
     }
 }
 
-fn openraft_config(config: &Config) -> openraft::Config {
+fn openraft_config(config: &ReplicaConfig) -> openraft::Config {
     let heartbeat = config.heartbeat_interval.as_millis() as u64;
     let failure = config.failure_timeout.as_millis() as u64;
     openraft::Config {

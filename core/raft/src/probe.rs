@@ -7,7 +7,7 @@
 //! The reports also reveal a recovery to the nodes that it left out. Those stop, because they could
 //! otherwise form a second quorum under the same cluster ID.
 
-use crate::network::{Connection, Message};
+use crate::network::{PeerConnection, PeerMessage};
 use crate::node::{RaftNode, WARNING_INTERVAL};
 use crate::types::{ClusterIdentity, Membership, decode, encode, lock};
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ type Version = (u64, u64);
 
 /// The state of a node, as it reports it in a probe or in the response.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct ProbeReport {
     pub(crate) id: u64,
     /// The current address for clients.
     pub(crate) advertise: String,
@@ -49,15 +49,15 @@ pub(crate) struct Report {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Probe {
-    pub(crate) report: Report,
+    pub(crate) report: ProbeReport,
     pub(crate) padding: Vec<u8>,
 }
 
 #[derive(Default)]
-struct Peer {
+struct ProbedPeer {
     /// When it last answered a probe.
     reached_at: Option<Instant>,
-    report: Option<(Instant, Report)>,
+    report: Option<(Instant, ProbeReport)>,
 }
 
 /// The results of the probes.
@@ -65,7 +65,7 @@ pub(crate) struct Probes {
     id: u64,
     validity: Duration,
     /// The other members.
-    peers: BTreeMap<u64, Peer>,
+    peers: BTreeMap<u64, ProbedPeer>,
     /// The latest committed membership that is known to lack this node.
     excluded_by: Option<Version>,
     /// A member of the cluster that has replaced this node's.
@@ -87,7 +87,7 @@ impl Probes {
     }
 
     /// Returns a member's report, if there is a recent one.
-    pub(crate) fn report(&self, id: u64) -> Option<&Report> {
+    pub(crate) fn report(&self, id: u64) -> Option<&ProbeReport> {
         let (time, report) = self.peers.get(&id)?.report.as_ref()?;
         (time.elapsed() < self.validity).then_some(report)
     }
@@ -109,7 +109,7 @@ impl Probes {
         self.excluded_by > version(membership)
     }
 
-    fn record(&mut self, report: Report, own: Option<&ClusterIdentity>) {
+    fn record(&mut self, report: ProbeReport, own: Option<&ClusterIdentity>) {
         if let (Some(&own), Some(other)) = (own, report.cluster) {
             if other.replaces(own) {
                 self.replaced_by = Some(report.advertise.clone());
@@ -136,11 +136,11 @@ fn version(membership: &Membership) -> Option<Version> {
     membership.log_id().map(|id| (id.leader_id.term, id.index))
 }
 
-fn report_to(node: &RaftNode, receiver: u64) -> Report {
+fn report_to(node: &RaftNode, receiver: u64) -> ProbeReport {
     let metrics = node.metrics();
     let committed = &metrics.committed_membership_config;
     let connected = lock(&node.probes).reaches_majority(&metrics.membership_config);
-    Report {
+    ProbeReport {
         id: node.network.id,
         advertise: node.config().advertise.clone(),
         connected,
@@ -153,7 +153,7 @@ fn report_to(node: &RaftNode, receiver: u64) -> Report {
 }
 
 /// Returns the response to a probe.
-pub(crate) fn answer(node: &RaftNode, probe: Probe) -> Report {
+pub(crate) fn answer(node: &RaftNode, probe: Probe) -> ProbeReport {
     let sender = probe.report.id;
     lock(&node.probes).record(probe.report, node.network.cluster.get());
     report_to(node, sender)
@@ -188,7 +188,7 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
         });
         for (&id, member) in membership.nodes().filter(|(id, _)| **id != node.network.id) {
             running.entry(id).or_insert_with(|| {
-                lock(&node.probes).peers.insert(id, Peer::default());
+                lock(&node.probes).peers.insert(id, ProbedPeer::default());
                 tasks.spawn(probe_member(node.clone(), id, member.address.clone()))
             });
         }
@@ -223,17 +223,18 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
 async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Result<()> {
     let config = node.config();
     let connecting = node.network.host.connect(address);
-    let mut connection = Connection::new(timeout(config.failure_timeout * 2, connecting).await??);
+    let mut connection =
+        PeerConnection::new(timeout(config.failure_timeout * 2, connecting).await??);
     let (queue, mut calls) = mpsc::channel(1);
     loop {
-        let request = encode(&Message::Probe(Probe {
+        let request = encode(&PeerMessage::Probe(Probe {
             report: report_to(node, id),
             padding: vec![0; PADDING_BYTES],
         }));
         let response = connection
             .exchange(&request, config.failure_timeout)
             .await?;
-        let report: Report = decode(&response)?;
+        let report: ProbeReport = decode(&response)?;
         {
             let (mut probes, responder) = (lock(&node.probes), report.id);
             probes.record(report, node.network.cluster.get());

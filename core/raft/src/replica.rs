@@ -12,12 +12,12 @@
 //!   outcome of a proposal that was in flight is then unknown: if it commits later, it is delivered
 //!   like another leader's.
 
-use crate::api::{Config, Connecting, Host, Update};
+use crate::api::{Connecting, Host, ReplicaConfig, Update};
 use crate::membership;
 use crate::node::RaftNode;
 use crate::probe;
 use crate::storage::Storage;
-use crate::types::{Command, Types, lock};
+use crate::types::{LogCommand, Types, lock};
 use fairlock_protocol::{MemberHealth, MemberRole};
 use fairlock_state::cluster::{ChangeError, HandoffError};
 use fairlock_state::raft::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
@@ -44,7 +44,7 @@ const FAULT_TIMEOUT_FACTOR: u32 = 2;
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 
 /// The replica's ends of the channels to the application.
-pub struct Channels {
+pub struct ReplicaChannels {
     /// Bounded by the protocol: at most one proposal and one change are pending.
     pub requests: mpsc::UnboundedReceiver<RaftRequest>,
     /// Must be handled in order.
@@ -53,16 +53,16 @@ pub struct Channels {
     pub inbound: mpsc::Receiver<Connecting>,
 }
 
-/// Starts a replica on the current tokio runtime. It runs until [`Channels::inbound`] is closed.
+/// Starts a replica on the current tokio runtime. It runs until its `inbound` channel is closed.
 ///
 /// # Errors
 /// The task fails if the storage does, if a recovery has replaced the cluster, or if this node's own
 /// recovery would replace a running one.
 pub fn spawn(
-    config: Config,
+    config: ReplicaConfig,
     storage: Storage,
     host: Arc<dyn Host>,
-    channels: Channels,
+    channels: ReplicaChannels,
 ) -> tokio::task::JoinHandle<io::Result<()>> {
     // An `async fn` would make the caller's crate compile openraft's generic code.
     tokio::spawn(async move {
@@ -135,7 +135,7 @@ impl Replica {
                 if let Some(successor) = self.choose_successor(true, None).await {
                     self.transfer(successor).await?;
                 }
-            } else if let Some(epoch) = self.commit(Command::Begin).await? {
+            } else if let Some(epoch) = self.commit(LogCommand::Begin).await? {
                 self.deliver().await;
                 tracing::debug!(epoch, term = self.status.term, "epoch began");
                 self.send(RaftEvent::BecameLeader { epoch }).await;
@@ -224,7 +224,7 @@ impl Replica {
                 Some(RaftRequest::Propose { epoch, data }) if epoch == current => {
                     // The application has made this change already and cannot undo it, so a
                     // proposal that may have failed ends the epoch.
-                    let Some(index) = self.commit(Command::Append { epoch, data }).await? else {
+                    let Some(index) = self.commit(LogCommand::Append { epoch, data }).await? else {
                         break;
                     };
                     self.node.machine.mark_delivered(index);
@@ -257,7 +257,7 @@ impl Replica {
     }
 
     /// Returns the command's log index, or `None` if it is not known to have taken effect.
-    async fn commit(&mut self, command: Command) -> io::Result<Option<u64>> {
+    async fn commit(&mut self, command: LogCommand) -> io::Result<Option<u64>> {
         let node = self.node.clone();
         let (start, timeout) = (Instant::now(), node.config().failure_timeout);
         let mut write = pin!(node.raft.client_write(command));

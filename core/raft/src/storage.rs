@@ -2,8 +2,8 @@
 //!
 //! The log and the snapshot are separate files, so that writing a snapshot does not block appends.
 
-use crate::disk::{Directory, Disk};
-use crate::files::{Files, LogWriter, SNAPSHOT, damaged};
+use crate::disk::{RaftDirectory, RaftDisk};
+use crate::files::{Files, RaftLogWriter, SNAPSHOT, damaged};
 use crate::types::{ClusterIdentity, Entry, LogId, Snapshot, SnapshotData, Vote};
 use crate::wire;
 use bytes::Bytes;
@@ -99,14 +99,14 @@ impl LogContents {
 }
 
 /// The state machine's part of the recovered state.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredMachine {
     /// The snapshot, and when this node wrote it.
     pub(crate) snapshot: Option<(Instant, Snapshot)>,
     /// When this node wrote each log entry.
     pub(crate) entry_times: BTreeMap<LogId, Instant>,
 }
 
-impl Recovered {
+impl RecoveredMachine {
     /// Reads the snapshot that `log` continues.
     pub(crate) fn read(files: &Files, log: &LogContents) -> io::Result<Self> {
         let snapshot = read_snapshot(files)?;
@@ -126,11 +126,11 @@ impl Recovered {
 /// The open files of a replica, and the state recovered from them.
 pub struct Storage {
     pub(crate) files: Arc<Files>,
-    pub(crate) writer: LogWriter,
+    pub(crate) writer: RaftLogWriter,
     pub(crate) id: u64,
     pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) log: LogContents,
-    pub(crate) machine: Recovered,
+    pub(crate) machine: RecoveredMachine,
 }
 
 impl Storage {
@@ -146,11 +146,11 @@ impl Storage {
         address: &str,
         new_id: u64,
     ) -> io::Result<Self> {
-        let disk = Directory::new(directory, sync_directory);
+        let disk = RaftDirectory::new(directory, sync_directory);
         Self::recover(Arc::new(disk), address, new_id)
     }
 
-    pub(crate) fn recover(disk: Arc<dyn Disk>, address: &str, new_id: u64) -> io::Result<Self> {
+    pub(crate) fn recover(disk: Arc<dyn RaftDisk>, address: &str, new_id: u64) -> io::Result<Self> {
         let files = Arc::new(Files::new(disk));
         let owner = Write::Owner {
             id: new_id,
@@ -166,9 +166,9 @@ impl Storage {
             );
             return Err(io::Error::other(text));
         }
-        let machine = Recovered::read(&files, &log)?;
+        let machine = RecoveredMachine::read(&files, &log)?;
         Ok(Self {
-            writer: LogWriter::new(files.clone(), next_frame, &log.to_writes())?,
+            writer: RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?,
             files,
             id: log.id,
             cluster: log.cluster,

@@ -1,13 +1,13 @@
 //! Starting a new cluster from the files of one stopped member (Raft mode 15).
 
 use crate::api::History;
-use crate::disk::{Directory, Disk};
+use crate::disk::{RaftDirectory, RaftDisk};
 use crate::files::Files;
 use crate::machine::replay;
 use crate::network::Network;
-use crate::storage::{LogContents, Recovered, Storage, Write, write_snapshot};
+use crate::storage::{LogContents, RecoveredMachine, Storage, Write, write_snapshot};
 use crate::types::{
-    ClusterIdentity, LogId, Member, Membership, Snapshot, SnapshotData, SnapshotMeta, Vote,
+    ClusterIdentity, LogId, Membership, RaftMember, Snapshot, SnapshotData, SnapshotMeta, Vote,
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -38,13 +38,13 @@ impl Survivor {
     /// # Errors
     /// A file is missing, damaged or cannot be read, and the message names it.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        Self::read_disk(Arc::new(Directory::new(directory, |_| Ok(()))))
+        Self::read_disk(Arc::new(RaftDirectory::new(directory, |_| Ok(()))))
     }
 
-    pub(crate) fn read_disk(disk: Arc<dyn Disk>) -> io::Result<Self> {
+    pub(crate) fn read_disk(disk: Arc<dyn RaftDisk>) -> io::Result<Self> {
         let (files, mut log) = (Files::new(disk), LogContents::default());
         files.read_log(None, |write| log.apply(write))?;
-        let recovered = Recovered::read(&files, &log)?;
+        let recovered = RecoveredMachine::read(&files, &log)?;
         let entries = log.entries.into_values().map(|stored| stored.entry);
         let (meta, history) = replay(recovered, entries);
         let members = &meta.last_membership;
@@ -82,7 +82,7 @@ impl Storage {
         let (node_id, term) = (self.id, u64::from(term));
         // The random member ID distinguishes two recoveries in the same term.
         let generation = (term << 32) | u64::from(node_id as u32);
-        let member = Member {
+        let member = RaftMember {
             address: self.log.address.clone(),
             advertise: self.log.address.clone(),
             rank: 0,

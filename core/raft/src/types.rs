@@ -1,5 +1,5 @@
-//! The types with which openraft is instantiated. [`Command`], [`Member`] and [`ClusterIdentity`]
-//! are part of the disk and peer formats.
+//! The types with which openraft is instantiated. [`LogCommand`], [`RaftMember`] and
+//! [`ClusterIdentity`] are part of the disk and peer formats.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -11,7 +11,7 @@ use std::{fmt, io};
 
 openraft::declare_raft_types!(
     /// The response to a command is whether it took effect.
-    pub(crate) Types: D = Command, R = bool, Node = Member
+    pub(crate) Types: D = LogCommand, R = bool, Node = RaftMember
 );
 
 pub(crate) type Entry = alias::EntryOf<Types>;
@@ -22,14 +22,14 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(crate) type Snapshot = alias::SnapshotOf<Types, SnapshotData>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub(crate) enum LogCommand {
     /// Begins an epoch.
     Begin,
     /// Takes effect only if `epoch` is the index of the last `Begin`.
     Append { epoch: u64, data: Bytes },
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for LogCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begin => f.write_str("begin epoch"),
@@ -39,7 +39,7 @@ impl fmt::Display for Command {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     pub(crate) address: String,
     /// The address for clients at the time of joining.
     pub(crate) advertise: String,
@@ -78,7 +78,7 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
     /// headers of its allocations.
     const OVERHEAD: usize = 512;
     match &entry.payload {
-        EntryPayload::Normal(Command::Append { data, .. }) => OVERHEAD + data.len(),
+        EntryPayload::Normal(LogCommand::Append { data, .. }) => OVERHEAD + data.len(),
         _ => OVERHEAD,
     }
 }

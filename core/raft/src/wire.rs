@@ -3,7 +3,7 @@
 //! Openraft's own types are never serialized, so upgrading it cannot change a format. The encoding
 //! is postcard: the order of fields and variants is part of the format.
 
-use crate::types::{self, Command, Member, Types};
+use crate::types::{self, LogCommand, RaftMember, Types};
 use openraft::EntryPayload;
 use openraft::raft::{
     self, AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
@@ -66,7 +66,7 @@ impl From<Vote> for types::Vote {
 
 /// Serialized as the sets of voters, of which a joint configuration has two, and all members.
 #[derive(Clone)]
-pub(crate) struct Membership(openraft::Membership<u64, Member>);
+pub(crate) struct Membership(openraft::Membership<u64, RaftMember>);
 
 impl Serialize for Membership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -77,7 +77,8 @@ impl Serialize for Membership {
 
 impl<'de> Deserialize<'de> for Membership {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (voters, members): (_, BTreeMap<u64, Member>) = Deserialize::deserialize(deserializer)?;
+        let (voters, members): (_, BTreeMap<u64, RaftMember>) =
+            Deserialize::deserialize(deserializer)?;
         let membership = openraft::Membership::new(voters, members);
         membership.map(Self).map_err(de::Error::custom)
     }
@@ -86,7 +87,7 @@ impl<'de> Deserialize<'de> for Membership {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Payload {
     Blank,
-    Command(Command),
+    Command(LogCommand),
     Membership(Membership),
 }
 

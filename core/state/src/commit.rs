@@ -149,13 +149,13 @@ impl GatedReply {
 
 /// The replies of the current step. Their lines are encoded one after the other.
 #[derive(Default)]
-struct Stage {
+struct ReplyStage {
     replies: Vec<GatedReply>,
     lines: Vec<u8>,
     bytes: usize,
 }
 
-impl Stage {
+impl ReplyStage {
     fn drain(&mut self, mut visit: impl FnMut(GatedReply, &[u8])) {
         let mut lines = &self.lines[..];
         for reply in self.replies.drain(..) {
@@ -237,7 +237,7 @@ impl Lane {
 pub(crate) struct CommitGate {
     sync_standbys: u32,
     standby_timeout: Millis,
-    staged: Stage,
+    staged: ReplyStage,
     awaited_index: u64,
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
     /// of ended grants. They have their own lane so that a slow fsync or standby delays no release.

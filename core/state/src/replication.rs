@@ -5,7 +5,7 @@
 
 use crate::cluster::auth::NonceSource;
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
-use crate::cluster::{Context, Input, LinkId, NodeView, Output, ServingState};
+use crate::cluster::{ClusterContext, ClusterInput, ClusterOutput, LinkId, NodeView, ServingState};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::journal::Journal;
@@ -30,7 +30,7 @@ pub enum Replication {
 
 /// The new owner of an authenticated peer connection.
 #[derive(Clone, Copy)]
-pub(crate) enum Peer {
+pub(crate) enum PeerOwner {
     Link(LinkId),
     /// The driver's Raft log.
     Raft,
@@ -130,7 +130,7 @@ impl Replication {
         nonces: NonceSource,
         disk_term: u32,
         has_journal: bool,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
     ) -> Self {
         let settings = config.cluster.clone();
         if config.raft {
@@ -182,18 +182,18 @@ impl Replication {
         }
     }
 
-    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn tick(&mut self, cx: &mut ClusterContext<'_>) {
         delegate!(self.tick(cx))
     }
 
-    pub(crate) fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
+    pub(crate) fn handle(&mut self, cx: &mut ClusterContext<'_>, input: ClusterInput<'_>) {
         delegate!(self.handle(cx, input))
     }
 
     /// Handles an event from the driver's Raft log. An error stops the node.
     pub(crate) fn handle_event(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
         event: raft::RaftEvent,
     ) -> Result<(), String> {
         match self {
@@ -203,12 +203,16 @@ impl Replication {
     }
 
     /// Starts a handoff to the node at `address`, or returns why that is not possible.
-    pub(crate) fn hand_off(&mut self, cx: &mut Context<'_>, address: &str) -> Result<(), String> {
+    pub(crate) fn hand_off(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        address: &str,
+    ) -> Result<(), String> {
         let unknown = || format!("{address} is not a node of this cluster; see `fairlock status`");
         match self {
             Self::Priority(cluster) => {
                 let target = cluster.find(address).ok_or_else(unknown)?;
-                cluster.handle(cx, Input::Handoff(target));
+                cluster.handle(cx, ClusterInput::Handoff(target));
             }
             Self::Raft(raft) => match raft.find(address).ok_or_else(unknown)? {
                 member if member.is_voter() => raft.hand_off(member.id),
@@ -245,17 +249,22 @@ impl Replication {
         &mut self,
         now: Time,
         request: &PeerHandshake<'_>,
-    ) -> Result<(Peer, u32), HandshakeError> {
+    ) -> Result<(PeerOwner, u32), HandshakeError> {
         let version = request.negotiate()?;
         let peer = match self {
-            Self::Priority(cluster) => cluster.accept(now, request).map(Peer::Link),
-            Self::Raft(raft) => raft.accept(request).map(|()| Peer::Raft),
+            Self::Priority(cluster) => cluster.accept(now, request).map(PeerOwner::Link),
+            Self::Raft(raft) => raft.accept(request).map(|()| PeerOwner::Raft),
         };
         Ok((peer?, version))
     }
 
     /// `awaited` is the highest index that a reply is waiting for.
-    pub(crate) fn flush(&mut self, cx: &mut Context<'_>, awaited: u64, journal_failed: bool) {
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        awaited: u64,
+        journal_failed: bool,
+    ) {
         match self {
             Self::Priority(cluster) => {
                 cluster.set_journal_failed(journal_failed);
@@ -265,7 +274,7 @@ impl Replication {
         }
     }
 
-    pub(crate) fn seal(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn seal(&mut self, cx: &mut ClusterContext<'_>) {
         if let Self::Priority(cluster) = self {
             cluster.seal(cx);
         }
@@ -285,7 +294,7 @@ impl Replication {
         }
     }
 
-    pub(crate) fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<ClusterOutput> {
         delegate!(self.poll_output())
     }
 

@@ -1,7 +1,7 @@
 //! The lock engine, together with the components that persist and replicate it.
 
 use crate::cluster::auth::NonceSource;
-use crate::cluster::{self, ServingState};
+use crate::cluster::{ClusterContext, ClusterInput, ServingState};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::journal::{Journal, Recovered};
@@ -41,7 +41,7 @@ impl Store {
             nonces,
             recovered.term.unwrap_or(0),
             recovered.journal.durability().stores_log(),
-            &mut cluster::Context {
+            &mut ClusterContext {
                 now,
                 engine: &mut engine,
                 log: &mut log,
@@ -59,16 +59,13 @@ impl Store {
     pub(crate) fn with_cluster<T>(
         &mut self,
         now: Now,
-        call: impl FnOnce(&mut Replication, &mut cluster::Context<'_>) -> T,
+        call: impl FnOnce(&mut Replication, &mut ClusterContext<'_>) -> T,
     ) -> T {
         let (engine, log) = (&mut self.engine, &mut self.log);
-        call(
-            &mut self.cluster,
-            &mut cluster::Context { now, engine, log },
-        )
+        call(&mut self.cluster, &mut ClusterContext { now, engine, log })
     }
 
-    pub(crate) fn notify_cluster(&mut self, now: Now, input: cluster::Input<'_>) {
+    pub(crate) fn notify_cluster(&mut self, now: Now, input: ClusterInput<'_>) {
         self.with_cluster(now, |cluster, cx| cluster.handle(cx, input));
     }
 

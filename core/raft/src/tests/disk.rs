@@ -1,6 +1,6 @@
 //! An in-memory directory that tracks what has been fsynced.
 
-use crate::disk::{Disk, File};
+use crate::disk::{File, RaftDisk};
 use crate::types::lock;
 use fastrand::Rng;
 use std::collections::BTreeMap;
@@ -120,7 +120,7 @@ impl MemoryDisk {
     }
 }
 
-impl Disk for MemoryDisk {
+impl RaftDisk for MemoryDisk {
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         Ok(self.files().remove(name).ok_or(io::ErrorKind::NotFound)?)
     }

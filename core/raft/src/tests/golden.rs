@@ -5,11 +5,11 @@ mod support;
 
 use super::disk::MemoryDisk;
 use crate::Storage;
-use crate::network::{Call, Header, Identity, Message};
-use crate::probe::{Probe, Report};
+use crate::network::{Header, NodeIdentity, PeerMessage, RaftCall};
+use crate::probe::{Probe, ProbeReport};
 use crate::storage::{SnapshotRecord, Write, write_snapshot};
 use crate::types::{
-    ClusterIdentity, Command, Entry, LogId, Member, Membership, Snapshot, SnapshotData,
+    ClusterIdentity, Entry, LogCommand, LogId, Membership, RaftMember, Snapshot, SnapshotData,
     SnapshotMeta, Vote,
 };
 use crate::wire;
@@ -43,8 +43,8 @@ fn vote() -> Vote {
 }
 
 /// A joint configuration, and a learner.
-fn members() -> openraft::Membership<u64, Member> {
-    let member = |id: u64| Member {
+fn members() -> openraft::Membership<u64, RaftMember> {
+    let member = |id: u64| RaftMember {
         address: format!("127.0.0.1:74{id}"),
         advertise: format!("public:{id}"),
         rank: id - 20,
@@ -67,13 +67,13 @@ fn payload(records: &[Record]) -> Bytes {
     payload.into()
 }
 
-fn commands() -> [Command; 2] {
+fn commands() -> [LogCommand; 2] {
     let records = [
         Record::Elapsed { micros: 5 },
         Record::TermStarted { term: 8 },
     ];
     let (epoch, data) = (12, payload(&records));
-    [Command::Begin, Command::Append { epoch, data }]
+    [LogCommand::Begin, LogCommand::Append { epoch, data }]
 }
 
 fn entries() -> Vec<Entry> {
@@ -133,7 +133,7 @@ fn data_directories_are_recovered() {
         for chunk in &stored.snapshot.chunks {
             loader.load_chunk(NOW, 0, chunk).unwrap();
         }
-        let EntryPayload::Normal(Command::Append { data, .. }) = &recovered[3].payload else {
+        let EntryPayload::Normal(LogCommand::Append { data, .. }) = &recovered[3].payload else {
             panic!("not a batch");
         };
         loader.apply(NOW, 1, data).unwrap();
@@ -158,16 +158,16 @@ fn messages_and_records_are_unchanged() {
     let append = AppendEntriesRequest { vote, prev_log_id: Some(log_id(9)), leader_commit: last, entries: entries() };
     let request = |leadership_transfer| VoteRequest { vote, last_log_id: last, leadership_transfer };
     samples.add_enum("Call", [
-        Call::Append(append.into()),
-        Call::PreVote(request(false).into()),
-        Call::Vote(request(true).into()),
-        Call::Transfer(TransferLeaderRequest::new(vote, 23, last).into()),
-        Call::SnapshotChunk { index: 1, data },
-        Call::SnapshotEnd { vote: wire_vote(), meta: meta().into(), epoch: 2, count: 5 },
+        RaftCall::Append(append.into()),
+        RaftCall::PreVote(request(false).into()),
+        RaftCall::Vote(request(true).into()),
+        RaftCall::Transfer(TransferLeaderRequest::new(vote, 23, last).into()),
+        RaftCall::SnapshotChunk { index: 1, data },
+        RaftCall::SnapshotEnd { vote: wire_vote(), meta: meta().into(), epoch: 2, count: 5 },
     ]);
     let advertise = || "public:21".to_owned();
     let header = Header { cluster: CLUSTER, from: 21, to: 22, advertise: advertise() };
-    let report = Report {
+    let report = ProbeReport {
         id: 21,
         advertise: advertise(),
         connected: true,
@@ -177,13 +177,13 @@ fn messages_and_records_are_unchanged() {
         cluster: Some(CLUSTER),
     };
     samples.add_enum("Message", [
-        Message::Identify,
-        Message::Call(header, Box::new(Call::Vote(request(false).into()))),
-        Message::Probe(Probe { report: report.clone(), padding: vec![0; 3] }),
+        PeerMessage::Identify,
+        PeerMessage::Call(header, Box::new(RaftCall::Vote(request(false).into()))),
+        PeerMessage::Probe(Probe { report: report.clone(), padding: vec![0; 3] }),
     ]);
 
     samples.add("Report", report);
-    samples.add("Identity", Identity {
+    samples.add("Identity", NodeIdentity {
         id: 21,
         cluster: Some(CLUSTER),
         address: NODE.to_owned(),

@@ -1,8 +1,8 @@
 //! The framing and the format of peer messages.
 
 use super::storage::{entry, log_id};
-use crate::network::{Connection, skip_commit_notices};
-use crate::types::{Command, Entry, Member, Types, Vote, decode, encode};
+use crate::network::{PeerConnection, skip_commit_notices};
+use crate::types::{Entry, LogCommand, RaftMember, Types, Vote, decode, encode};
 use crate::wire;
 use futures_util::{StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn connection(stream: DuplexStream) -> Connection {
-    Connection::new(Box::pin(stream))
+fn connection(stream: DuplexStream) -> PeerConnection {
+    PeerConnection::new(Box::pin(stream))
 }
 
 /// Sends a request over a link that carries 1 kB/s, and that stalls after `limit` bytes.
@@ -63,7 +63,7 @@ async fn commit_notice_is_sent_only_if_no_entries_follow() {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
             leader_commit: None,
-            entries: vec![entry(1, Command::Begin); count],
+            entries: vec![entry(1, LogCommand::Begin); count],
         }
     });
     let sent = skip_commit_notices(Box::pin(requests)).map(|request| request.entries.len());
@@ -92,7 +92,7 @@ async fn damaged_frame_is_never_delivered() {
 /// A change to these bytes needs a new version of the peer handshake and of the files.
 #[test]
 fn entries_have_a_fixed_encoding() {
-    let member = Member {
+    let member = RaftMember {
         address: "a".into(),
         advertise: "b".into(),
         rank: 9,
@@ -103,7 +103,7 @@ fn entries_have_a_fixed_encoding() {
         prev_log_id: Some(log_id(4)),
         leader_commit: None,
         entries: vec![
-            entry(5, Command::Begin),
+            entry(5, LogCommand::Begin),
             Entry {
                 log_id: log_id(6),
                 payload: EntryPayload::Membership(membership),

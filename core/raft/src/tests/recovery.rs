@@ -5,7 +5,7 @@ use super::storage::{entry, log_id};
 use crate::Storage;
 use crate::files::{LOG, SNAPSHOT, SYNCED};
 use crate::storage::{Write, write_snapshot};
-use crate::types::{ClusterIdentity, Command, Snapshot, SnapshotData, SnapshotMeta, Vote};
+use crate::types::{ClusterIdentity, LogCommand, Snapshot, SnapshotData, SnapshotMeta, Vote};
 use std::io;
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Resul
         let mut storage = recover(disk)?;
         completed(&storage);
         let vote = Write::Vote(Vote::new(start, 1).into());
-        let entries = (start..start + 5).map(|index| Write::entry(entry(index, Command::Begin)));
+        let entries = (start..start + 5).map(|index| Write::entry(entry(index, LogCommand::Begin)));
         for writes in [vec![vote], entries.collect()] {
             append(&mut storage, &writes)?;
             completed(&storage);

@@ -1,9 +1,9 @@
 use super::disk::MemoryDisk;
 use super::world::{TestHost, World, empty_files, restore};
-use crate::log::Log;
+use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::storage::Write;
-use crate::types::{Command, Entry, LogId, SnapshotData, SnapshotMeta, Types, encode};
+use crate::types::{Entry, LogCommand, LogId, SnapshotData, SnapshotMeta, Types, encode};
 use crate::{Storage, Update};
 use openraft::storage::RaftStateMachine;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -11,12 +11,12 @@ use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use std::sync::Arc;
 use std::time::Duration;
 
-fn open(files: &Arc<MemoryDisk>) -> (Log, Machine) {
+fn open(files: &Arc<MemoryDisk>) -> (RaftLog, Machine) {
     let storage = Storage::recover(files.clone(), "a", 1).unwrap();
     let host = Arc::new(TestHost::default());
     let machine = Machine::new(storage.files, storage.machine, host);
     (
-        Log::new(
+        RaftLog::new(
             storage.writer,
             storage.log,
             std::time::Duration::from_secs(60),
@@ -25,31 +25,31 @@ fn open(files: &Arc<MemoryDisk>) -> (Log, Machine) {
     )
 }
 
-fn append(bytes: usize) -> Command {
+fn append(bytes: usize) -> LogCommand {
     let data = vec![0; bytes].into();
-    Command::Append { epoch: 0, data }
+    LogCommand::Append { epoch: 0, data }
 }
 
 pub(super) fn log_id(index: u64) -> LogId {
     openraft::testing::log_id::<Types>(1, 1, index)
 }
 
-pub(super) fn entry(index: u64, command: Command) -> Entry {
+pub(super) fn entry(index: u64, command: LogCommand) -> Entry {
     Entry {
         log_id: log_id(index),
         payload: EntryPayload::Normal(command),
     }
 }
 
-async fn apply(machine: &mut Machine, index: u64, command: Command) {
+async fn apply(machine: &mut Machine, index: u64, command: LogCommand) {
     let entries = futures_util::stream::iter([Ok((entry(index, command), None))]);
     machine.apply(entries).await.unwrap();
 }
 
 struct Builder;
 
-impl StoreBuilder<Types, Log, Machine> for Builder {
-    async fn build(&self) -> Result<((), Log, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, RaftLog, Machine> for Builder {
+    async fn build(&self) -> Result<((), RaftLog, Machine), StorageError<Types>> {
         let (log, machine) = open(&empty_files());
         Ok(((), log, machine))
     }
@@ -64,9 +64,9 @@ async fn openraft_suite() {
 async fn ignores_stale_epoch_after_restart() {
     let files = empty_files();
     let (_, mut machine) = open(&files);
-    apply(&mut machine, 1, Command::Begin).await;
+    apply(&mut machine, 1, LogCommand::Begin).await;
     let mut stale_builder = machine.get_snapshot_builder().await;
-    apply(&mut machine, 2, Command::Begin).await;
+    apply(&mut machine, 2, LogCommand::Begin).await;
     machine
         .get_snapshot_builder()
         .await
@@ -79,7 +79,7 @@ async fn ignores_stale_epoch_after_restart() {
     let (_, mut machine) = open(&files);
     for (index, epoch) in [(3, 1), (4, 2)] {
         let data = encode(&(0usize, epoch)).into();
-        apply(&mut machine, index, Command::Append { epoch, data }).await;
+        apply(&mut machine, index, LogCommand::Append { epoch, data }).await;
     }
     assert!(
         matches!(machine.take_update(), Some(Update::Reset(history)) if restore(&history) == [2])

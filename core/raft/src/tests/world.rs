@@ -214,7 +214,7 @@ impl World {
 
     /// Starts a node unless it is running.
     pub(super) fn start(&mut self, index: usize) {
-        let config = Config {
+        let config = ReplicaConfig {
             address: index.to_string(),
             advertise: index.to_string(),
             peers: (0..self.nodes.len()).map(|peer| peer.to_string()).collect(),
@@ -240,7 +240,7 @@ impl World {
             mpsc::channel(64),
         );
         lock(&self.network).listeners.insert(index, inbound.0);
-        let channels = Channels {
+        let channels = ReplicaChannels {
             requests: requests.1,
             events: events.0,
             inbound: inbound.1,

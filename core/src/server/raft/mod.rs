@@ -12,7 +12,7 @@ use super::settings::Settings;
 use crate::net::Dialer;
 use crate::sys;
 use bytes::Bytes;
-use fairlock_raft::{Channels, Config, Connecting, Host, Payload, Storage, Update};
+use fairlock_raft::{Connecting, Host, Payload, ReplicaChannels, ReplicaConfig, Storage, Update};
 use fairlock_state::raft::{RaftEvent, RaftRequest, RaftStatus};
 use fairlock_state::secret::Secret;
 use fairlock_state::time::Time;
@@ -91,7 +91,7 @@ impl RaftThread {
                 config,
                 storage,
                 host,
-                Channels {
+                ReplicaChannels {
                     requests,
                     events,
                     inbound,
@@ -205,7 +205,7 @@ async fn decode(update: Update) -> io::Result<RaftEvent> {
     })
 }
 
-fn config(settings: &Settings) -> Config {
+fn config(settings: &Settings) -> ReplicaConfig {
     let address = settings.node.clone().unwrap_or_default();
     let timing = settings.timing();
     let peers = settings
@@ -213,7 +213,7 @@ fn config(settings: &Settings) -> Config {
         .iter()
         .flat_map(|list| list.split(','))
         .map(str::trim);
-    Config {
+    ReplicaConfig {
         advertise: settings.advertise.clone().unwrap_or(address.clone()),
         address,
         peers: peers
@@ -238,7 +238,7 @@ fn open(directory: &Path, address: &str) -> io::Result<Storage> {
 /// Waits for a handshake in either direction, so that a node that was started in the wrong mode
 /// does not claim an empty data directory.
 async fn await_peer(
-    config: &Config,
+    config: &ReplicaConfig,
     host: &LockHost,
     inbound: &mpsc::Receiver<Connecting>,
     to_node: &mpsc::Sender<RaftEvent>,

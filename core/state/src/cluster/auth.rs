@@ -21,7 +21,7 @@
 //! The frames that follow are not authenticated. Only TLS protects against an attacker that
 //! forwards the connection to the intended node.
 
-use super::handshake::{PeerHandshake, Verdict, field, sanitize};
+use super::handshake::{HandshakeVerdict, PeerHandshake, field, sanitize};
 use super::io::DialError;
 use crate::secret::Secret;
 use blake2::{Blake2s256, Digest};
@@ -155,7 +155,7 @@ pub enum HandshakeStep {
     /// Send these bytes, and wait for more input.
     Send(Vec<u8>),
     /// The listener has proved the secret, and this is its answer.
-    Done(Verdict),
+    Done(HandshakeVerdict),
 }
 
 impl OutboundHandshake {
@@ -202,7 +202,7 @@ impl OutboundHandshake {
         let fields = transcript
             .receive_proof(secret, Direction::FromListener, line)
             .ok_or_else(unproved)?;
-        let verdict = Verdict::parse(fields).ok_or_else(stranger)?;
+        let verdict = HandshakeVerdict::parse(fields).ok_or_else(stranger)?;
         Ok(HandshakeStep::Done(verdict))
     }
 }
@@ -252,7 +252,7 @@ impl InboundHandshake {
 
 impl AuthenticatedDialer<'_> {
     /// Returns the last line of the handshake.
-    pub(crate) fn answer(mut self, verdict: &Verdict) -> Vec<u8> {
+    pub(crate) fn answer(mut self, verdict: &HandshakeVerdict) -> Vec<u8> {
         self.transcript
             .send_proof(self.secret, Direction::FromListener, &verdict.to_string())
     }
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
     use crate::cluster::handshake::{Responder, Standing};
 
-    const ACCEPTED: Verdict = Verdict {
+    const ACCEPTED: HandshakeVerdict = HandshakeVerdict {
         responder: Responder {
             incarnation: 7,
             standing: Standing::Active,

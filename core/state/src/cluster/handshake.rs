@@ -56,13 +56,13 @@ pub(crate) struct Responder {
 
 /// The answer to a [`PeerHandshake`]. Displays in its wire form.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Verdict {
+pub struct HandshakeVerdict {
     pub(crate) responder: Responder,
     /// The format version of the connection, or the reason why the request was rejected.
     pub outcome: Result<u32, String>,
 }
 
-impl Verdict {
+impl HandshakeVerdict {
     pub(super) fn parse(fields: &str) -> Option<Self> {
         let standing = field(fields, "standing")?;
         let responder = Responder {
@@ -82,7 +82,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for HandshakeVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (incarnation, standing) = (self.responder.incarnation, self.responder.standing);
         write!(
@@ -333,8 +333,8 @@ mod tests {
                 incarnation: 7,
                 standing: Standing::Alone,
             };
-            let verdict = Verdict { responder, outcome };
-            assert_eq!(Verdict::parse(&verdict.to_string()), Some(verdict));
+            let verdict = HandshakeVerdict { responder, outcome };
+            assert_eq!(HandshakeVerdict::parse(&verdict.to_string()), Some(verdict));
         }
     }
 
@@ -350,7 +350,7 @@ mod tests {
     fn dialer_accepts_only_a_version_that_it_offered() {
         let outcome = |version| {
             let fields = format!("new=1 incarnation=7 standing=active version={version}");
-            Verdict::parse(&fields).unwrap().outcome
+            HandshakeVerdict::parse(&fields).unwrap().outcome
         };
         assert_eq!(outcome(1), Ok(1));
         assert!(outcome(99).unwrap_err().contains("version 99"));

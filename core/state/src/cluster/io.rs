@@ -9,7 +9,7 @@ use bytes::Bytes;
 use fairlock_protocol::{Role, Token};
 
 /// The state that the node lends to the cluster for one call.
-pub struct Context<'a> {
+pub struct ClusterContext<'a> {
     /// The current time.
     pub now: Now,
     /// The lock engine.
@@ -123,7 +123,7 @@ pub enum ChangeError {
 
 /// An event for the cluster.
 #[derive(Debug)]
-pub enum Input<'a> {
+pub enum ClusterInput<'a> {
     /// A dial succeeded, including its TLS handshake. The peer handshake presents this secret.
     Connected(LinkId, Option<Secret>),
     /// A dial failed. This can follow `Connected`, because TLS 1.3 reports a rejected client
@@ -151,7 +151,7 @@ pub enum Input<'a> {
 
 /// An action for the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Output {
+pub enum ClusterOutput {
     /// Connect to a peer.
     Dial {
         /// The new connection.
@@ -159,7 +159,7 @@ pub enum Output {
         /// The peer's `host:port`.
         address: String,
     },
-    /// Write bytes, and report progress with [`Input::Sent`].
+    /// Write bytes, and report progress with [`ClusterInput::Sent`].
     Send {
         /// The connection.
         link: LinkId,
@@ -179,7 +179,7 @@ pub enum Output {
     ServingChanged,
     /// The result of a membership change.
     MembershipChanged(Result<(), ChangeError>),
-    /// Answers [`Input::Handoff`], unless this node stops being active first.
+    /// Answers [`ClusterInput::Handoff`], unless this node stops being active first.
     HandoffEnded(Result<(), HandoffError>),
     /// The shutdown is complete.
     Exit,

@@ -11,7 +11,8 @@ mod timing;
 pub use config::ClusterConfig;
 pub(crate) use config::RESTART_GRACE;
 pub use io::{
-    ChangeError, Context, DialError, HandoffError, Input, LinkId, NodeView, Output, ServingState,
+    ChangeError, ClusterContext, ClusterInput, ClusterOutput, DialError, HandoffError, LinkId,
+    NodeView, ServingState,
 };
 pub(crate) use membership::NodeSet;
 pub use membership::{MAX_NODES, Membership, MembershipError, NodeId};

@@ -8,7 +8,7 @@ mod tests;
 
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
-use crate::cluster::{self, LinkId, ServingState};
+use crate::cluster::{ClusterInput, ClusterOutput, LinkId, ServingState};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Deadlock, Engine};
@@ -20,7 +20,7 @@ use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
 use crate::raft;
 use crate::record::Owner;
-use crate::replication::{Peer, Replication};
+use crate::replication::{PeerOwner, Replication};
 use crate::reply::JOURNAL_FAILING;
 use crate::secret::Secret;
 use crate::session::members::{self, PendingChange};
@@ -196,7 +196,7 @@ impl Node {
                 if !cx.store.cluster.has_peers() {
                     cx.outputs.push_back(Output::StopListening);
                 }
-                cx.store.notify_cluster(now, cluster::Input::Shutdown);
+                cx.store.notify_cluster(now, ClusterInput::Shutdown);
             }
         }
     }
@@ -213,7 +213,7 @@ impl Node {
         if revoke {
             for link in self.peer_sockets.links() {
                 self.close_link(link);
-                self.store.notify_cluster(now, cluster::Input::Closed(link));
+                self.store.notify_cluster(now, ClusterInput::Closed(link));
             }
         }
     }
@@ -222,14 +222,14 @@ impl Node {
         self.expire_locks(now);
         let (mut cx, sessions, _) = self.split(now);
         match sessions.receive(&mut cx, socket, data) {
-            Some((Peer::Link(link), rest)) => {
+            Some((PeerOwner::Link(link), rest)) => {
                 self.peer_sockets.insert(socket, link);
                 if !rest.is_empty() {
                     self.store
-                        .notify_cluster(now, cluster::Input::Received(link, &rest));
+                        .notify_cluster(now, ClusterInput::Received(link, &rest));
                 }
             }
-            Some((Peer::Raft, _)) => self.outputs.push_back(Output::RaftPeer(socket)),
+            Some((PeerOwner::Raft, _)) => self.outputs.push_back(Output::RaftPeer(socket)),
             None => {}
         }
     }
@@ -247,22 +247,22 @@ impl Node {
     fn handle_peer(&mut self, now: Now, socket: SocketId, link: LinkId, input: Input<'_>) {
         let input = match input {
             Input::Connected(_) => {
-                cluster::Input::Connected(link, self.config.cluster_secrets.first().cloned())
+                ClusterInput::Connected(link, self.config.cluster_secrets.first().cloned())
             }
-            Input::Received { data, .. } => cluster::Input::Received(link, data),
-            Input::Sent { len, .. } => cluster::Input::Sent(link, len),
+            Input::Received { data, .. } => ClusterInput::Received(link, data),
+            Input::Sent { len, .. } => ClusterInput::Sent(link, len),
             Input::DialFailed { error, .. } => {
                 self.peer_sockets.remove(socket);
-                cluster::Input::DialFailed(link, error)
+                ClusterInput::DialFailed(link, error)
             }
             Input::Eof(_) => {
                 // The driver keeps a half-closed socket open, which is of use only to a client.
                 self.close_link(link);
-                cluster::Input::Closed(link)
+                ClusterInput::Closed(link)
             }
             Input::Closed(_) | Input::Reset(_) => {
                 self.peer_sockets.remove(socket);
-                cluster::Input::Closed(link)
+                ClusterInput::Closed(link)
             }
             _ => return,
         };
@@ -366,7 +366,7 @@ impl Node {
             && self.sessions.connection_count() == 0
         {
             self.lifecycle = Lifecycle::Drained;
-            self.store.notify_cluster(now, cluster::Input::Drained);
+            self.store.notify_cluster(now, ClusterInput::Drained);
             return true;
         }
         // Flushing the sessions can itself create records and replies, as when a delayed grant
@@ -380,30 +380,28 @@ impl Node {
         }
         while let Some(output) = self.store.cluster.poll_output() {
             match output {
-                cluster::Output::Dial { link, address } => {
+                ClusterOutput::Dial { link, address } => {
                     let socket = self.allocate_socket();
                     self.peer_sockets.insert(socket, link);
                     self.outputs.push_back(Output::Dial { socket, address });
                 }
-                cluster::Output::Send { link, data } => {
+                ClusterOutput::Send { link, data } => {
                     if let Some(socket) = self.peer_sockets.socket(link) {
                         self.outputs.push_back(Output::Send { socket, data });
                     }
                 }
-                cluster::Output::Close(link) => self.close_link(link),
-                cluster::Output::WriteTerm(term) => self.store.journal.persist_term(term),
-                cluster::Output::Append(entry) => self.store.journal.append(now, &entry),
-                cluster::Output::SnapshotInstalled(position) => {
-                    self.store.journal.replace(position)
-                }
-                cluster::Output::ServingChanged => self.sweeper.serving_changed(&self.store),
-                cluster::Output::MembershipChanged(result) => {
+                ClusterOutput::Close(link) => self.close_link(link),
+                ClusterOutput::WriteTerm(term) => self.store.journal.persist_term(term),
+                ClusterOutput::Append(entry) => self.store.journal.append(now, &entry),
+                ClusterOutput::SnapshotInstalled(position) => self.store.journal.replace(position),
+                ClusterOutput::ServingChanged => self.sweeper.serving_changed(&self.store),
+                ClusterOutput::MembershipChanged(result) => {
                     members::changed(&mut self.split(now).0, result)
                 }
-                cluster::Output::HandoffEnded(result) => {
+                ClusterOutput::HandoffEnded(result) => {
                     members::handoff_ended(&mut self.split(now).0, result)
                 }
-                cluster::Output::Exit => {
+                ClusterOutput::Exit => {
                     self.lifecycle = Lifecycle::ClosingJournal;
                     // No later flush seals the pending records for the final fsync.
                     self.store.with_cluster(now, Replication::seal);
@@ -448,7 +446,7 @@ impl Node {
     fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {
         let input = match result {
             _ if !self.is_running() => return,
-            Ok(()) => cluster::Input::TermWritten(term),
+            Ok(()) => ClusterInput::TermWritten(term),
             // No other node can serve instead, so waiting would only hide the problem.
             Err(error) if self.role() == Role::Starting && !self.store.cluster.has_peers() => {
                 let error = format!("cannot persist term: {error}");
@@ -457,7 +455,7 @@ impl Node {
             }
             Err(error) => {
                 log_rate_limited!(now.time, error, term, %error, "cannot persist term");
-                cluster::Input::TermFailed(term)
+                ClusterInput::TermFailed(term)
             }
         };
         self.store.notify_cluster(now, input);

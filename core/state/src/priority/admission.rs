@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// Why a node does not serve.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub(super) enum ConfigError<'a> {
+pub(super) enum AdmissionError<'a> {
     #[error("rejected by peer {peer}: {reason}")]
     Rejected { peer: &'a str, reason: &'a str },
     #[error("peer {peer} is this node, but `node` is {node}; set `node` to this host's entry")]
@@ -40,7 +40,7 @@ pub(super) struct Admission<'a> {
 
 impl<'a> Admission<'a> {
     /// Returns why this node must neither serve nor be promoted.
-    pub(super) fn exclusion(&self) -> Option<ConfigError<'a>> {
+    pub(super) fn exclusion(&self) -> Option<AdmissionError<'a>> {
         let node = self.node;
         self.links.values().find_map(|link| {
             let (peer, result) = (link.address(), link.last_handshake()?);
@@ -49,19 +49,19 @@ impl<'a> Admission<'a> {
                 // For an established node, the likelier cause is a wrong DNS record of the peer.
                 _ if responder.incarnation == self.incarnation => self
                     .joining
-                    .then_some(ConfigError::DialedSelf { peer, node }),
+                    .then_some(AdmissionError::DialedSelf { peer, node }),
                 _ if responder.standing != Standing::Active => None,
                 HandshakeResult::Rejected(_, reason) => {
-                    (!self.is_accepted()).then_some(ConfigError::Rejected { peer, reason })
+                    (!self.is_accepted()).then_some(AdmissionError::Rejected { peer, reason })
                 }
                 HandshakeResult::Accepted(_) => (self.joining && link.is_one_way())
-                    .then_some(ConfigError::Unreachable { peer, node }),
+                    .then_some(AdmissionError::Unreachable { peer, node }),
             }
         })
     }
 
     /// Returns the rejection by `link`'s peer, unless that peer cannot be or become active.
-    pub(super) fn startup_blocker(&self, link: &'a Link) -> Option<ConfigError<'a>> {
+    pub(super) fn startup_blocker(&self, link: &'a Link) -> Option<AdmissionError<'a>> {
         let HandshakeResult::Rejected(responder, reason) = link.last_handshake()? else {
             return None;
         };
@@ -71,11 +71,11 @@ impl<'a> Admission<'a> {
             Some(Standing::Active | Standing::Member) | None => true,
         };
         let peer = link.address();
-        blocks.then_some(ConfigError::Rejected { peer, reason })
+        blocks.then_some(AdmissionError::Rejected { peer, reason })
     }
 
     /// Returns the error to show to the operator.
-    pub(super) fn error(&self) -> Option<ConfigError<'a>> {
+    pub(super) fn error(&self) -> Option<AdmissionError<'a>> {
         self.exclusion().or_else(|| {
             let mut links = self.links.values().filter(|_| self.joining);
             links.find_map(|link| self.startup_blocker(link))

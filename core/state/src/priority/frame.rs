@@ -92,7 +92,7 @@ impl Append {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum FrameError {
+pub(super) enum PeerFrameError {
     #[error("frame too large: {0} bytes")]
     TooLarge(usize),
     #[error("malformed frame: {0}")]
@@ -113,24 +113,27 @@ impl Frame {
     }
 
     /// Removes the first frame from `input`, or returns `None` if it is incomplete.
-    pub(super) fn decode(input: &mut BytesMut, limit: usize) -> Result<Option<Self>, FrameError> {
+    pub(super) fn decode(
+        input: &mut BytesMut,
+        limit: usize,
+    ) -> Result<Option<Self>, PeerFrameError> {
         let Some((length, rest)) = input.split_first_chunk() else {
             return Ok(None);
         };
         let length = u32::from_le_bytes(*length) as usize;
         if length > limit {
-            return Err(FrameError::TooLarge(length));
+            return Err(PeerFrameError::TooLarge(length));
         }
         let Some(body) = rest.get(..length) else {
             return Ok(None);
         };
         let (frame, rest) =
-            postcard::take_from_bytes::<Self>(body).map_err(FrameError::Malformed)?;
+            postcard::take_from_bytes::<Self>(body).map_err(PeerFrameError::Malformed)?;
         if !rest.is_empty() {
-            return Err(FrameError::TrailingBytes);
+            return Err(PeerFrameError::TrailingBytes);
         }
         if !frame.is_valid() {
-            return Err(FrameError::InvalidField);
+            return Err(PeerFrameError::InvalidField);
         }
         input.advance(4 + length);
         if length > MAX_CONTROL_FRAME {

@@ -11,7 +11,7 @@ use super::frame::Frame;
 use super::outbox::Outbox;
 use crate::cluster::auth::{HandshakeStep, Nonce, OutboundHandshake};
 use crate::cluster::handshake::{PeerHandshake, Responder, sanitize};
-use crate::cluster::{ClusterConfig, DialError, LinkId, NodeId, Output};
+use crate::cluster::{ClusterConfig, ClusterOutput, DialError, LinkId, NodeId};
 use crate::log_rate_limited;
 use crate::secret::Secret;
 use crate::time::Time;
@@ -51,7 +51,7 @@ struct Dial {
     handshake: Option<OutboundHandshake>,
 }
 
-struct Inbound {
+struct InboundConnection {
     id: LinkId,
     incarnation: u64,
     buffer: BytesMut,
@@ -68,7 +68,7 @@ pub(super) struct Link {
     last_id: LinkId,
     dial: Option<Dial>,
     outbound: Option<(LinkId, Outbox)>,
-    inbound: Option<Inbound>,
+    inbound: Option<InboundConnection>,
     /// The result of the latest dial, or `None` if the peer did not answer it.
     last_handshake: Option<HandshakeResult>,
     /// When the link counts as silent, unless more data arrives.
@@ -81,7 +81,7 @@ pub(super) struct Link {
     /// The failure that was logged last, so that retries do not repeat it.
     last_error: Option<String>,
     incoming: VecDeque<Incoming>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<ClusterOutput>,
 }
 
 impl Link {
@@ -155,7 +155,7 @@ impl Link {
                 deadline,
                 handshake: None,
             });
-            self.outputs.push_back(Output::Dial {
+            self.outputs.push_back(ClusterOutput::Dial {
                 link: id,
                 address: self.address.clone(),
             });
@@ -184,7 +184,7 @@ impl Link {
         if let Some(dial) = &mut self.dial {
             dial.deadline = now.after(self.config.timing.failure_timeout);
             let (link, data) = (dial.id, data.into());
-            self.outputs.push_back(Output::Send { link, data });
+            self.outputs.push_back(ClusterOutput::Send { link, data });
         }
     }
 
@@ -237,14 +237,14 @@ impl Link {
     pub(super) fn accept(&mut self, now: Time, handshake: &PeerHandshake<'_>) -> LinkId {
         let local = self.config.membership.to_string();
         let id = self.next_id();
-        let inbound = Inbound {
+        let inbound = InboundConnection {
             id,
             incarnation: handshake.incarnation,
             buffer: BytesMut::new(),
             received_data: false,
         };
         if let Some(previous) = self.inbound.replace(inbound) {
-            self.outputs.push_back(Output::Close(previous.id));
+            self.outputs.push_back(ClusterOutput::Close(previous.id));
         } else if handshake.list != local {
             let (peer, remote) = (handshake.node, handshake.list);
             log_rate_limited!(now, warn, peer, local, remote, "peer lists differ");
@@ -353,10 +353,10 @@ impl Link {
     }
 
     /// Returns the next output. All queued frames become one write.
-    pub(super) fn poll_output(&mut self) -> Option<Output> {
+    pub(super) fn poll_output(&mut self) -> Option<ClusterOutput> {
         self.outputs.pop_front().or_else(|| {
             let (link, outbox) = self.outbound.as_mut()?;
-            Some(Output::Send {
+            Some(ClusterOutput::Send {
                 link: *link,
                 data: outbox.take()?,
             })
@@ -396,17 +396,17 @@ impl Link {
 
     fn replace_outbound(&mut self, outbound: Option<(LinkId, Outbox)>) {
         if let Some((previous, _)) = std::mem::replace(&mut self.outbound, outbound) {
-            self.outputs.push_back(Output::Close(previous));
+            self.outputs.push_back(ClusterOutput::Close(previous));
         }
     }
 
     fn abort_dial(&mut self, now: Time, id: LinkId, error: DialError) {
-        self.outputs.push_back(Output::Close(id));
+        self.outputs.push_back(ClusterOutput::Close(id));
         self.dial_failed(now, id, error);
     }
 
     fn close(&mut self, now: Time, id: LinkId, reason: &str) {
-        self.outputs.push_back(Output::Close(id));
+        self.outputs.push_back(ClusterOutput::Close(id));
         self.lost(now, id, reason);
     }
 

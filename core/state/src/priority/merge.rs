@@ -22,7 +22,7 @@
 //!   then it keeps its own table, so a failure of the active node loses none of its grants.
 
 use super::frame::SyncRequest;
-use crate::cluster::{Context, NodeId};
+use crate::cluster::{ClusterContext, NodeId};
 use crate::engine::MergePosition;
 use crate::log::Position;
 use crate::record::{self, Record, RecordError};
@@ -110,7 +110,7 @@ pub(super) struct MergeSender {
 }
 
 impl MergeSender {
-    pub(super) fn new(cx: &Context<'_>, history: Vec<Position>, recovered: bool) -> Self {
+    pub(super) fn new(cx: &ClusterContext<'_>, history: Vec<Position>, recovered: bool) -> Self {
         let grants = cx.engine.stats().holders.total() as usize;
         Self {
             history,
@@ -146,7 +146,12 @@ impl MergeSender {
     }
 
     /// Returns the next part, which is empty if the window is full or everything has been sent.
-    pub(super) fn next_part(&mut self, cx: &Context<'_>, round: u64, bytes: usize) -> MergePart {
+    pub(super) fn next_part(
+        &mut self,
+        cx: &ClusterContext<'_>,
+        round: u64,
+        bytes: usize,
+    ) -> MergePart {
         debug_assert!(self.acknowledged <= self.sent);
         let mut records = Vec::new();
         if self.can_advance() {
@@ -178,7 +183,7 @@ impl MergeSender {
     }
 
     /// Moves one record back in the log, and returns the present state of what it changed.
-    fn read_log(&mut self, cx: &Context<'_>) -> Option<Record> {
+    fn read_log(&mut self, cx: &ClusterContext<'_>) -> Option<Record> {
         let MergeCursor::Log {
             index,
             records,
@@ -225,7 +230,7 @@ impl MergeSender {
         table.merge_record(cx.now.time, table.grant_id(key.as_ref(), token)?)
     }
 
-    fn read_table(&mut self, cx: &Context<'_>, records: &mut Vec<u8>, bytes: usize) {
+    fn read_table(&mut self, cx: &ClusterContext<'_>, records: &mut Vec<u8>, bytes: usize) {
         let MergeCursor::Table(cursor) = &mut self.cursor else {
             return;
         };
@@ -316,7 +321,7 @@ impl MergeReceiver {
     /// Merges the part that it [`expects`](Self::expects).
     pub(super) fn merge(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
         part: &MergePart,
     ) -> Result<(), RecordError> {
         debug_assert!(self.expects(part));
@@ -339,7 +344,7 @@ impl MergeReceiver {
     }
 
     /// Ends some of the grants that the sender has released. Returns whether the merge is complete.
-    pub(super) fn sweep(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn sweep(&mut self, cx: &mut ClusterContext<'_>) -> bool {
         let now = cx.now.time;
         let Some((slot, _)) = self.sweep.filter(|(_, due)| *due <= now) else {
             return false;

@@ -33,8 +33,8 @@ pub use election::ServingMode;
 use crate::cluster::auth::NonceSource;
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
 use crate::cluster::{
-    ClusterConfig, Context, Input, LinkId, MAX_NODES, NodeId, NodeView, Output, RESTART_GRACE,
-    ServingState,
+    ClusterConfig, ClusterContext, ClusterInput, ClusterOutput, LinkId, MAX_NODES, NodeId,
+    NodeView, RESTART_GRACE, ServingState,
 };
 use crate::engine::{Engine, Leases, Term, TermError, node_of, term_of};
 use crate::log::{Entry, Log, Position};
@@ -74,7 +74,7 @@ pub struct Cluster {
     replica: LocalReplica,
     client_terms: ClientTerms,
     journal_failed: bool,
-    /// The mode as of the last [`Output::ServingChanged`].
+    /// The mode as of the last [`ClusterOutput::ServingChanged`].
     announced_mode: ServingMode,
     /// `None` while this node is starting.
     role_change: Option<RoleChange>,
@@ -84,7 +84,7 @@ pub struct Cluster {
     last_tick: Time,
     next_tick: Time,
     next_flush: Time,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<ClusterOutput>,
 }
 
 impl Cluster {
@@ -97,7 +97,7 @@ impl Cluster {
         nonces: NonceSource,
         disk_term: u32,
         has_journal: bool,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
     ) -> Self {
         let members = &config.membership;
         let initial = InitialState {
@@ -140,7 +140,7 @@ impl Cluster {
 
     /// Detects process pauses and runs due timers. Call it before handling any input, including
     /// client requests: after a pause, another node may have taken over.
-    pub fn tick(&mut self, cx: &mut Context<'_>) {
+    pub fn tick(&mut self, cx: &mut ClusterContext<'_>) {
         let now = cx.now.time;
         let last = std::mem::replace(&mut self.last_tick, now);
         self.was_paused &= self.mode() != ServingMode::Serve;
@@ -162,19 +162,19 @@ impl Cluster {
     }
 
     /// Handles one input.
-    pub fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
+    pub fn handle(&mut self, cx: &mut ClusterContext<'_>, input: ClusterInput<'_>) {
         let now = cx.now.time;
         match input {
-            Input::Connected(id, secret) => {
+            ClusterInput::Connected(id, secret) => {
                 let nonce = self.nonces.generate();
                 self.with_link(cx, id.peer, |link| link.connected(now, id, nonce, secret))
             }
-            Input::DialFailed(id, error) => {
+            ClusterInput::DialFailed(id, error) => {
                 self.with_link(cx, id.peer, |link| link.dial_failed(now, id, error))
             }
-            Input::Sent(id, len) => self.with_link(cx, id.peer, |link| link.sent(id, len)),
-            Input::Closed(id) => self.with_link(cx, id.peer, |link| link.closed(now, id)),
-            Input::Received(id, data) => {
+            ClusterInput::Sent(id, len) => self.with_link(cx, id.peer, |link| link.sent(id, len)),
+            ClusterInput::Closed(id) => self.with_link(cx, id.peer, |link| link.closed(now, id)),
+            ClusterInput::Received(id, data) => {
                 if self
                     .links
                     .get_mut(&id.peer)
@@ -185,15 +185,15 @@ impl Cluster {
                 }
                 self.drain_link(cx, id.peer);
             }
-            Input::TermWritten(term) => self.dispatch(cx, ElectionEvent::TermWritten(term)),
-            Input::TermFailed(term) => self.dispatch(cx, ElectionEvent::TermFailed(term)),
-            Input::TokenSeen(token) => {
+            ClusterInput::TermWritten(term) => self.dispatch(cx, ElectionEvent::TermWritten(term)),
+            ClusterInput::TermFailed(term) => self.dispatch(cx, ElectionEvent::TermFailed(term)),
+            ClusterInput::TokenSeen(token) => {
                 self.client_terms
                     .report(cx.now, term_of(token), cx.engine.term())
             }
-            Input::Handoff(to) => self.dispatch(cx, ElectionEvent::HandoffRequested(to)),
-            Input::Shutdown => self.dispatch(cx, ElectionEvent::Shutdown),
-            Input::Drained => self.dispatch(cx, ElectionEvent::Drained),
+            ClusterInput::Handoff(to) => self.dispatch(cx, ElectionEvent::HandoffRequested(to)),
+            ClusterInput::Shutdown => self.dispatch(cx, ElectionEvent::Shutdown),
+            ClusterInput::Drained => self.dispatch(cx, ElectionEvent::Drained),
         }
         self.run_election(cx);
     }
@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// Appends the engine's pending records to the log as one entry.
-    pub fn seal(&mut self, cx: &mut Context<'_>) {
+    pub fn seal(&mut self, cx: &mut ClusterContext<'_>) {
         let Some(payload) = cx.engine.take_records() else {
             return;
         };
@@ -232,11 +232,11 @@ impl Cluster {
         };
         let entry = Entry { position, payload };
         cx.log.append(cx.now.time, entry.clone());
-        self.outputs.push_back(Output::Append(entry));
+        self.outputs.push_back(ClusterOutput::Append(entry));
     }
 
     /// Seals pending records and queues a bounded amount of replication traffic.
-    pub fn flush(&mut self, cx: &mut Context<'_>) {
+    pub fn flush(&mut self, cx: &mut ClusterContext<'_>) {
         debug_assert!(
             cx.engine.is_active() || (self.standbys.is_empty() && self.merges.is_empty())
         );
@@ -255,9 +255,9 @@ impl Cluster {
     }
 
     /// Returns the next action. An entry goes to the journal before it goes to a standby, and
-    /// [`Output::Exit`] follows the last frame.
-    pub fn poll_output(&mut self) -> Option<Output> {
-        if matches!(self.outputs.front(), None | Some(Output::Exit))
+    /// [`ClusterOutput::Exit`] follows the last frame.
+    pub fn poll_output(&mut self) -> Option<ClusterOutput> {
+        if matches!(self.outputs.front(), None | Some(ClusterOutput::Exit))
             && let Some(output) = self.links.values_mut().find_map(Link::poll_output)
         {
             return Some(output);
@@ -510,7 +510,7 @@ impl Cluster {
         }
     }
 
-    fn flush_active(&mut self, cx: &mut Context<'_>) {
+    fn flush_active(&mut self, cx: &mut ClusterContext<'_>) {
         let serving = self.mode() == ServingMode::Serve;
         let merges = self.merges.values();
         let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
@@ -527,14 +527,19 @@ impl Cluster {
         }
     }
 
-    fn with_link(&mut self, cx: &mut Context<'_>, peer: NodeId, update: impl FnOnce(&mut Link)) {
+    fn with_link(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        update: impl FnOnce(&mut Link),
+    ) {
         if let Some(link) = self.links.get_mut(&peer) {
             update(link);
             self.drain_link(cx, peer);
         }
     }
 
-    fn drain_link(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+    fn drain_link(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId) {
         while let Some(link) = self.links.get_mut(&peer) {
             let max_frame = if cx.engine.is_active() {
                 MAX_CONTROL_FRAME
@@ -568,7 +573,7 @@ impl Cluster {
         }
     }
 
-    fn handle_frame(&mut self, cx: &mut Context<'_>, peer: NodeId, frame: Frame) {
+    fn handle_frame(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, frame: Frame) {
         let from_source = self.replica.source() == Some(peer);
         let mut applied = Ok(None);
         match frame {
@@ -633,7 +638,7 @@ impl Cluster {
     /// Handles a merge message from `peer`. It arrived from `via`, which is `peer` or a relay.
     fn handle_merge(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
         peer: NodeId,
         via: NodeId,
         message: MergeMessage,
@@ -659,7 +664,7 @@ impl Cluster {
     /// Requests a merge from a standby that has diverged, and accepts any other.
     fn answer_standby(
         &mut self,
-        cx: &Context<'_>,
+        cx: &ClusterContext<'_>,
         peer: NodeId,
         via: NodeId,
         request: SyncRequest,
@@ -696,7 +701,7 @@ impl Cluster {
     /// Confirms that this node has a standby's grants, and replicates to it unless it is relayed.
     fn accept_standby(
         &mut self,
-        cx: &Context<'_>,
+        cx: &ClusterContext<'_>,
         peer: NodeId,
         via: NodeId,
         request: SyncRequest,
@@ -716,7 +721,12 @@ impl Cluster {
     }
 
     /// Merges a part, and returns the number merged so far. Returns `None` if it cannot.
-    fn merge_part(&mut self, cx: &mut Context<'_>, peer: NodeId, part: &MergePart) -> Option<u64> {
+    fn merge_part(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        part: &MergePart,
+    ) -> Option<u64> {
         // A suspended node must not extend its log, because its successor would miss the entry.
         let active = self.election.node_state() == NodeState::Active;
         let merge = self.merges.get_mut(&peer);
@@ -740,7 +750,7 @@ impl Cluster {
     }
 
     /// Applies a bounded number of merged releases, and accepts the standbys that have none left.
-    fn finish_merges(&mut self, cx: &mut Context<'_>) {
+    fn finish_merges(&mut self, cx: &mut ClusterContext<'_>) {
         if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
             return;
         }
@@ -774,7 +784,7 @@ impl Cluster {
         }
     }
 
-    fn dispatch(&mut self, cx: &mut Context<'_>, event: ElectionEvent) {
+    fn dispatch(&mut self, cx: &mut ClusterContext<'_>, event: ElectionEvent) {
         self.election.handle(cx.now, event);
         if tracing::enabled!(tracing::Level::DEBUG) {
             let members = &self.config.membership;
@@ -785,7 +795,7 @@ impl Cluster {
     }
 
     /// Executes the election's effects and reports local changes to it, until neither is left.
-    fn run_election(&mut self, cx: &mut Context<'_>) {
+    fn run_election(&mut self, cx: &mut ClusterContext<'_>) {
         loop {
             if let Some(effect) = self.election.poll_effect() {
                 self.execute(cx, effect);
@@ -800,7 +810,7 @@ impl Cluster {
             let (redirects_to, merging) = (self.active(), self.election.is_merging());
             let active = redirects_to.map(|node| self.address(node));
             tracing::debug!(?mode, active, merging, "serving mode changed");
-            self.outputs.push_back(Output::ServingChanged);
+            self.outputs.push_back(ClusterOutput::ServingChanged);
         }
         let dials = self.links.values().filter_map(Link::poll_timeout);
         let deadlines = dials
@@ -809,7 +819,7 @@ impl Cluster {
         self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
     }
 
-    fn poll_local_event(&mut self, cx: &Context<'_>) -> Option<ElectionEvent> {
+    fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
         let mut merges = self.merges.values();
@@ -838,7 +848,7 @@ impl Cluster {
         }
     }
 
-    fn execute(&mut self, cx: &mut Context<'_>, effect: Effect) {
+    fn execute(&mut self, cx: &mut ClusterContext<'_>, effect: Effect) {
         let now = cx.now.time;
         trace::effect(&self.config.membership, effect);
         match effect {
@@ -848,7 +858,7 @@ impl Cluster {
                     link.dial(now);
                 }
             }
-            Effect::WriteTerm(term) => self.outputs.push_back(Output::WriteTerm(term)),
+            Effect::WriteTerm(term) => self.outputs.push_back(ClusterOutput::WriteTerm(term)),
             Effect::SendCatchUp {
                 to,
                 round,
@@ -896,13 +906,15 @@ impl Cluster {
                 cx.engine.set_paused(mode == ServingMode::Freeze);
                 self.seal(cx);
             }
-            Effect::HandoffEnded(result) => self.outputs.push_back(Output::HandoffEnded(result)),
-            Effect::Exit => self.outputs.push_back(Output::Exit),
+            Effect::HandoffEnded(result) => {
+                self.outputs.push_back(ClusterOutput::HandoffEnded(result))
+            }
+            Effect::Exit => self.outputs.push_back(ClusterOutput::Exit),
             Effect::Notice(notice) => self.log_notice(cx, notice),
         }
     }
 
-    fn promote(&mut self, cx: &mut Context<'_>, term: u32, reason: PromotionReason) {
+    fn promote(&mut self, cx: &mut ClusterContext<'_>, term: u32, reason: PromotionReason) {
         let (leases, grace) = match reason {
             PromotionReason::Handoff => (Leases::Exact, self.config.failover_grace),
             PromotionReason::Restart => (Leases::Restart, RESTART_GRACE),
@@ -919,7 +931,7 @@ impl Cluster {
         self.replica.promote();
     }
 
-    fn demote(&mut self, cx: &mut Context<'_>) {
+    fn demote(&mut self, cx: &mut ClusterContext<'_>) {
         self.seal(cx);
         cx.engine.demote();
         self.standbys.clear();
@@ -934,7 +946,7 @@ impl Cluster {
         }
     }
 
-    fn log_notice(&mut self, cx: &Context<'_>, notice: Notice) {
+    fn log_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {
             Notice::RoleChanged(change) => {

@@ -13,7 +13,7 @@
 
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::outbox::Outbox;
-use crate::cluster::Context;
+use crate::cluster::ClusterContext;
 use crate::engine::SnapshotCursor;
 use crate::log::{Log, Position};
 use crate::time::Time;
@@ -133,7 +133,7 @@ impl StandbyProgress {
     /// Queues new entries and at most one chunk. The engine must have no unsealed records.
     pub(super) fn send(
         &mut self,
-        cx: &Context<'_>,
+        cx: &ClusterContext<'_>,
         outbox: &mut Outbox,
         urgent: bool,
         chunk_bytes: usize,

@@ -11,7 +11,7 @@
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::merge::{MAX_PART_BYTES, MergeMessage, MergeSender, RETRY_INTERVAL};
 use super::outbox::Outbox;
-use crate::cluster::{ClusterConfig, Context, NodeId, Output};
+use crate::cluster::{ClusterConfig, ClusterContext, ClusterOutput, NodeId};
 use crate::engine::{Engine, SnapshotLoader};
 use crate::log::Position;
 use crate::record::RecordError;
@@ -95,10 +95,10 @@ pub(super) struct LocalReplica {
 }
 
 /// A change for the journal, if any. After an error the replica must be restarted.
-pub(super) type Applied = Result<Option<Output>, RecordError>;
+pub(super) type Applied = Result<Option<ClusterOutput>, RecordError>;
 
 impl LocalReplica {
-    pub(super) fn new(cx: &Context<'_>, first_round: u64, config: &ClusterConfig) -> Self {
+    pub(super) fn new(cx: &ClusterContext<'_>, first_round: u64, config: &ClusterConfig) -> Self {
         let recovered = cx.engine.table().held() > 0;
         Self {
             id: config.membership.own_id(),
@@ -218,7 +218,7 @@ impl LocalReplica {
     }
 
     /// Handles the source's side of a merge.
-    pub(super) fn handle_merge(&mut self, cx: &Context<'_>, message: MergeMessage) {
+    pub(super) fn handle_merge(&mut self, cx: &ClusterContext<'_>, message: MergeMessage) {
         let (now, current) = (cx.now.time, self.round);
         match (message, &mut self.state) {
             (MergeMessage::Request { round, history }, SyncPhase::Requesting)
@@ -265,7 +265,7 @@ impl LocalReplica {
     }
 
     /// Handles the answer to a request. `active` is the sender's address.
-    pub(super) fn start(&mut self, cx: &Context<'_>, start: SyncStart, active: &str) {
+    pub(super) fn start(&mut self, cx: &ClusterContext<'_>, start: SyncStart, active: &str) {
         if start.round != self.round {
             return;
         }
@@ -296,7 +296,7 @@ impl LocalReplica {
         }
     }
 
-    pub(super) fn load_chunk(&mut self, cx: &mut Context<'_>, chunk: &[u8]) -> Applied {
+    pub(super) fn load_chunk(&mut self, cx: &mut ClusterContext<'_>, chunk: &[u8]) -> Applied {
         let SyncPhase::Loading { loader, position } = &mut self.state else {
             return Ok(None);
         };
@@ -308,11 +308,11 @@ impl LocalReplica {
         cx.engine.install(std::mem::take(loader).finish()?);
         cx.log.reset(position);
         self.start_streaming();
-        Ok(Some(Output::SnapshotInstalled(position)))
+        Ok(Some(ClusterOutput::SnapshotInstalled(position)))
     }
 
     /// Handles an entry from the source.
-    pub(super) fn append(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
+    pub(super) fn append(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         match &mut self.state {
             // Left over from an earlier round.
             SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged => Ok(None),
@@ -335,7 +335,7 @@ impl LocalReplica {
     }
 
     /// Applies an entry from any peer if it continues the log.
-    pub(super) fn catch_up(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
+    pub(super) fn catch_up(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         // A candidate asks several peers for the same entries, so a mismatch is no error here.
         if append.previous != cx.log.last() {
             return Ok(None);
@@ -345,7 +345,7 @@ impl LocalReplica {
         self.apply(cx, append)
     }
 
-    fn apply(&mut self, cx: &mut Context<'_>, append: Append) -> Applied {
+    fn apply(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         if self.condition == Condition::Inconsistent {
             return Ok(None);
         }
@@ -356,11 +356,11 @@ impl LocalReplica {
         }
         cx.log.append(created, append.entry.clone());
         self.check_caught_up(cx);
-        Ok(Some(Output::Append(append.entry)))
+        Ok(Some(ClusterOutput::Append(append.entry)))
     }
 
     /// Queues the request or acknowledgement that is due, and returns when to call again.
-    pub(super) fn send(&mut self, cx: &Context<'_>, outbox: &mut Outbox) -> Option<Time> {
+    pub(super) fn send(&mut self, cx: &ClusterContext<'_>, outbox: &mut Outbox) -> Option<Time> {
         let (now, round, position) = (cx.now.time, self.round, cx.log.last());
         let (from, to) = (self.id, self.source?);
         let merge = |message| Frame::Merge { from, to, message };
@@ -395,7 +395,7 @@ impl LocalReplica {
         }
     }
 
-    fn request(&self, cx: &Context<'_>) -> SyncRequest {
+    fn request(&self, cx: &ClusterContext<'_>) -> SyncRequest {
         let recovered = self.condition == Condition::Recovered;
         SyncRequest {
             round: self.round,
@@ -405,7 +405,7 @@ impl LocalReplica {
         }
     }
 
-    fn check_caught_up(&mut self, cx: &Context<'_>) {
+    fn check_caught_up(&mut self, cx: &ClusterContext<'_>) {
         if matches!(self.state, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
             self.start_streaming();
         }

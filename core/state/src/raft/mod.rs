@@ -21,7 +21,8 @@ pub use io::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus}
 
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
 use crate::cluster::{
-    ClusterConfig, Context, Input, NodeId, NodeView, Output, RESTART_GRACE, ServingState,
+    ClusterConfig, ClusterContext, ClusterInput, ClusterOutput, NodeId, NodeView, RESTART_GRACE,
+    ServingState,
 };
 use crate::engine::{Engine, Histogram, Leases, Term};
 use crate::log_rate_limited;
@@ -42,7 +43,7 @@ const MAX_RELEASES: usize = 64;
 pub(crate) const NO_QUORUM: &str = "no quorum";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Leadership {
+enum EpochPhase {
     Following,
     Leading(u64),
     /// Committing the last batches of an epoch.
@@ -69,7 +70,7 @@ pub(crate) struct Batches {
 pub struct Raft {
     config: ClusterConfig,
     started_at: Time,
-    state: Leadership,
+    state: EpochPhase,
     status: RaftStatus,
     /// The software version of each node that has connected. That can precede its membership.
     releases: BTreeMap<String, String>,
@@ -87,7 +88,7 @@ pub struct Raft {
     has_seen_leader: bool,
     /// Set during a shutdown.
     exit_at: Option<Time>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<ClusterOutput>,
     requests: VecDeque<RaftRequest>,
 }
 
@@ -96,7 +97,7 @@ impl Raft {
         Self {
             config,
             started_at: now,
-            state: Leadership::Following,
+            state: EpochPhase::Following,
             status: RaftStatus::default(),
             releases: BTreeMap::new(),
             proposed: 0,
@@ -113,20 +114,20 @@ impl Raft {
         }
     }
 
-    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn tick(&mut self, cx: &mut ClusterContext<'_>) {
         if self.exit_at.is_some_and(|deadline| deadline <= cx.now.time) {
-            self.outputs.push_back(Output::Exit);
+            self.outputs.push_back(ClusterOutput::Exit);
         }
     }
 
-    pub(crate) fn handle(&mut self, cx: &mut Context<'_>, input: Input<'_>) {
+    pub(crate) fn handle(&mut self, cx: &mut ClusterContext<'_>, input: ClusterInput<'_>) {
         match input {
-            Input::Shutdown if self.exit_at.is_none() => {
+            ClusterInput::Shutdown if self.exit_at.is_none() => {
                 self.exit_at = Some(cx.now.time.after(self.config.timing.drain_timeout));
                 self.requests.push_back(RaftRequest::Leave);
-                self.outputs.push_back(Output::ServingChanged);
+                self.outputs.push_back(ClusterOutput::ServingChanged);
             }
-            Input::Drained => self.exit_at = Some(Time::IMMEDIATELY),
+            ClusterInput::Drained => self.exit_at = Some(Time::IMMEDIATELY),
             // Peer connection and term inputs apply only to priority mode.
             _ => {}
         }
@@ -135,7 +136,7 @@ impl Raft {
     /// Handles an event from the log. An error stops the node.
     pub(crate) fn handle_event(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut ClusterContext<'_>,
         event: RaftEvent,
     ) -> Result<(), String> {
         let (from, serving) = (self.role(), self.serving_state());
@@ -158,8 +159,8 @@ impl Raft {
             RaftEvent::Freeze => {
                 // These records are in the last batch, and let the successor keep the running
                 // timers and the deadlines (Raft mode 4).
-                if let Leadership::Leading(epoch) = self.state {
-                    self.state = Leadership::Freezing(epoch);
+                if let EpochPhase::Leading(epoch) = self.state {
+                    self.state = EpochPhase::Freezing(epoch);
                     cx.engine.set_paused(true);
                     cx.engine.record_disconnect_timers(cx.now.time);
                     cx.engine.record_handoff(cx.now.time);
@@ -171,14 +172,16 @@ impl Raft {
                 self.set_status(cx, status);
             }
             RaftEvent::Barrier => self.requests.push_back(RaftRequest::Applied),
-            RaftEvent::MembershipChanged(result) => {
-                self.outputs.push_back(Output::MembershipChanged(result))
+            RaftEvent::MembershipChanged(result) => self
+                .outputs
+                .push_back(ClusterOutput::MembershipChanged(result)),
+            RaftEvent::HandoffEnded(result) => {
+                self.outputs.push_back(ClusterOutput::HandoffEnded(result))
             }
-            RaftEvent::HandoffEnded(result) => self.outputs.push_back(Output::HandoffEnded(result)),
         }
         self.has_seen_leader |= self.active_address().is_some();
         if self.serving_state() != serving || leader_changed {
-            self.outputs.push_back(Output::ServingChanged);
+            self.outputs.push_back(ClusterOutput::ServingChanged);
         }
         let (to, active) = (self.role(), self.status.leader.as_deref());
         if to != from {
@@ -188,7 +191,7 @@ impl Raft {
         Ok(())
     }
 
-    fn set_status(&mut self, cx: &mut Context<'_>, status: RaftStatus) {
+    fn set_status(&mut self, cx: &mut ClusterContext<'_>, status: RaftStatus) {
         let old = std::mem::replace(&mut self.status, status);
         let new = &self.status;
         if !old.members.is_empty() && new.voters() != old.voters() {
@@ -203,13 +206,13 @@ impl Raft {
         }
         self.quorum_lost_at = (!new.has_quorum).then(|| self.quorum_lost_at.unwrap_or(cx.now.time));
         // A voter that has just caught up cannot tell how old the last entry is.
-        if matches!(self.state, Leadership::Leading(_)) && live_voters(new) > live_voters(&old) {
+        if matches!(self.state, EpochPhase::Leading(_)) && live_voters(new) > live_voters(&old) {
             cx.engine.record_time(cx.now.time);
         }
     }
 
     /// The term is not persisted separately: tokens are sent only after their batch commits.
-    fn promote(&mut self, cx: &mut Context<'_>, epoch: u64) -> Result<(), String> {
+    fn promote(&mut self, cx: &mut ClusterContext<'_>, epoch: u64) -> Result<(), String> {
         let grace = match self.has_seen_leader {
             true => self.config.failover_grace,
             false => RESTART_GRACE,
@@ -223,7 +226,7 @@ impl Raft {
             Some(clock) if clock.handing_off && recent(clock.arrived) => Leases::Exact,
             _ => Leases::Restart,
         };
-        self.state = Leadership::Leading(epoch);
+        self.state = EpochPhase::Leading(epoch);
         let promoted = cx.engine.promote(cx.now.time, next_term(cx), leases, grace);
         promoted.map_err(|error| format!("terms exhausted: {error}"))?;
         cx.engine.record_time(cx.now.time);
@@ -232,9 +235,9 @@ impl Raft {
 
     fn demote(&mut self, engine: &mut Engine) {
         let unproposed = engine.take_records();
-        debug_assert!(self.state != Leadership::Frozen || unproposed.is_none());
+        debug_assert!(self.state != EpochPhase::Frozen || unproposed.is_none());
         engine.demote();
-        self.state = Leadership::Following;
+        self.state = EpochPhase::Following;
         // At most one batch is in flight, and only settled batches have been abandoned.
         debug_assert!((self.batches.settled..=self.batches.settled + 1).contains(&self.proposed));
         debug_assert!(self.batches.abandoned.end <= self.batches.settled + 1);
@@ -249,12 +252,12 @@ impl Raft {
     }
 
     /// Proposes the next batch if there are records, or if a reply is waiting for it.
-    pub(crate) fn flush(&mut self, cx: &mut Context<'_>, awaited: u64) {
-        let (Leadership::Leading(epoch) | Leadership::Freezing(epoch)) = self.state else {
+    pub(crate) fn flush(&mut self, cx: &mut ClusterContext<'_>, awaited: u64) {
+        let (EpochPhase::Leading(epoch) | EpochPhase::Freezing(epoch)) = self.state else {
             return;
         };
         // During a handoff, a new term would clear the timers that were recorded for the successor.
-        if self.state == Leadership::Leading(epoch)
+        if self.state == EpochPhase::Leading(epoch)
             && cx.engine.needs_next_term()
             && cx.engine.advance_term(cx.now.time, next_term(cx)).is_err()
         {
@@ -271,9 +274,9 @@ impl Raft {
             let data = cx.engine.take_records().unwrap_or_default();
             self.requests
                 .push_back(RaftRequest::Propose { epoch, data });
-        } else if self.state == Leadership::Freezing(epoch) {
+        } else if self.state == EpochPhase::Freezing(epoch) {
             // Nothing is in flight or left to propose, so the successor will have every change.
-            self.state = Leadership::Frozen;
+            self.state = EpochPhase::Frozen;
             self.requests.push_back(RaftRequest::Frozen { epoch });
         }
     }
@@ -285,8 +288,8 @@ impl Raft {
     /// Returns the batch that a reply decided now must wait for, or 0.
     pub(crate) fn next_batch(&self) -> u64 {
         match self.state {
-            Leadership::Leading(_) | Leadership::Freezing(_) => self.proposed + 1,
-            Leadership::Following | Leadership::Frozen => 0,
+            EpochPhase::Leading(_) | EpochPhase::Freezing(_) => self.proposed + 1,
+            EpochPhase::Following | EpochPhase::Frozen => 0,
         }
     }
 
@@ -328,13 +331,13 @@ impl Raft {
     }
 
     pub(crate) fn hand_off(&mut self, target: u64) {
-        if let Leadership::Leading(epoch) = self.state {
+        if let EpochPhase::Leading(epoch) = self.state {
             self.requests
                 .push_back(RaftRequest::Handoff { epoch, target });
         }
     }
 
-    pub(crate) fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<ClusterOutput> {
         self.outputs.pop_front()
     }
 
@@ -367,34 +370,34 @@ impl Raft {
     pub(crate) fn serving_state(&self) -> ServingState {
         // Every reply waits for a commit, so neither a pause nor a new leader needs a merge.
         match self.state {
-            Leadership::Leading(_) => ServingState::Serving,
-            Leadership::Freezing(_) | Leadership::Frozen => {
+            EpochPhase::Leading(_) => ServingState::Serving,
+            EpochPhase::Freezing(_) | EpochPhase::Frozen => {
                 ServingState::Frozen { after_pause: false }
             }
-            Leadership::Following if self.exit_at.is_some() => {
+            EpochPhase::Following if self.exit_at.is_some() => {
                 ServingState::Leaving { merging: false }
             }
-            Leadership::Following if self.status.leader.is_some() => ServingState::Redirecting,
-            Leadership::Following => ServingState::Deferring { merging: false },
+            EpochPhase::Following if self.status.leader.is_some() => ServingState::Redirecting,
+            EpochPhase::Following => ServingState::Deferring { merging: false },
         }
     }
 
     pub(crate) fn redirect_address(&self) -> Option<&str> {
         let leader = self.status.leader.as_deref();
-        leader.filter(|_| self.state == Leadership::Following)
+        leader.filter(|_| self.state == EpochPhase::Following)
     }
 
     pub(crate) fn role(&self) -> Role {
         match self.state {
-            Leadership::Following if self.exit_at.is_some() => Role::Leaving,
-            Leadership::Following if self.has_seen_leader => Role::Standby,
-            Leadership::Following => Role::Starting,
+            EpochPhase::Following if self.exit_at.is_some() => Role::Leaving,
+            EpochPhase::Following if self.has_seen_leader => Role::Standby,
+            EpochPhase::Following => Role::Starting,
             _ => Role::Active,
         }
     }
 
     pub(crate) fn config_error(&self) -> Option<String> {
-        (self.status.needs_membership && self.state == Leadership::Following).then(|| {
+        (self.status.needs_membership && self.state == EpochPhase::Following).then(|| {
             let node = self.config.membership.own_address();
             if let Some(fault) = self.status.fault.filter(|_| self.status.members.is_empty()) {
                 // The advice below cannot work until this is corrected.
@@ -419,12 +422,12 @@ impl Raft {
     }
 
     pub(crate) fn is_preemption_suspended(&self) -> bool {
-        self.status.preemption_suspended && self.state != Leadership::Following
+        self.status.preemption_suspended && self.state != EpochPhase::Following
     }
 
     pub(crate) fn active_address(&self) -> Option<&str> {
         match self.state {
-            Leadership::Following => self.status.leader.as_deref(),
+            EpochPhase::Following => self.status.leader.as_deref(),
             _ => Some(self.config.client_address()),
         }
     }
@@ -457,7 +460,7 @@ impl Raft {
             let (alive, synced) = match member.health {
                 _ if member.is_self => (
                     true,
-                    self.state != Leadership::Following
+                    self.state != EpochPhase::Following
                         || (self.status.synced && self.status.fault.is_none() && member.is_voter()),
                 ),
                 Some(health) => (
@@ -498,7 +501,7 @@ fn live_voters(status: &RaftStatus) -> usize {
     status.members.iter().filter(is_live).count()
 }
 
-fn next_term(cx: &Context<'_>) -> Term {
+fn next_term(cx: &ClusterContext<'_>) -> Term {
     Term {
         number: (cx.engine.highest_term() + 1).max(cx.now.wall),
         // No two leaders can commit the same term, so tokens need no node ID (Raft mode 3).

@@ -6,13 +6,13 @@ use super::limits::{SocketClass, Usage};
 use super::output::OutputBuffer;
 use crate::acl::{AuthResult, Login};
 use crate::cluster::auth::{self, InboundHandshake};
-use crate::cluster::handshake::{PeerHandshake, Verdict};
+use crate::cluster::handshake::{HandshakeVerdict, PeerHandshake};
 use crate::engine::ClosedBy;
 use crate::io::{MAX_READ, Output};
 use crate::log_rate_limited;
 use crate::metrics::Limit;
 use crate::record::Owner;
-use crate::replication::Peer;
+use crate::replication::PeerOwner;
 use crate::reply::{Subject, connection_error};
 use crate::time::Time;
 use fairlock_protocol::limits::LINE_BYTES;
@@ -54,7 +54,7 @@ enum Phase {
     /// The first line was a peer's greeting, and the second must prove the cluster secret.
     AwaitingProof(Box<InboundHandshake>),
     /// The peer handshake succeeded, so the cluster takes over the socket.
-    Peer(Peer),
+    Peer(PeerOwner),
     /// Sending the remaining replies.
     Flushing,
     /// Discarding input. Closing with unread input would reset the connection, and the client
@@ -379,7 +379,7 @@ impl Session {
         if let Err(reason) = &outcome {
             self.record_peer_rejection(cx, reason);
         }
-        let verdict = Verdict { responder, outcome };
+        let verdict = HandshakeVerdict { responder, outcome };
         self.output.push(&dialer.answer(&verdict), None);
         // An accepted socket leaves this session before the next flush.
         self.send(cx);
@@ -398,7 +398,7 @@ impl Session {
     }
 
     /// If this is a peer, ends the session and returns the link and the input after the handshake.
-    pub(super) fn take_peer(&mut self) -> Option<(Peer, Vec<u8>)> {
+    pub(super) fn take_peer(&mut self) -> Option<(PeerOwner, Vec<u8>)> {
         let Phase::Peer(link) = self.phase else {
             return None;
         };

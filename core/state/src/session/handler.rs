@@ -5,7 +5,7 @@ use super::deferred::DeferredRequest;
 use super::listing::Listing;
 use super::members;
 use crate::acl::{Fingerprint, Login, Permission, User};
-use crate::cluster;
+use crate::cluster::ClusterInput;
 use crate::engine::{
     AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantTerms, Observer, RejectReason,
 };
@@ -126,7 +126,7 @@ impl Handler {
             && user.is_none_or(User::is_unrestricted)
         {
             cx.store
-                .notify_cluster(cx.now, cluster::Input::TokenSeen(seen));
+                .notify_cluster(cx.now, ClusterInput::TokenSeen(seen));
         }
         self.send_hello(cx, hello.id.is_some());
     }

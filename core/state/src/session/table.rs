@@ -5,7 +5,7 @@ use super::context::Context;
 use super::handler::Endpoint;
 use super::limits::{TotalUsage, Usage};
 use crate::metrics::Limit;
-use crate::replication::Peer;
+use crate::replication::PeerOwner;
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
@@ -137,7 +137,7 @@ impl Sessions {
         cx: &mut Context<'_>,
         socket: SocketId,
         data: &[u8],
-    ) -> Option<(Peer, Vec<u8>)> {
+    ) -> Option<(PeerOwner, Vec<u8>)> {
         cx.counters.reads += 1;
         let budget = self.turn_budget();
         // Other sockets may have logged in since this one was accepted.

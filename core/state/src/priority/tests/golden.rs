@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
-use crate::cluster::handshake::{Standing, Verdict};
+use crate::cluster::handshake::{HandshakeVerdict, Standing};
 use crate::golden::Samples;
 use crate::secret::Secret;
 use crate::version::{FORMATS, Formats};
@@ -89,7 +89,7 @@ fn frames_are_unchanged() {
 }
 
 /// Runs both sides of a handshake, and returns its lines.
-fn exchange(request: &PeerHandshake<'_>, verdict: Verdict) -> [Vec<u8>; 4] {
+fn exchange(request: &PeerHandshake<'_>, verdict: HandshakeVerdict) -> [Vec<u8>; 4] {
     let secrets = [Secret::new("sesame")];
     let (mut dialer, greeting) =
         OutboundHandshake::start(secrets.first().cloned(), [1; 32], request);
@@ -127,7 +127,7 @@ fn handshakes_are_unchanged() {
                 incarnation: 42,
                 standing,
             };
-            let lines = exchange(&request, Verdict { responder, outcome });
+            let lines = exchange(&request, HandshakeVerdict { responder, outcome });
             samples.add_bytes("handshake", &lines.concat());
         }
     }

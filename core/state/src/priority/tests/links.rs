@@ -1,8 +1,8 @@
 use super::*;
 use crate::cluster::Membership;
 use crate::cluster::auth::InboundHandshake;
-use crate::cluster::handshake::{Standing, Verdict};
-use frame::FrameError;
+use crate::cluster::handshake::{HandshakeVerdict, Standing};
+use frame::PeerFrameError;
 
 const NOW: Time = Time(0);
 const PEER: Responder = Responder {
@@ -23,7 +23,7 @@ fn new_link() -> Link {
 }
 
 fn sent(link: &mut Link) -> Vec<u8> {
-    let Some(Output::Send { data, .. }) = link.poll_output() else {
+    let Some(ClusterOutput::Send { data, .. }) = link.poll_output() else {
         panic!("nothing sent")
     };
     data.trim_ascii_end().to_vec()
@@ -32,13 +32,13 @@ fn sent(link: &mut Link) -> Vec<u8> {
 /// Returns the connection, and the line with which the peer would accept it.
 fn dial(link: &mut Link) -> (LinkId, Vec<u8>) {
     link.dial(NOW);
-    let Some(Output::Dial { link: id, .. }) = link.poll_output() else {
+    let Some(ClusterOutput::Dial { link: id, .. }) = link.poll_output() else {
         panic!("no dial")
     };
     link.connected(NOW, id, [1; 32], None);
     let (handshake, challenge) = InboundHandshake::start(&sent(link), [2; 32]).unwrap();
     link.received(NOW, id, &challenge);
-    let verdict = Verdict {
+    let verdict = HandshakeVerdict {
         responder: PEER,
         outcome: Ok(1),
     };
@@ -87,7 +87,7 @@ fn classifies_failed_handshakes() {
 fn other_service_is_no_rejection() {
     let mut link = new_link();
     link.dial(NOW);
-    let Some(Output::Dial { link: id, .. }) = link.poll_output() else {
+    let Some(ClusterOutput::Dial { link: id, .. }) = link.poll_output() else {
         panic!("no dial")
     };
     link.connected(NOW, id, [1; 32], None);
@@ -102,9 +102,9 @@ fn redial_replaces_connection_only_on_success() {
     let first = connect(&mut link);
     let (silent, _) = dial(&mut link);
     link.handle_timeout(link.poll_timeout().unwrap());
-    assert_eq!(link.poll_output(), Some(Output::Close(silent)));
+    assert_eq!(link.poll_output(), Some(ClusterOutput::Close(silent)));
     connect(&mut link);
-    assert_eq!(link.poll_output(), Some(Output::Close(first)));
+    assert_eq!(link.poll_output(), Some(ClusterOutput::Close(first)));
     link.closed(NOW, first);
     assert_eq!(
         incoming(&mut link),
@@ -152,18 +152,18 @@ fn dial_evicts_impostor() {
 #[test]
 fn rejects_invalid_frames() {
     let error = |bytes: &[u8]| Frame::decode(&mut bytes.into(), 100).unwrap_err();
-    assert_eq!(error(&[101, 0, 0, 0]), FrameError::TooLarge(101));
-    assert!(matches!(error(&[0; 4]), FrameError::Malformed(_)));
+    assert_eq!(error(&[101, 0, 0, 0]), PeerFrameError::TooLarge(101));
+    assert!(matches!(error(&[0; 4]), PeerFrameError::Malformed(_)));
     let mut padded = encode(&FRAME);
     padded[0] += 1;
     padded.push(0);
-    assert_eq!(error(&padded), FrameError::TrailingBytes);
+    assert_eq!(error(&padded), PeerFrameError::TrailingBytes);
     for (term, node, index) in [(1 << 31, 0, 1), (1, 16, 1), (1, 0, 2)] {
         let entry = Entry {
             position: Position { term, node, index },
             payload: Vec::new().into(),
         };
         let frame = Frame::Append(frame::Append::new(NOW, Position::default(), &(NOW, entry)));
-        assert_eq!(error(&encode(&frame)), FrameError::InvalidField);
+        assert_eq!(error(&encode(&frame)), PeerFrameError::InvalidField);
     }
 }

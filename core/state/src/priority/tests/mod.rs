@@ -38,8 +38,8 @@ impl Host {
         host
     }
 
-    fn cx(&mut self) -> Context<'_> {
-        Context {
+    fn cx(&mut self) -> ClusterContext<'_> {
+        ClusterContext {
             now: Now {
                 time: self.now,
                 wall: 0,

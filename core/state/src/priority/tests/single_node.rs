@@ -16,7 +16,7 @@ fn start(first_counter: u32) -> (Cluster, Host) {
     );
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
     assert_eq!(cluster.mode(), ServingMode::Defer);
-    cluster.handle(&mut host.cx(), Input::TermWritten(5));
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
     assert_eq!(cluster.mode(), ServingMode::Serve);
     (cluster, host)
 }
@@ -26,14 +26,14 @@ fn term_writes(cluster: &mut Cluster, host: &mut Host) -> Vec<u32> {
     cluster.flush(&mut host.cx());
     std::iter::from_fn(|| cluster.poll_output())
         .filter_map(|output| match output {
-            Output::WriteTerm(term) => Some(term),
+            ClusterOutput::WriteTerm(term) => Some(term),
             _ => None,
         })
         .collect()
 }
 
-fn seen(term: u64) -> Input<'static> {
-    Input::TokenSeen(Token::new(term << 32).unwrap())
+fn seen(term: u64) -> ClusterInput<'static> {
+    ClusterInput::TokenSeen(Token::new(term << 32).unwrap())
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn clients_advance_term_once_per_second() {
     cluster.handle(&mut host.cx(), seen(10));
     assert_eq!(cluster.mode(), ServingMode::Freeze);
     assert_eq!(term_writes(&mut cluster, &mut host), [11]);
-    cluster.handle(&mut host.cx(), Input::TermWritten(11));
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
     // Journals are ranked by position, so it must reflect the new term.
     assert_eq!(host.log.last().term, 11);
     cluster.handle(&mut host.cx(), seen(20));
@@ -75,16 +75,16 @@ fn half_used_term_is_replaced_while_serving() {
         host.acquire(name);
     }
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
-    cluster.handle(&mut host.cx(), Input::TermFailed(6));
+    cluster.handle(&mut host.cx(), ClusterInput::TermFailed(6));
     assert!(term_writes(&mut cluster, &mut host).is_empty());
     // The node tests its disk with the persisted term before it tries again.
     host.sleep(1000);
     assert_eq!(term_writes(&mut cluster, &mut host), [5]);
-    cluster.handle(&mut host.cx(), Input::TermWritten(5));
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
     assert_eq!(term_writes(&mut cluster, &mut host), [6]);
     assert_eq!(cluster.mode(), ServingMode::Serve);
     assert_eq!(term_of(host.acquire("e")), 5);
-    cluster.handle(&mut host.cx(), Input::TermWritten(6));
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(6));
     assert_eq!(term_of(host.acquire("f")), 6);
     host.sleep(1000);
     assert!(term_writes(&mut cluster, &mut host).is_empty());
