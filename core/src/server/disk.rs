@@ -6,8 +6,8 @@ use crate::sys;
 use crate::sys::fork::CloseOnFork;
 use fairlock_state::journal::format::FormatError;
 use fairlock_state::journal::{
-    Completion, Directory, FileId, Files, Job, JournalConfig, Operation, Queue, Recovered,
-    RecoveryError, holds_no_state, recover,
+    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
+    JournalConfig, Recovered, RecoveryError, holds_no_state, recover,
 };
 use fairlock_state::time::Now;
 use fs4::{FileExt, TryLockError};
@@ -32,9 +32,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct JournalDisk {
     /// `None` if the node is ephemeral.
     inline: Option<Executor>,
-    queues: BTreeMap<Queue, mpsc::SyncSender<Job>>,
+    queues: BTreeMap<DiskQueue, mpsc::SyncSender<DiskJob>>,
     threads: Vec<JoinHandle<()>>,
-    completions: async_mpsc::Receiver<Completion>,
+    completions: async_mpsc::Receiver<DiskCompletion>,
 }
 
 impl JournalDisk {
@@ -44,7 +44,7 @@ impl JournalDisk {
         config: JournalConfig,
         now: Now,
     ) -> Result<(Self, Recovered), ServerError> {
-        let (sender, completions) = async_mpsc::channel(Queue::BACKGROUND.len());
+        let (sender, completions) = async_mpsc::channel(DiskQueue::BACKGROUND.len());
         let mut disk = Self {
             inline: None,
             queues: BTreeMap::new(),
@@ -53,16 +53,16 @@ impl JournalDisk {
         };
         let Some(path) = path else {
             let recovered =
-                recover(config, now, &Files::new()).expect("there are no files to reject");
+                recover(config, now, &FileContents::new()).expect("there are no files to reject");
             return Ok((disk, recovered));
         };
         let dir = Arc::new(DataDir::lock(path)?);
-        let journal = dir.directory(Directory::Journal);
+        let journal = dir.directory(DiskDirectory::Journal);
         create_directory(&journal).map_err(directory_error(&journal))?;
         let recovered =
             recover(config, now, &dir.read()?).map_err(|error| dir.recovery_error(error))?;
 
-        for queue in Queue::BACKGROUND {
+        for queue in DiskQueue::BACKGROUND {
             let (jobs, receiver) = mpsc::sync_channel(1);
             let (mut executor, sender) = (Executor::new(dir.clone()), sender.clone());
             disk.threads
@@ -78,19 +78,19 @@ impl JournalDisk {
     }
 
     /// Executes an inline job and returns its completion, or starts a background job.
-    pub(crate) fn submit(&mut self, job: Job) -> Option<Completion> {
+    pub(crate) fn submit(&mut self, job: DiskJob) -> Option<DiskCompletion> {
         let queue = job.queue;
         let Some(jobs) = self.queues.get(&queue) else {
             return self.inline.as_mut().map(|executor| executor.run(job));
         };
-        jobs.try_send(job).err().map(|error| Completion {
+        jobs.try_send(job).err().map(|error| DiskCompletion {
             queue,
             result: Err(format!("disk thread failed: {error}")),
         })
     }
 
     /// Polls for the completion of a background job.
-    pub(crate) fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<Completion> {
+    pub(crate) fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<DiskCompletion> {
         match self.completions.poll_recv(cx) {
             Poll::Ready(Some(completion)) => Poll::Ready(completion),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
@@ -147,10 +147,10 @@ impl DataDir {
         })
     }
 
-    fn directory(&self, directory: Directory) -> PathBuf {
+    fn directory(&self, directory: DiskDirectory) -> PathBuf {
         match directory {
-            Directory::Root => self.path.clone(),
-            Directory::Journal => self.path.join("journal"),
+            DiskDirectory::Root => self.path.clone(),
+            DiskDirectory::Journal => self.path.join("journal"),
         }
     }
 
@@ -158,8 +158,8 @@ impl DataDir {
         self.directory(file.directory()).join(file.to_string())
     }
 
-    pub(super) fn read(&self) -> Result<Files, ServerError> {
-        let journal = self.directory(Directory::Journal);
+    pub(super) fn read(&self) -> Result<FileContents, ServerError> {
+        let journal = self.directory(DiskDirectory::Journal);
         let error = directory_error(&journal);
         let mut names = Vec::new();
         // A dangling symbolic link must not look like a first start.
@@ -194,12 +194,12 @@ impl DataDir {
 
     fn file_error(&self, file: FileId, problem: &dyn std::error::Error) -> ServerError {
         match file.directory() {
-            Directory::Root => ServerError::TermFile {
+            DiskDirectory::Root => ServerError::TermFile {
                 path: self.file(file),
                 problem: problem.to_string(),
             },
-            Directory::Journal => ServerError::Journal {
-                path: self.directory(Directory::Journal),
+            DiskDirectory::Journal => ServerError::Journal {
+                path: self.directory(DiskDirectory::Journal),
                 problem: format!("{file}: {problem}"),
             },
         }
@@ -230,28 +230,28 @@ impl Executor {
         Self { dir, open: None }
     }
 
-    fn run(&mut self, Job { queue, operations }: Job) -> Completion {
+    fn run(&mut self, DiskJob { queue, operations }: DiskJob) -> DiskCompletion {
         let result = operations.iter().try_for_each(|operation| {
             self.execute(operation)
                 .map_err(|error| format!("{}: {error}", self.path(operation).display()))
         });
-        Completion { queue, result }
+        DiskCompletion { queue, result }
     }
 
-    fn execute(&mut self, operation: &Operation) -> io::Result<()> {
+    fn execute(&mut self, operation: &FileOperation) -> io::Result<()> {
         match operation {
-            Operation::Create(file) => {
+            FileOperation::Create(file) => {
                 self.open = Some((*file, File::create(self.path(operation))?));
                 Ok(())
             }
-            Operation::Append(file, data) => self.open(*file)?.write_all(data),
-            Operation::Sync(file) => self.open(*file)?.sync_data(),
-            Operation::SyncDirectory(_) => sys::server::sync_directory(&self.path(operation)),
-            Operation::Rename(_, to) => {
+            FileOperation::Append(file, data) => self.open(*file)?.write_all(data),
+            FileOperation::Sync(file) => self.open(*file)?.sync_data(),
+            FileOperation::SyncDirectory(_) => sys::server::sync_directory(&self.path(operation)),
+            FileOperation::Rename(_, to) => {
                 self.open = None;
                 fs::rename(self.path(operation), self.dir.file(*to))
             }
-            Operation::Remove(file) => {
+            FileOperation::Remove(file) => {
                 self.open = None;
                 if matches!(file, FileId::Discarded(_)) {
                     // Free its space even if another queue still has it open as a segment.
@@ -270,14 +270,14 @@ impl Executor {
         Ok(&mut self.open.insert((id, file)).1)
     }
 
-    fn path(&self, operation: &Operation) -> PathBuf {
+    fn path(&self, operation: &FileOperation) -> PathBuf {
         match operation {
-            Operation::Create(file)
-            | Operation::Append(file, _)
-            | Operation::Sync(file)
-            | Operation::Rename(file, _)
-            | Operation::Remove(file) => self.dir.file(*file),
-            Operation::SyncDirectory(directory) => self.dir.directory(*directory),
+            FileOperation::Create(file)
+            | FileOperation::Append(file, _)
+            | FileOperation::Sync(file)
+            | FileOperation::Rename(file, _)
+            | FileOperation::Remove(file) => self.dir.file(*file),
+            FileOperation::SyncDirectory(directory) => self.dir.directory(*directory),
         }
     }
 }

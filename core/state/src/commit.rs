@@ -22,7 +22,7 @@
 use crate::cluster::ServingState;
 use crate::engine::GrantId;
 use crate::log_rate_limited;
-use crate::metrics::{Counters, Outcome};
+use crate::metrics::{Counters, RequestOutcome};
 use crate::replication::Watermarks;
 use crate::reply::{Subject, is_table_result, request_opcode};
 use crate::socket::SocketId;
@@ -142,7 +142,7 @@ impl GatedReply {
         let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
-        counters.record_outcome(self.opcode, Outcome::Ok);
+        counters.record_outcome(self.opcode, RequestOutcome::Ok);
         delivery
     }
 }

@@ -3,7 +3,7 @@
 use crate::acl::{PasswordCheck, User};
 use crate::cluster::DialError;
 use crate::engine::Garbage;
-use crate::journal::{Completion, Job};
+use crate::journal::{DiskCompletion, DiskJob};
 use crate::raft;
 use crate::secret::Secret;
 pub use crate::socket::SocketId;
@@ -50,7 +50,7 @@ pub enum Input<'a> {
     /// failures that the other side may not know of, such as a timeout.
     Reset(SocketId),
     /// The result of [`Output::Disk`].
-    Disk(Completion),
+    Disk(DiskCompletion),
     /// A message from the Raft log.
     Raft(raft::RaftEvent),
     /// The result of [`Output::CheckPassword`].
@@ -96,7 +96,7 @@ pub enum Output {
         address: String,
     },
     /// Execute file operations. Complete an inline job before polling for more output.
-    Disk(Job),
+    Disk(DiskJob),
     /// Pass a message to the Raft log.
     Raft(raft::RaftRequest),
     /// Pass the socket of a peer, whose handshake is complete, to the Raft log.

@@ -35,16 +35,16 @@ impl Position {
 
 /// The records of one step of the active node. They are written and applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Entry {
+pub struct LogEntry {
     /// The position of this entry.
     pub position: Position,
     /// The encoded records.
     pub payload: Bytes,
 }
 
-impl Entry {
+impl LogEntry {
     pub(crate) fn memory_size(&self) -> usize {
-        size_of::<(Time, Entry)>() + self.payload.len()
+        size_of::<(Time, LogEntry)>() + self.payload.len()
     }
 }
 
@@ -56,7 +56,7 @@ impl Entry {
 pub struct Log {
     /// The position that precedes the first entry of the backlog.
     base: Position,
-    backlog: VecDeque<(Time, Entry)>,
+    backlog: VecDeque<(Time, LogEntry)>,
     /// The last position of each earlier term.
     term_ends: VecDeque<Position>,
     bytes: usize,
@@ -88,7 +88,7 @@ impl Log {
     }
 
     /// Appends the next entry, which the active node created at local time `created`.
-    pub fn append(&mut self, created: Time, entry: Entry) {
+    pub fn append(&mut self, created: Time, entry: LogEntry) {
         debug_assert_eq!(entry.position.index, self.last().index + 1);
         if entry.position.term != self.last().term {
             self.term_ends.push_front(self.last());
@@ -123,7 +123,7 @@ impl Log {
     }
 
     /// Returns the entry at `index` if it is in the backlog.
-    pub(crate) fn entry(&self, index: u64) -> Option<&Entry> {
+    pub(crate) fn entry(&self, index: u64) -> Option<&LogEntry> {
         let offset = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
         self.backlog.get(offset).map(|(_, entry)| entry)
     }
@@ -133,7 +133,7 @@ impl Log {
     pub fn entries_after(
         &self,
         position: Position,
-    ) -> Option<impl Iterator<Item = &(Time, Entry)>> {
+    ) -> Option<impl Iterator<Item = &(Time, LogEntry)>> {
         let skip = usize::try_from(position.index.checked_sub(self.base.index)?).ok()?;
         let own = match skip.checked_sub(1) {
             Some(offset) => self.backlog.get(offset)?.1.position,
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn contains_evicted_history() {
         let mut log = Log::new(position(1, 5), 0);
-        let entry = Entry {
+        let entry = LogEntry {
             position: position(3, 6),
             payload: Bytes::new(),
         };
@@ -172,7 +172,7 @@ mod tests {
     fn resumes_only_from_retained_history() {
         let mut log = Log::new(Position::default(), 2500);
         for index in 1..=4 {
-            let entry = Entry {
+            let entry = LogEntry {
                 position: position(1, index),
                 payload: vec![0; 1000].into(),
             };

@@ -37,7 +37,7 @@ pub struct Counters {
     /// In Raft mode, the number of terms in which this node has known a leader.
     pub raft_leader_changes: u64,
     /// Indexed by opcode, then outcome. The last row is for lines without a valid opcode.
-    requests: [[u64; Outcome::ALL.len()]; OPERATIONS.len() + 1],
+    requests: [[u64; RequestOutcome::ALL.len()]; OPERATIONS.len() + 1],
     errors: [u64; ErrorCode::ALL.len()],
     limits: [u64; Limit::ALL.len()],
 }
@@ -115,7 +115,7 @@ impl Limit {
 
 /// The result of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// The request succeeded.
     Ok,
     /// An acquire was not granted in time.
@@ -130,27 +130,27 @@ pub enum Outcome {
     Error,
 }
 
-impl Outcome {
+impl RequestOutcome {
     /// All outcomes, in declaration order.
-    pub const ALL: [Outcome; 6] = [
-        Outcome::Ok,
-        Outcome::TimedOut,
-        Outcome::Stale,
-        Outcome::NotFound,
-        Outcome::Redirected,
-        Outcome::Error,
+    pub const ALL: [RequestOutcome; 6] = [
+        RequestOutcome::Ok,
+        RequestOutcome::TimedOut,
+        RequestOutcome::Stale,
+        RequestOutcome::NotFound,
+        RequestOutcome::Redirected,
+        RequestOutcome::Error,
     ];
 
     /// Returns the metric label.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
-            Outcome::Ok => "ok",
-            Outcome::TimedOut => "timeout",
-            Outcome::Stale => "stale",
-            Outcome::NotFound => "not_found",
-            Outcome::Redirected => "redirect",
-            Outcome::Error => "error",
+            RequestOutcome::Ok => "ok",
+            RequestOutcome::TimedOut => "timeout",
+            RequestOutcome::Stale => "stale",
+            RequestOutcome::NotFound => "not_found",
+            RequestOutcome::Redirected => "redirect",
+            RequestOutcome::Error => "error",
         }
     }
 }
@@ -174,13 +174,14 @@ const OPERATIONS: [(Opcode, &str); 14] = [
 
 impl Counters {
     /// Returns the nonzero numbers of answered requests, by operation and outcome.
-    pub fn requests(&self) -> impl Iterator<Item = (&'static str, Outcome, u64)> + '_ {
+    pub fn requests(&self) -> impl Iterator<Item = (&'static str, RequestOutcome, u64)> + '_ {
         let rows = OPERATIONS
             .into_iter()
             .map(|(opcode, name)| (opcode as usize, name));
         rows.chain([(OPERATIONS.len(), "unknown")])
             .flat_map(|(row, name)| {
-                Outcome::ALL.map(|outcome| (name, outcome, self.requests[row][outcome as usize]))
+                RequestOutcome::ALL
+                    .map(|outcome| (name, outcome, self.requests[row][outcome as usize]))
             })
             .filter(|&(_, _, count)| count > 0)
     }
@@ -219,27 +220,27 @@ impl Counters {
             | Reply::MemberRow { .. }
             | Reply::GrantEnded { .. }
             | Reply::ActiveChanged { .. } => return,
-            Reply::TimedOut { .. } => Outcome::TimedOut,
+            Reply::TimedOut { .. } => RequestOutcome::TimedOut,
             Reply::Released { ok: false, .. }
             | Reply::Renewed { ok: false, .. }
-            | Reply::Attached { token: None, .. } => Outcome::Stale,
-            Reply::Cancelled { found: false, .. } => Outcome::NotFound,
+            | Reply::Attached { token: None, .. } => RequestOutcome::Stale,
+            Reply::Cancelled { found: false, .. } => RequestOutcome::NotFound,
             Reply::Redirect { .. } => {
                 self.redirects += 1;
-                Outcome::Redirected
+                RequestOutcome::Redirected
             }
             Reply::Error { code, .. } => {
                 if let Some(code) = ErrorCode::parse(code) {
                     self.errors[code as usize] += 1;
                 }
-                Outcome::Error
+                RequestOutcome::Error
             }
-            _ => Outcome::Ok,
+            _ => RequestOutcome::Ok,
         };
         self.record_outcome(request_opcode(reply), outcome);
     }
 
-    pub(crate) fn record_outcome(&mut self, opcode: Option<Opcode>, outcome: Outcome) {
+    pub(crate) fn record_outcome(&mut self, opcode: Option<Opcode>, outcome: RequestOutcome) {
         let row = opcode.map_or(OPERATIONS.len(), |opcode| opcode as usize);
         self.requests[row][outcome as usize] += 1;
     }

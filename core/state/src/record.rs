@@ -19,7 +19,7 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[allow(
     missing_docs,
-    reason = "fields mean the same as in `Grant` and `Waiter`"
+    reason = "fields mean the same as in `Grant` and `QueuedRequest`"
 )]
 pub enum Record {
     /// The first active node chose the hash seed, which determines shards and paging order.
@@ -48,7 +48,7 @@ pub enum Record {
     /// The node ended a grant: it expired, was undeliverable, or was superseded in a merge.
     Expired { key: Key, token: Token },
     /// A request joined the end of a queue.
-    Enqueued(Waiter),
+    Enqueued(QueuedRequest),
     /// A waiter left its queue without a grant.
     Dequeued { key: Key, waiter: WaiterId },
     /// A client retried a request that holds its key.
@@ -104,7 +104,7 @@ impl Record {
     pub fn key(&self) -> Option<&Key> {
         match self {
             Record::Granted(Grant { key, .. })
-            | Record::Enqueued(Waiter { key, .. })
+            | Record::Enqueued(QueuedRequest { key, .. })
             | Record::WaiterGranted { key, .. }
             | Record::Renewed { key, .. }
             | Record::Released { key, .. }
@@ -200,7 +200,7 @@ pub enum EndReason {
 
 /// A request that waits for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Waiter {
+pub struct QueuedRequest {
     /// The key.
     pub key: Key,
     /// Identifies the waiter in later records.

@@ -1,7 +1,7 @@
 //! Owned copies of a node's state, for the admin API.
 
 pub use crate::cluster::NodeView;
-use crate::engine::{Deadlock, Histogram, LockRow, Stats, WaiterRow};
+use crate::engine::{Deadlock, EngineStats, Histogram, LockRow, WaiterRow};
 use crate::metrics::Counters;
 pub use crate::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{GrantState, Mode, Role, Token, ValueRef};
@@ -32,7 +32,7 @@ pub struct Status {
     /// The number of requests waiting for a node to become active.
     pub deferred: u64,
     /// Lock table statistics. A standby reports its replica.
-    pub stats: Stats,
+    pub stats: EngineStats,
     /// Counters since startup.
     pub counters: Counters,
     /// Time from acquire to grant, including immediate grants.

@@ -4,7 +4,7 @@
 use crate::commands::{DeadlockWaitJson, KeyJson, cluster_mode, seconds, text};
 use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
-use fairlock::__internal::state::metrics::Outcome;
+use fairlock::__internal::state::metrics::RequestOutcome;
 use fairlock::__internal::state::record::Owner;
 use fairlock::__internal::state::view::{DeadlockView, LockView, NodeView, Status, WaiterView};
 use serde::Serialize;
@@ -263,7 +263,7 @@ impl Totals {
         let mut requests: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (operation, outcome, count) in node.counters.requests() {
             let outcomes = requests.entry(operation).or_default();
-            outcomes.insert(Outcome::as_str(outcome), count);
+            outcomes.insert(RequestOutcome::as_str(outcome), count);
         }
         let errors = node.counters.errors();
         Totals {

@@ -7,8 +7,8 @@ use fairlock_protocol::{
     ClientId, Key, Millis, Mode, NameRef, Permits, Prefix, Tag, Token, Value, Wait,
 };
 use fairlock_state::engine::{
-    AcquireResult, ClosedBy, ConnectionId, Engine, EngineConfig, GrantId, GrantTerms, Leases,
-    ListCursor, Outcome, Term,
+    AcquireResult, ClosedBy, ConnectionId, Engine, EngineConfig, GrantId, GrantOptions, Leases,
+    ListCursor, Term, WaitOutcome,
 };
 use fairlock_state::record::{self, Record};
 use fairlock_state::time::Time;
@@ -191,7 +191,7 @@ impl Harness {
             0 => input.duration(),
             _ => Millis(0),
         };
-        let terms = GrantTerms {
+        let options = GrantOptions {
             lease,
             min_hold,
             release_after_disconnect: input.optional_duration(),
@@ -208,7 +208,7 @@ impl Harness {
         let reply =
             match self
                 .engine
-                .acquire(now, connection, key.as_ref(), terms.clone(), wait, tag)
+                .acquire(now, connection, key.as_ref(), options.clone(), wait, tag)
             {
                 AcquireResult::Granted(grant) => self.track(connection, grant),
                 AcquireResult::Queued => Reply::Queued,
@@ -218,7 +218,7 @@ impl Harness {
             };
         assert_eq!(
             reply,
-            self.model.acquire(connection, &key, terms, wait, tag)
+            self.model.acquire(connection, &key, options, wait, tag)
         );
     }
 
@@ -382,10 +382,10 @@ impl Harness {
         let mut completions = Vec::new();
         while let Some(done) = self.engine.poll_completion() {
             let reply = match done.outcome {
-                Outcome::Granted(grant) => self.track(done.connection, grant),
-                Outcome::TimedOut => Reply::NotAcquired,
-                Outcome::Rejected(reason) => Reply::Rejected(reason),
-                Outcome::Redirected => panic!("an active engine redirected a request"),
+                WaitOutcome::Granted(grant) => self.track(done.connection, grant),
+                WaitOutcome::TimedOut => Reply::NotAcquired,
+                WaitOutcome::Rejected(reason) => Reply::Rejected(reason),
+                WaitOutcome::Redirected => panic!("an active engine redirected a request"),
             };
             completions.push((done.connection, done.key, done.tag, reply));
         }

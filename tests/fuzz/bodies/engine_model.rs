@@ -1,7 +1,7 @@
 //! A reference model of the lock rules: one list of requests, searched linearly.
 
 use fairlock_protocol::{ClientId, Key, Millis, Mode, Tag, Token, Value, Wait};
-use fairlock_state::engine::{ClosedBy, ConnectionId, EngineConfig, GrantTerms, RejectReason};
+use fairlock_state::engine::{ClosedBy, ConnectionId, EngineConfig, GrantOptions, RejectReason};
 use fairlock_state::record::EndReason;
 use fairlock_state::time::Time;
 use std::collections::BTreeSet;
@@ -135,14 +135,14 @@ impl Model {
         &mut self,
         connection: ConnectionId,
         key: &Key,
-        GrantTerms {
+        GrantOptions {
             lease,
             min_hold,
             release_after_disconnect,
             mode,
             value,
             campaign: _,
-        }: GrantTerms,
+        }: GrantOptions,
         wait: Wait,
         tag: Option<Tag>,
     ) -> Reply {

@@ -3,7 +3,7 @@
 //! The input is a segment, optionally followed by a snapshot.
 
 use fairlock_state::engine::{Engine, EngineConfig};
-use fairlock_state::journal::{FileId, Files, JournalConfig, recover};
+use fairlock_state::journal::{FileContents, FileId, JournalConfig, recover};
 use fairlock_state::time::{Now, Time};
 
 const FILE_MAGIC: &[u8] = b"fairlock journal";
@@ -30,7 +30,7 @@ fn repair_checksum(frame: &mut [u8]) -> Option<()> {
 fn check_files(data: &[u8]) -> Option<usize> {
     let split = (1..data.len()).find(|&offset| data[offset..].starts_with(FILE_MAGIC));
     let (segment, snapshot) = data.split_at(split.unwrap_or(data.len()));
-    let mut files = Files::from([(FileId::Segment(1), segment.to_vec())]);
+    let mut files = FileContents::from([(FileId::Segment(1), segment.to_vec())]);
     if !snapshot.is_empty() {
         files.insert(FileId::Snapshot(1), snapshot.to_vec());
     }

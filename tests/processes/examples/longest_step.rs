@@ -10,9 +10,11 @@
 use fairlock_protocol::{Millis, Role};
 use fairlock_state::acl::{Credential, Permission, User};
 use fairlock_state::cluster::{DialError, Membership};
-use fairlock_state::engine::Stats;
+use fairlock_state::engine::EngineStats;
 use fairlock_state::io::MAX_READ;
-use fairlock_state::journal::{self, Completion, Durability, Files, JournalConfig, Queue};
+use fairlock_state::journal::{
+    self, DiskCompletion, DiskQueue, Durability, FileContents, JournalConfig,
+};
 use fairlock_state::raft::{RaftEvent, RaftRequest};
 use fairlock_state::secret::Secret;
 use fairlock_state::time::{Now, Time};
@@ -63,7 +65,7 @@ impl Server {
                         .extend_from_slice(&data);
                     Input::Sent { socket, len }
                 }
-                Output::Disk(job) if job.queue == Queue::Inline => completed(job.queue),
+                Output::Disk(job) if job.queue == DiskQueue::Inline => completed(job.queue),
                 Output::Close(socket) => Input::Closed(socket),
                 output => {
                     self.pending.push(output);
@@ -102,9 +104,9 @@ impl Server {
     }
 }
 
-fn completed(queue: Queue) -> Input<'static> {
+fn completed(queue: DiskQueue) -> Input<'static> {
     let result = Ok(());
-    Input::Disk(Completion { queue, result })
+    Input::Disk(DiskCompletion { queue, result })
 }
 
 /// Up to two nodes. In Raft mode, node 0 leads and node 1 applies its batches.
@@ -162,7 +164,8 @@ impl World {
             },
             ..JournalConfig::default()
         };
-        let recovered = journal::recover(journal, self.now, &Files::new()).expect("no files");
+        let recovered =
+            journal::recover(journal, self.now, &FileContents::new()).expect("no files");
         let mut entropy = [0; 32];
         fastrand::fill(&mut entropy);
         self.servers[index] = Some(Server {
@@ -193,7 +196,7 @@ impl World {
         self.server(index).step(now, input);
     }
 
-    fn stats(&mut self, index: usize) -> Stats {
+    fn stats(&mut self, index: usize) -> EngineStats {
         self.server(index).node.engine().stats()
     }
 

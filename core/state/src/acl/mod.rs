@@ -23,7 +23,7 @@ const MAX_CHECKS_PER_SOURCE: usize = MAX_CHECKS / 4;
 const MAX_WAITING_PER_SOURCE: usize = MAX_WAITING / 4;
 
 /// A keyed hash of a secret or `user:password`. The time to look one up reveals nothing about them.
-pub(crate) type Fingerprint = [u8; 32];
+pub(crate) type CredentialHash = [u8; 32];
 
 /// A request to verify a password against hashes.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ pub struct PasswordCheck {
 pub(crate) struct Login {
     /// `None` for an unrestricted client without a user.
     pub(crate) user: Option<Arc<User>>,
-    pub(crate) fingerprint: Option<Fingerprint>,
+    pub(crate) fingerprint: Option<CredentialHash>,
 }
 
 /// Why a fingerprint is accepted.
@@ -63,7 +63,7 @@ pub(crate) enum AuthResult {
 
 struct PendingCheck {
     id: u64,
-    fingerprint: Fingerprint,
+    fingerprint: CredentialHash,
     /// The user that the client named. Its hashes precede the decoys.
     user: Option<Arc<User>>,
     /// Whether the users were reloaded after the check started.
@@ -77,7 +77,7 @@ pub(crate) struct Acl {
     requires_auth: bool,
     secrets: Vec<Secret>,
     users: BTreeMap<String, Arc<User>>,
-    accepted: BTreeMap<Fingerprint, Accepted>,
+    accepted: BTreeMap<CredentialHash, Accepted>,
     fingerprint_key: [u8; 32],
     /// The longest list of hashes. Checks are padded with it, so that their duration does not
     /// reveal which names exist.
@@ -155,7 +155,7 @@ impl Acl {
     }
 
     /// Accepts a password that matched `hash`, if the user still has that hash.
-    fn cache(&mut self, fingerprint: Fingerprint, name: &str, hash: Secret) {
+    fn cache(&mut self, fingerprint: CredentialHash, name: &str, hash: Secret) {
         if let Some(user) = self.users.get(name)
             && user.hashes().any(|current| *current == hash)
         {
@@ -165,7 +165,7 @@ impl Acl {
     }
 
     /// Returns `None` if the credentials are wrong, revoked or not yet verified.
-    pub(crate) fn login(&self, fingerprint: &Fingerprint) -> Option<Login> {
+    pub(crate) fn login(&self, fingerprint: &CredentialHash) -> Option<Login> {
         let user = match self.accepted.get(fingerprint)? {
             Accepted::SharedSecret => None,
             Accepted::Password(user) | Accepted::Hash(user, _) => Some(user.clone()),
@@ -274,7 +274,7 @@ impl Acl {
         Some((sockets.collect(), rejected))
     }
 
-    fn fingerprint(&self, auth: &[u8]) -> Fingerprint {
+    fn fingerprint(&self, auth: &[u8]) -> CredentialHash {
         let hasher = Blake2s256::new_with_prefix(self.fingerprint_key);
         hasher.chain_update(auth).finalize().into()
     }

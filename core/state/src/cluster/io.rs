@@ -2,7 +2,7 @@
 
 use super::membership::NodeId;
 use crate::engine::Engine;
-use crate::log::{Entry, Log, Position};
+use crate::log::{Log, LogEntry, Position};
 use crate::secret::Secret;
 use crate::time::Now;
 use bytes::Bytes;
@@ -172,7 +172,7 @@ pub enum ClusterOutput {
     /// the request also probes a failed disk.
     WriteTerm(u32),
     /// Journal an entry that is already in the engine and the log.
-    Append(Entry),
+    Append(LogEntry),
     /// The lock table was replaced, and the log continues from this position.
     SnapshotInstalled(Position),
     /// The [`ServingState`] or the active node has changed.

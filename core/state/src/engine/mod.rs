@@ -48,18 +48,19 @@ pub use deadlocks::{Deadlock, DeadlockWait};
 pub use disconnect_timers::ClosedBy;
 pub use garbage::Garbage;
 pub(crate) use memory::MemoryUsage;
-pub(crate) use observers::{Observer, Observers};
-pub use outcome::{AcquireResult, Completion, EndCause, EndedGrant, Outcome, RejectReason};
+pub(crate) use observers::{Observers, PendingObserve};
+pub use outcome::{AcquireResult, EndCause, EndedGrant, RejectReason, WaitCompletion, WaitOutcome};
 pub use paging::ListCursor;
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
-pub use stats::{Histogram, HolderCounts, Stats};
+pub use stats::{EngineStats, Histogram, HolderCounts};
 pub(crate) use table::MergePosition;
 pub use table::{GrantId, LockRow, LockTable, QueueCursor, WaiterRow};
 pub use tokens::{MAX_TERM, Term, TermError, node_of, term_of};
 pub use top_keys::TopKeysScan;
 
 use crate::record::{
-    self, EndReason, Grant, Owner, Record, RecordError, RequestId, StaleRelease, UserId, Waiter,
+    self, EndReason, Grant, Owner, QueuedRequest, Record, RecordError, RequestId, StaleRelease,
+    UserId,
 };
 use crate::time::Time;
 use bytes::Bytes;
@@ -102,7 +103,7 @@ pub enum Leases {
 
 /// How a grant holds its key. `lease` and `min_hold` count from the grant.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GrantTerms {
+pub struct GrantOptions {
     /// The time until the grant expires, unless it is renewed.
     pub lease: Millis,
     /// The time for which the key stays held even after a release or expiry, or zero.
@@ -117,7 +118,7 @@ pub struct GrantTerms {
     pub campaign: bool,
 }
 
-impl From<Millis> for GrantTerms {
+impl From<Millis> for GrantOptions {
     fn from(lease: Millis) -> Self {
         Self {
             lease,
@@ -148,7 +149,7 @@ struct AcquireAttempt<'a> {
     owner: Arc<Owner>,
     key: KeyRef<'a>,
     hash: u64,
-    terms: GrantTerms,
+    options: GrantOptions,
     wait: Wait,
     tag: Option<Tag>,
 }
@@ -192,9 +193,9 @@ pub struct Engine {
     garbage: Vec<Garbage>,
     paused: bool,
     records: Vec<u8>,
-    completions: VecDeque<Completion>,
+    completions: VecDeque<WaitCompletion>,
     ended_grants: VecDeque<EndedGrant>,
-    counters: Stats,
+    counters: EngineStats,
     wait_times: Histogram,
     hold_times: Histogram,
 }
@@ -221,7 +222,7 @@ impl Engine {
             records: Vec::new(),
             completions: VecDeque::new(),
             ended_grants: VecDeque::new(),
-            counters: Stats::default(),
+            counters: EngineStats::default(),
             wait_times: Histogram::default(),
             hold_times: Histogram::default(),
         }
@@ -240,7 +241,7 @@ impl Engine {
         now: Time,
         connection: ConnectionId,
         key: KeyRef<'_>,
-        terms: impl Into<GrantTerms>,
+        options: impl Into<GrantOptions>,
         wait: Wait,
         tag: Option<Tag>,
     ) -> AcquireResult {
@@ -257,7 +258,7 @@ impl Engine {
             owner,
             key,
             hash: self.table.hash(key),
-            terms: terms.into(),
+            options: options.into(),
             wait,
             tag,
         };
@@ -271,7 +272,7 @@ impl Engine {
         acquire: AcquireAttempt<'_>,
     ) -> Result<AcquireResult, RejectReason> {
         let lock = self.table.find_hashed(acquire.hash, &acquire.key.bytes());
-        let mode = acquire.terms.mode;
+        let mode = acquire.options.mode;
         let id = acquire.owner.request_id(acquire.tag);
         let attempt = acquire.tag.map_or(0, |tag| tag.attempt);
         if let Some(id) = id {
@@ -350,19 +351,19 @@ impl Engine {
             token,
             owner: acquire.owner,
             tag: acquire.tag,
-            lease: acquire.terms.lease,
-            remaining: acquire.terms.lease,
+            lease: acquire.options.lease,
+            remaining: acquire.options.lease,
             age: Millis(0),
-            min_hold: acquire.terms.min_hold,
+            min_hold: acquire.options.min_hold,
             retained: None,
-            mode: acquire.terms.mode,
-            value: acquire.terms.value,
+            mode: acquire.options.mode,
+            value: acquire.options.value,
         };
         let slot = self.add_request(now, acquire.hash, Record::Granted(grant));
         self.request_disconnect_timer(
             acquire.connection,
             slot,
-            acquire.terms.release_after_disconnect,
+            acquire.options.release_after_disconnect,
         );
         self.counters.granted += 1;
         Ok(GrantId { token, slot })
@@ -370,7 +371,7 @@ impl Engine {
 
     fn enqueue(&mut self, now: Time, acquire: AcquireAttempt<'_>) -> Result<(), RejectReason> {
         self.check_memory(acquire.connection)?;
-        let waiter = Waiter {
+        let waiter = QueuedRequest {
             key: acquire.key.to_key(),
             id: self
                 .table
@@ -378,22 +379,22 @@ impl Engine {
                 .ok_or(RejectReason::TokensExhausted)?,
             owner: acquire.owner,
             tag: acquire.tag,
-            lease: acquire.terms.lease,
+            lease: acquire.options.lease,
             remaining: match acquire.wait {
                 Wait::For(wait) => Some(wait),
                 Wait::No | Wait::Forever => None,
             },
             age: Millis(0),
-            min_hold: acquire.terms.min_hold,
-            mode: acquire.terms.mode,
-            value: acquire.terms.value,
+            min_hold: acquire.options.min_hold,
+            mode: acquire.options.mode,
+            value: acquire.options.value,
         };
         let slot = self.add_request(now, acquire.hash, Record::Enqueued(waiter));
-        self.attach_waiter(now, slot, acquire.connection, acquire.terms.campaign);
+        self.attach_waiter(now, slot, acquire.connection, acquire.options.campaign);
         self.request_disconnect_timer(
             acquire.connection,
             slot,
-            acquire.terms.release_after_disconnect,
+            acquire.options.release_after_disconnect,
         );
         Ok(())
     }
@@ -414,8 +415,8 @@ impl Engine {
         slot: Slot,
         attempt: u32,
     ) -> Result<AcquireResult, RejectReason> {
-        let (connection, owner, terms) = (acquire.connection, acquire.owner, acquire.terms);
-        let (lease, release_after_disconnect) = (terms.lease, terms.release_after_disconnect);
+        let (connection, owner, options) = (acquire.connection, acquire.owner, acquire.options);
+        let (lease, release_after_disconnect) = (options.lease, options.release_after_disconnect);
         let key = acquire.key.to_key();
         match self.table.request(slot).state() {
             RequestState::Holding(token) => {
@@ -436,7 +437,7 @@ impl Engine {
             }
             RequestState::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
-                    self.attach_waiter(now, slot, connection, terms.campaign);
+                    self.attach_waiter(now, slot, connection, options.campaign);
                     // Ends the grace period, if the waiter was detached.
                     self.set_timer(now, slot, Time::NEVER);
                 }
@@ -680,7 +681,7 @@ impl Engine {
     }
 
     /// Returns the next reply to a queued acquire. Drain these after every change.
-    pub fn poll_completion(&mut self) -> Option<Completion> {
+    pub fn poll_completion(&mut self) -> Option<WaitCompletion> {
         pop_and_shrink(&mut self.completions)
     }
 
@@ -724,7 +725,7 @@ impl Engine {
 
     /// Removes an observer whose leader has changed. The work is bounded, so the result can be
     /// `None` while [`Observers::has_changes`] is still true.
-    pub(crate) fn pop_outdated_observer(&mut self) -> Option<Observer> {
+    pub(crate) fn pop_outdated_observer(&mut self) -> Option<PendingObserve> {
         self.observers.pop_outdated(&self.table)
     }
 
@@ -860,7 +861,7 @@ impl Engine {
     fn reject(&mut self, now: Time, waiters: Vec<Slot>, reason: RejectReason) {
         // Detach all of them first, so that removing one cannot grant the key to another.
         for &slot in &waiters {
-            self.complete(slot, Outcome::Rejected(reason));
+            self.complete(slot, WaitOutcome::Rejected(reason));
         }
         if reason != RejectReason::ShuttingDown {
             for slot in waiters {
@@ -974,7 +975,7 @@ impl Engine {
             }
             RequestState::Waiting(_) => {
                 self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
-                self.complete(slot, Outcome::TimedOut);
+                self.complete(slot, WaitOutcome::TimedOut);
             }
         }
         self.finish(now, slot, EndedBy::Node);
@@ -1129,9 +1130,9 @@ impl Engine {
             && let Some(connection) = self.connections.of_waiter(slot)
         {
             match self.grant_to_waiter(now, slot) {
-                Ok(grant) => self.reply(connection, slot, Outcome::Granted(grant)),
+                Ok(grant) => self.reply(connection, slot, WaitOutcome::Granted(grant)),
                 Err(reason) => {
-                    self.reply(connection, slot, Outcome::Rejected(reason));
+                    self.reply(connection, slot, WaitOutcome::Rejected(reason));
                     self.remove_request(now, slot, EndedBy::Node);
                 }
             }
@@ -1222,19 +1223,19 @@ impl Engine {
     }
 
     /// Replies to a waiter if it has an open connection, and detaches it.
-    fn complete(&mut self, slot: Slot, outcome: Outcome) {
+    fn complete(&mut self, slot: Slot, outcome: WaitOutcome) {
         if let Some(connection) = self.connections.of_waiter(slot) {
             self.reply(connection, slot, outcome);
         }
         self.connections.detach(slot);
     }
 
-    fn reply(&mut self, connection: ConnectionId, slot: Slot, outcome: Outcome) {
-        self.completions.push_back(Completion {
+    fn reply(&mut self, connection: ConnectionId, slot: Slot, outcome: WaitOutcome) {
+        self.completions.push_back(WaitCompletion {
             connection,
             key: self.table.key(slot).clone(),
             tag: self.table.request(slot).tag(),
-            position: (outcome == Outcome::TimedOut)
+            position: (outcome == WaitOutcome::TimedOut)
                 .then(|| self.table.position(slot))
                 .flatten(),
             outcome,
@@ -1368,8 +1369,8 @@ impl Engine {
             return;
         }
         for completion in &mut self.completions {
-            if let Outcome::Granted(_) = completion.outcome {
-                completion.outcome = Outcome::Redirected;
+            if let WaitOutcome::Granted(_) = completion.outcome {
+                completion.outcome = WaitOutcome::Redirected;
             }
         }
         self.redirects.push(self.connections.take_waiters());
@@ -1720,8 +1721,8 @@ impl Engine {
     }
 
     /// Returns the gauges and counters.
-    pub fn stats(&self) -> Stats {
-        Stats {
+    pub fn stats(&self) -> EngineStats {
+        EngineStats {
             held: self.table.held() as u64,
             holders: self.table.holder_counts(),
             observers: self.observers.len() as u64,

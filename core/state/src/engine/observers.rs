@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 /// A pending observe request.
-pub(crate) struct Observer {
+pub(crate) struct PendingObserve {
     pub(crate) connection: ConnectionId,
     pub(crate) user: Option<UserId>,
     pub(crate) key: Key,
@@ -27,7 +27,7 @@ type ObserverKey = (Option<Token>, ConnectionId, u64);
 /// The observers of this node.
 #[derive(Default)]
 pub(crate) struct Observers {
-    by_connection: BTreeMap<ConnectionId, BTreeMap<(Key, u64), Observer>>,
+    by_connection: BTreeMap<ConnectionId, BTreeMap<(Key, u64), PendingObserve>>,
     by_key: BTreeMap<Key, BTreeSet<ObserverKey>>,
     /// Observed keys whose leader may have changed.
     changed: KeyQueue,
@@ -53,7 +53,7 @@ impl Observers {
     }
 
     /// Adds an observer that knows the current leader. Remove its earlier attempt first.
-    pub(crate) fn insert(&mut self, observer: Observer) {
+    pub(crate) fn insert(&mut self, observer: PendingObserve) {
         let (connection, number) = (observer.connection, observer.tag.number);
         self.memory
             .add(observer.user, observer_bytes(&observer.key));
@@ -70,7 +70,7 @@ impl Observers {
         connection: ConnectionId,
         key: KeyRef<'_>,
         number: u64,
-    ) -> Option<Observer> {
+    ) -> Option<PendingObserve> {
         let observers = self.by_connection.get_mut(&connection)?;
         let observer = observers.remove(&(key.to_key(), number))?;
         if observers.is_empty() {
@@ -102,11 +102,11 @@ impl Observers {
     }
 
     /// Removes and returns an arbitrary observer.
-    pub(crate) fn pop(&mut self) -> Option<Observer> {
+    pub(crate) fn pop(&mut self) -> Option<PendingObserve> {
         self.pop_of(*self.by_connection.keys().next()?)
     }
 
-    fn pop_of(&mut self, connection: ConnectionId) -> Option<Observer> {
+    fn pop_of(&mut self, connection: ConnectionId) -> Option<PendingObserve> {
         let (key, number) = self.next_of(connection, None)?;
         self.remove(connection, key.as_ref(), number)
     }
@@ -136,7 +136,7 @@ impl Observers {
 
     /// Examines one changed key, and removes an observer that does not know its leader.
     /// `None` applies only to that key, so call again while there are changes.
-    pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<Observer> {
+    pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<PendingObserve> {
         let key = self.changed.pop().or_else(|| self.pop_unchecked())?;
         let entries = self.by_key.get(&key)?;
         let leader = table.leader(key.as_ref()).map(|leader| leader.token);

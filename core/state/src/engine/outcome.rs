@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub enum AcquireResult {
     /// The request holds the key (reply `A`).
     Granted(GrantId),
-    /// The request is waiting. A [`Completion`] follows.
+    /// The request is waiting. A [`WaitCompletion`] follows.
     Queued,
     /// The key is not available, and the request does not wait (reply `T`).
     WouldBlock,
@@ -23,7 +23,7 @@ pub enum AcquireResult {
 
 /// The reply to a queued acquire.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Completion {
+pub struct WaitCompletion {
     /// The connection of the latest attempt.
     pub connection: ConnectionId,
     /// The requested key.
@@ -31,14 +31,14 @@ pub struct Completion {
     /// The tag of the latest attempt.
     pub tag: Option<Tag>,
     /// The result.
-    pub outcome: Outcome,
-    /// For [`Outcome::TimedOut`], the last position in the queue, if it was near either end.
+    pub outcome: WaitOutcome,
+    /// For [`WaitOutcome::TimedOut`], the last position in the queue, if it was near either end.
     pub position: Option<u32>,
 }
 
 /// The result of a queued acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum WaitOutcome {
     /// The request holds the key (reply `A`).
     Granted(GrantId),
     /// The wait elapsed (reply `T`).

@@ -6,7 +6,7 @@
 
 use super::collections::Slot;
 use super::connections::FormerWaiters;
-use super::{Completion, Garbage, LockTable, Outcome};
+use super::{Garbage, LockTable, WaitCompletion, WaitOutcome};
 use crate::record::Record;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ struct PendingRedirects {
 }
 
 impl PendingRedirects {
-    fn redirect(&mut self, current: &LockTable, slot: Slot) -> Option<Completion> {
+    fn redirect(&mut self, current: &LockTable, slot: Slot) -> Option<WaitCompletion> {
         let table = self.table.as_deref().unwrap_or(current);
-        Some(Completion {
+        Some(WaitCompletion {
             connection: self.waiters.remove(slot)?,
             key: table.key(slot).clone(),
             tag: table.request(slot).tag(),
-            outcome: Outcome::Redirected,
+            outcome: WaitOutcome::Redirected,
             position: None,
         })
     }
@@ -52,7 +52,7 @@ impl Redirects {
         &mut self,
         current: &LockTable,
         garbage: &mut Vec<Garbage>,
-    ) -> Option<Completion> {
+    ) -> Option<WaitCompletion> {
         loop {
             let demotion = self.demotions.front_mut()?;
             if let Some(slot) = demotion.waiters.first() {
@@ -67,7 +67,7 @@ impl Redirects {
         &mut self,
         current: &LockTable,
         record: &Record,
-        completions: &mut VecDeque<Completion>,
+        completions: &mut VecDeque<WaitCompletion>,
     ) {
         for demotion in &mut self.demotions {
             if demotion.table.is_none()

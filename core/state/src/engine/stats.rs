@@ -30,7 +30,7 @@ impl HolderCounts {
 
 /// The engine's gauges and counters. Counters exclude changes replicated from other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stats {
+pub struct EngineStats {
     /// Keys that are held.
     pub held: u64,
     /// Grants that hold a key.

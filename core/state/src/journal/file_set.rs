@@ -1,9 +1,9 @@
 //! Tracks which journal files exist, which need an fsync and which can be removed.
 
-use super::io::{Directory, FileId, Operation};
+use super::io::{DiskDirectory, FileId, FileOperation};
 use std::collections::BTreeSet;
 
-const SYNC_DIRECTORY: Operation = Operation::SyncDirectory(Directory::Journal);
+const SYNC_DIRECTORY: FileOperation = FileOperation::SyncDirectory(DiskDirectory::Journal);
 
 #[derive(Debug, Default)]
 pub(super) struct FileSet {
@@ -53,22 +53,28 @@ impl FileSet {
     }
 
     /// Returns the operations that fsync the newest segment and the files that it continues.
-    pub(super) fn sync(&mut self) -> Vec<Operation> {
+    pub(super) fn sync(&mut self) -> Vec<FileOperation> {
         if self.unsynced.is_empty() {
-            return vec![Operation::Sync(FileId::Segment(self.number))];
+            return vec![FileOperation::Sync(FileId::Segment(self.number))];
         }
         let files = std::mem::take(&mut self.unsynced).into_iter();
-        files.map(Operation::Sync).chain([SYNC_DIRECTORY]).collect()
+        files
+            .map(FileOperation::Sync)
+            .chain([SYNC_DIRECTORY])
+            .collect()
     }
 
     /// Returns the operation that invalidates all files at once. Unlike creating a marker, renaming
     /// a segment needs no free space.
-    pub(super) fn discard(&self) -> Option<Operation> {
+    pub(super) fn discard(&self) -> Option<FileOperation> {
         let segment = self
             .live
             .iter()
             .rfind(|file| matches!(file, FileId::Segment(_)))?;
-        Some(Operation::Rename(*segment, FileId::Discarded(self.number)))
+        Some(FileOperation::Rename(
+            *segment,
+            FileId::Discarded(self.number),
+        ))
     }
 
     pub(super) fn discarded(&mut self) {
@@ -88,14 +94,14 @@ impl FileSet {
     }
 
     /// Returns the obsolete files and the operations that remove them.
-    pub(super) fn cleanup(&self) -> (Vec<FileId>, Vec<Operation>) {
+    pub(super) fn cleanup(&self) -> (Vec<FileId>, Vec<FileOperation>) {
         // Power loss must not leave a snapshot without its segment, or a discarded file without its
         // marker. `FileId` sorts in a safe order, and the directory fsyncs enforce it.
         let files: Vec<_> = self.obsolete.iter().copied().collect();
         let mut operations = Vec::new();
         for kind in files.chunk_by(|a, b| std::mem::discriminant(a) == std::mem::discriminant(b)) {
             operations.push(SYNC_DIRECTORY);
-            operations.extend(kind.iter().copied().map(Operation::Remove));
+            operations.extend(kind.iter().copied().map(FileOperation::Remove));
         }
         (files, operations)
     }

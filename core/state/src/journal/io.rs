@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The contents of a data directory.
-pub type Files = BTreeMap<FileId, Vec<u8>>;
+pub type FileContents = BTreeMap<FileId, Vec<u8>>;
 
 /// A directory that contains files of this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Directory {
+pub enum DiskDirectory {
     /// The data directory.
     Root,
     /// Its subdirectory `journal`.
     Journal,
 }
 
-/// Identifies a file. `Display` gives its name within its [`Directory`].
+/// Identifies a file. `Display` gives its name within its [`DiskDirectory`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FileId {
     /// The term file.
@@ -33,7 +33,7 @@ pub enum FileId {
 }
 
 impl FileId {
-    /// Parses the name of a file in [`Directory::Journal`].
+    /// Parses the name of a file in [`DiskDirectory::Journal`].
     pub fn parse(name: &str) -> Option<Self> {
         let number = name.get(..10)?.parse().ok()?;
         [
@@ -48,9 +48,9 @@ impl FileId {
     }
 
     /// Returns the directory that contains the file.
-    pub fn directory(self) -> Directory {
+    pub fn directory(self) -> DiskDirectory {
         self.number()
-            .map_or(Directory::Root, |_| Directory::Journal)
+            .map_or(DiskDirectory::Root, |_| DiskDirectory::Journal)
     }
 
     pub(super) fn number(self) -> Option<u64> {
@@ -79,7 +79,7 @@ impl fmt::Display for FileId {
 
 /// A file system operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub enum FileOperation {
     /// Creates a file, or truncates it if it exists.
     Create(FileId),
     /// Appends to an existing file.
@@ -87,7 +87,7 @@ pub enum Operation {
     /// Fsyncs a file's contents.
     Sync(FileId),
     /// Fsyncs a directory, so that its entries survive power loss.
-    SyncDirectory(Directory),
+    SyncDirectory(DiskDirectory),
     /// Renames the first file to the second, atomically.
     Rename(FileId, FileId),
     /// Removes a file if it exists.
@@ -96,7 +96,7 @@ pub enum Operation {
 
 /// Where a job runs. Queues must not block each other. Each has at most one job in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Queue {
+pub enum DiskQueue {
     /// Segment writes. The driver completes these before it calls the node again.
     Inline,
     /// Writes of the term file.
@@ -107,25 +107,25 @@ pub enum Queue {
     Snapshot,
 }
 
-impl Queue {
+impl DiskQueue {
     /// The queues whose jobs run concurrently with the node.
     pub const BACKGROUND: [Self; 3] = [Self::Term, Self::Sync, Self::Snapshot];
 }
 
-/// A sequence of operations. The driver answers each job with one [`Completion`].
+/// A sequence of operations. The driver answers each job with one [`DiskCompletion`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Job {
+pub struct DiskJob {
     /// Where to run the operations.
-    pub queue: Queue,
+    pub queue: DiskQueue,
     /// The operations, to be executed in order until one fails.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<FileOperation>,
 }
 
-/// The result of a [`Job`].
+/// The result of a [`DiskJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Completion {
+pub struct DiskCompletion {
     /// The job's queue.
-    pub queue: Queue,
+    pub queue: DiskQueue,
     /// The error message of the operation that failed, if any.
     pub result: Result<(), String>,
 }

@@ -1,7 +1,7 @@
 //! A simulated data directory for crash tests.
 
 use super::format::SECTOR_BYTES;
-use super::io::{Completion, FileId, Files, Job, Operation, Queue};
+use super::io::{DiskCompletion, DiskJob, DiskQueue, FileContents, FileId, FileOperation};
 use fastrand::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -79,13 +79,13 @@ pub struct MemoryDisk {
     names: Names,
     synced_names: Names,
     unsynced_links: Vec<Link>,
-    jobs: BTreeMap<Queue, VecDeque<Operation>>,
+    jobs: BTreeMap<DiskQueue, VecDeque<FileOperation>>,
     fault: Option<Fault>,
 }
 
 impl MemoryDisk {
     /// Returns the files as a starting process would read them.
-    pub fn files(&self) -> Files {
+    pub fn files(&self) -> FileContents {
         let names = self.names.iter();
         names
             .map(|(name, inode)| (*name, self.inodes[inode].data.clone()))
@@ -102,19 +102,19 @@ impl MemoryDisk {
     /// # Panics
     ///
     /// Panics if the queue already has a job.
-    pub fn submit(&mut self, Job { queue, operations }: Job) -> Option<Completion> {
+    pub fn submit(&mut self, DiskJob { queue, operations }: DiskJob) -> Option<DiskCompletion> {
         let previous = self.jobs.insert(queue, operations.into());
         assert!(previous.is_none(), "{queue:?} already has a job");
-        self.finish(Queue::Inline)
+        self.finish(DiskQueue::Inline)
     }
 
     /// Returns whether the queue has a job.
-    pub fn is_busy(&self, queue: Queue) -> bool {
+    pub fn is_busy(&self, queue: DiskQueue) -> bool {
         self.jobs.contains_key(&queue)
     }
 
     /// Executes one operation of the queue's job, and returns the completion if that ends the job.
-    pub fn step(&mut self, queue: Queue) -> Option<Completion> {
+    pub fn step(&mut self, queue: DiskQueue) -> Option<DiskCompletion> {
         let mut operations = self.jobs.remove(&queue)?;
         let result = operations
             .pop_front()
@@ -124,11 +124,11 @@ impl MemoryDisk {
             return None;
         }
         let result = result.map_err(str::to_owned);
-        Some(Completion { queue, result })
+        Some(DiskCompletion { queue, result })
     }
 
     /// Executes the rest of the queue's job, if it has one.
-    pub fn finish(&mut self, queue: Queue) -> Option<Completion> {
+    pub fn finish(&mut self, queue: DiskQueue) -> Option<DiskCompletion> {
         let remaining = self.jobs.get(&queue)?.len();
         (0..=remaining).find_map(|_| self.step(queue))
     }
@@ -139,10 +139,10 @@ impl MemoryDisk {
     }
 
     /// Simulates SIGKILL at a random point of `job`, possibly in the middle of a write.
-    pub fn kill_during(&mut self, Job { mut operations, .. }: Job, seed: u64) {
+    pub fn kill_during(&mut self, DiskJob { mut operations, .. }: DiskJob, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         operations.truncate(rng.usize(..=operations.len()));
-        if let Some(Operation::Append(_, data)) = operations.last_mut() {
+        if let Some(FileOperation::Append(_, data)) = operations.last_mut() {
             data.truncate(rng.usize(..=data.len()));
         }
         let _ = operations
@@ -164,30 +164,32 @@ impl MemoryDisk {
         }
     }
 
-    fn execute(&mut self, operation: Operation) -> Result<(), &'static str> {
+    fn execute(&mut self, operation: FileOperation) -> Result<(), &'static str> {
         match (operation, self.fault) {
             (_, Some(Fault::ReadOnly)) => return Err("read-only file system"),
-            (Operation::Sync(_) | Operation::SyncDirectory(_), Some(Fault::SyncFails)) => {
+            (FileOperation::Sync(_) | FileOperation::SyncDirectory(_), Some(Fault::SyncFails)) => {
                 return Err("input/output error");
             }
-            (Operation::Append(file, data), Some(Fault::Full)) => {
+            (FileOperation::Append(file, data), Some(Fault::Full)) => {
                 self.inode(file)?.data.extend(&data[..data.len() / 2]);
                 return Err("no space left on device");
             }
-            (Operation::Append(file, data), _) => {
+            (FileOperation::Append(file, data), _) => {
                 let inode = self.inode(file)?;
                 inode.data.extend(data);
                 inode.write_ends.push(inode.data.len());
             }
-            (Operation::Create(file), _) => {
+            (FileOperation::Create(file), _) => {
                 self.next_inode += 1;
                 self.inodes.insert(self.next_inode, Inode::default());
                 self.link(file, Some(self.next_inode), None);
             }
-            (Operation::Rename(from, to), _) => self.link(to, Some(self.lookup(from)?), Some(from)),
-            (Operation::Remove(file), _) => self.link(file, None, None),
-            (Operation::Sync(file), _) => self.inode(file)?.sync(),
-            (Operation::SyncDirectory(directory), _) => {
+            (FileOperation::Rename(from, to), _) => {
+                self.link(to, Some(self.lookup(from)?), Some(from))
+            }
+            (FileOperation::Remove(file), _) => self.link(file, None, None),
+            (FileOperation::Sync(file), _) => self.inode(file)?.sync(),
+            (FileOperation::SyncDirectory(directory), _) => {
                 let in_directory = |link: &mut Link| link.name.directory() == directory;
                 for link in self.unsynced_links.extract_if(.., in_directory) {
                     link.apply(&mut self.synced_names);

@@ -1,7 +1,7 @@
 //! The journal, which stores the log and the term in the data directory.
 //!
 //! [`recover`] rebuilds the lock table from the contents of the files and returns a [`Journal`].
-//! The journal turns log entries into [`Job`]s for the driver, and reports which entries have been
+//! The journal turns log entries into [`DiskJob`]s for the driver, and reports which entries have been
 //! written and fsynced. [`format`](mod@format) describes the files. The guarantees are in the
 //! Durability section of `docs/semantics.md`.
 
@@ -18,7 +18,9 @@ mod tests;
 mod writer;
 
 pub use config::{Durability, JournalConfig};
-pub use io::{Completion, Directory, FileId, Files, Job, Operation, Queue};
+pub use io::{
+    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
+};
 #[cfg(any(test, feature = "test-util"))]
 pub use memory::{Fault, MemoryDisk};
 pub use recovery::{Recovered, RecoveryError, holds_no_state, recover};

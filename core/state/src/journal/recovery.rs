@@ -3,7 +3,7 @@
 use super::config::JournalConfig;
 use super::file_set::FileSet;
 use super::format::{FormatError, JournalFrame, Reader, decode_frame, decode_term};
-use super::io::{FileId, Files};
+use super::io::{FileContents, FileId};
 use super::writer::Journal;
 use crate::engine::{LockTable, SnapshotCursor, SnapshotLoader};
 use crate::log::Position;
@@ -41,7 +41,11 @@ fn error_in(file: FileId) -> impl Fn(FormatError) -> RecoveryError {
 /// # Errors
 ///
 /// Fails if a file is corrupt, has another format version or belongs to another node.
-pub fn recover(config: JournalConfig, now: Now, files: &Files) -> Result<Recovered, RecoveryError> {
+pub fn recover(
+    config: JournalConfig,
+    now: Now,
+    files: &FileContents,
+) -> Result<Recovered, RecoveryError> {
     let term = files.get(&FileId::Term).map(|bytes| decode_term(bytes));
     let term = term.transpose().map_err(error_in(FileId::Term))?;
     let source = RecoveryInput {
@@ -61,7 +65,7 @@ pub fn recover(config: JournalConfig, now: Now, files: &Files) -> Result<Recover
 }
 
 /// Returns whether `files` belong to `node`, and contain neither a term nor any log entry.
-pub fn holds_no_state(node: Option<&str>, files: &Files) -> bool {
+pub fn holds_no_state(node: Option<&str>, files: &FileContents) -> bool {
     // The term file has no journal header.
     files.values().all(|bytes| {
         let mut reader = Reader::new(bytes);
@@ -73,7 +77,7 @@ pub fn holds_no_state(node: Option<&str>, files: &Files) -> bool {
 /// The input of recovery.
 #[derive(Clone, Copy)]
 struct RecoveryInput<'a> {
-    files: &'a Files,
+    files: &'a FileContents,
     node: Option<&'a str>,
     now: Now,
 }

@@ -1,7 +1,7 @@
 //! Writes the term file, which keeps fencing tokens increasing across restarts.
 
 use super::format::encode_term;
-use super::io::{Directory, FileId, Operation};
+use super::io::{DiskDirectory, FileId, FileOperation};
 use std::collections::VecDeque;
 
 /// While the disk is stalled, further requests fail at once.
@@ -32,18 +32,18 @@ impl TermWriter {
         self.queued.push(term);
     }
 
-    pub(super) fn poll_write(&mut self) -> Option<Vec<Operation>> {
+    pub(super) fn poll_write(&mut self) -> Option<Vec<FileOperation>> {
         if self.queued.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
         // One write of the highest term satisfies all queued requests.
         self.in_flight.append(&mut self.queued);
         Some(vec![
-            Operation::Create(FileId::TempTerm),
-            Operation::Append(FileId::TempTerm, encode_term(self.highest)),
-            Operation::Sync(FileId::TempTerm),
-            Operation::Rename(FileId::TempTerm, FileId::Term),
-            Operation::SyncDirectory(Directory::Root),
+            FileOperation::Create(FileId::TempTerm),
+            FileOperation::Append(FileId::TempTerm, encode_term(self.highest)),
+            FileOperation::Sync(FileId::TempTerm),
+            FileOperation::Rename(FileId::TempTerm, FileId::Term),
+            FileOperation::SyncDirectory(DiskDirectory::Root),
         ])
     }
 

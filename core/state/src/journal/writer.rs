@@ -8,10 +8,10 @@
 use super::config::{Durability, JournalConfig};
 use super::file_set::FileSet;
 use super::format::{JournalFrame, encode_header};
-use super::io::{Completion, Directory, FileId, Job, Operation, Queue};
+use super::io::{DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileId, FileOperation};
 use super::term::TermWriter;
 use crate::engine::{LockTable, SnapshotCursor};
-use crate::log::{Entry, Position};
+use crate::log::{LogEntry, Position};
 use crate::time::{Now, Time};
 use fairlock_protocol::Millis;
 use std::collections::BTreeMap;
@@ -127,7 +127,7 @@ pub struct Journal {
     config: JournalConfig,
     term: TermWriter,
     files: FileSet,
-    in_flight: BTreeMap<Queue, InFlight>,
+    in_flight: BTreeMap<DiskQueue, InFlight>,
 
     base: Base,
     segment: Option<OpenSegment>,
@@ -180,11 +180,11 @@ impl Journal {
     }
 
     /// Buffers the next entry, which has been applied to the table.
-    pub fn append(&mut self, now: Now, entry: &Entry) {
+    pub fn append(&mut self, now: Now, entry: &LogEntry) {
         debug_assert_eq!(entry.position.index, self.last.index + 1);
         self.last = entry.position;
         // A segment that is being created already names `flushed` as its base.
-        let inline = self.in_flight.get(&Queue::Inline);
+        let inline = self.in_flight.get(&DiskQueue::Inline);
         let creating = inline.is_some_and(|job| matches!(job.task, JobPurpose::CreateSegment));
         if self.base == Base::Missing && self.segment.is_none() && !creating {
             // The next snapshot will include it.
@@ -302,16 +302,16 @@ impl Journal {
     }
 
     /// Runs the timers and returns the next job. `table` must be at the last appended entry.
-    pub fn poll_job(&mut self, now: Now, table: &LockTable) -> Option<Job> {
+    pub fn poll_job(&mut self, now: Now, table: &LockTable) -> Option<DiskJob> {
         self.run_timers(now.time);
         self.assert_invariants();
         if let Some(operations) = self.term.poll_write() {
-            return Some(Job {
-                queue: Queue::Term,
+            return Some(DiskJob {
+                queue: DiskQueue::Term,
                 operations,
             });
         }
-        if self.is_busy(Queue::Inline) {
+        if self.is_busy(DiskQueue::Inline) {
             return None;
         }
         // Writes come first, so that an fsync covers every entry that a snapshot chunk reflects.
@@ -321,8 +321,8 @@ impl Journal {
     }
 
     /// Handles the result of a job.
-    pub fn complete(&mut self, now: Now, Completion { queue, result }: Completion) {
-        if queue == Queue::Term {
+    pub fn complete(&mut self, now: Now, DiskCompletion { queue, result }: DiskCompletion) {
+        if queue == DiskQueue::Term {
             self.term.complete(&result);
         } else if let Some(InFlight { task, .. }) = self.in_flight.remove(&queue) {
             match result {
@@ -342,11 +342,16 @@ impl Journal {
         debug_assert!(self.segment.is_some() || self.base != Base::Written);
     }
 
-    fn is_busy(&self, queue: Queue) -> bool {
+    fn is_busy(&self, queue: DiskQueue) -> bool {
         self.in_flight.contains_key(&queue)
     }
 
-    fn start(&mut self, queue: Queue, task: JobPurpose, operations: Vec<Operation>) -> Option<Job> {
+    fn start(
+        &mut self,
+        queue: DiskQueue,
+        task: JobPurpose,
+        operations: Vec<FileOperation>,
+    ) -> Option<DiskJob> {
         self.in_flight.insert(
             queue,
             InFlight {
@@ -354,35 +359,35 @@ impl Journal {
                 deadline: None,
             },
         );
-        Some(Job { queue, operations })
+        Some(DiskJob { queue, operations })
     }
 
     fn header(&self) -> Vec<u8> {
         encode_header(self.config.node.as_deref(), self.flushed)
     }
 
-    fn poll_inline(&mut self, table: &LockTable) -> Option<Job> {
+    fn poll_inline(&mut self, table: &LockTable) -> Option<DiskJob> {
         if self.must_discard() || self.can_reclaim(table) {
             let operations = self.files.discard().into_iter().collect();
-            return self.start(Queue::Inline, JobPurpose::Discard, operations);
+            return self.start(DiskQueue::Inline, JobPurpose::Discard, operations);
         }
         // The header names `flushed` as the base, so the buffered entries go to the new segment.
         if self.needs_segment() {
             let file = FileId::Segment(self.files.number() + 1);
             let operations = vec![
-                Operation::Create(file),
-                Operation::Append(file, self.header()),
+                FileOperation::Create(file),
+                FileOperation::Append(file, self.header()),
             ];
-            return self.start(Queue::Inline, JobPurpose::CreateSegment, operations);
+            return self.start(DiskQueue::Inline, JobPurpose::CreateSegment, operations);
         }
         if self.buffer.is_empty() {
             return None;
         }
         self.segment.as_mut()?.bytes += self.buffer.len() as u64;
         let file = FileId::Segment(self.files.number());
-        let append = Operation::Append(file, std::mem::take(&mut self.buffer));
+        let append = FileOperation::Append(file, std::mem::take(&mut self.buffer));
         self.start(
-            Queue::Inline,
+            DiskQueue::Inline,
             JobPurpose::Append { last: self.last },
             vec![append],
         )
@@ -391,7 +396,7 @@ impl Journal {
     fn needs_segment(&self) -> bool {
         // A job on the snapshot queue is completed with the current file number, which a new
         // segment would change.
-        if self.health == JournalHealth::Disabled || self.is_busy(Queue::Snapshot) {
+        if self.health == JournalHealth::Disabled || self.is_busy(DiskQueue::Snapshot) {
             return false;
         }
         // Removing old files first keeps repeated failures from filling the disk.
@@ -399,7 +404,7 @@ impl Journal {
         match &self.segment {
             // At startup and after a replacement, replies wait for the segment. After a failure
             // they do not, and a retry would only queue behind a stalled fsync.
-            None => self.is_healthy() || (ready && !self.is_busy(Queue::Sync)),
+            None => self.is_healthy() || (ready && !self.is_busy(DiskQueue::Sync)),
             Some(segment) => {
                 // A large table would otherwise be rewritten for a small amount of log.
                 let limit = self.config.compaction_bytes.max(segment.snapshot_bytes);
@@ -409,8 +414,8 @@ impl Journal {
     }
 
     /// Only this queue fsyncs segments, because the kernel may report a write-back error only once.
-    fn poll_sync(&mut self) -> Option<Job> {
-        if self.is_busy(Queue::Sync) {
+    fn poll_sync(&mut self) -> Option<DiskJob> {
+        if self.is_busy(DiskQueue::Sync) {
             return None;
         }
         let (segment, index) = (self.segment.as_mut()?, self.flushed.index);
@@ -422,27 +427,27 @@ impl Journal {
             return None;
         }
         let operations = self.files.sync();
-        self.start(Queue::Sync, JobPurpose::Sync { index }, operations)
+        self.start(DiskQueue::Sync, JobPurpose::Sync { index }, operations)
     }
 
-    fn poll_snapshot(&mut self, now: Now, table: &LockTable) -> Option<Job> {
+    fn poll_snapshot(&mut self, now: Now, table: &LockTable) -> Option<DiskJob> {
         // New entries depend on such a snapshot, so it precedes cleanup and continues during a
         // shutdown. A compaction is not worth waiting for.
         let replacing = self.is_healthy() && self.base != Base::Durable;
-        if self.is_busy(Queue::Snapshot) || (self.closing && !replacing) {
+        if self.is_busy(DiskQueue::Snapshot) || (self.closing && !replacing) {
             return None;
         }
         let cleanup_failed = matches!(self.retry, Some(RetryDelay::Cleanup(_)));
         if self.files.has_obsolete() && !cleanup_failed && !replacing {
             let (files, operations) = self.files.cleanup();
-            return self.start(Queue::Snapshot, JobPurpose::Cleanup(files), operations);
+            return self.start(DiskQueue::Snapshot, JobPurpose::Cleanup(files), operations);
         }
         let file = FileId::TempSnapshot(self.files.number());
         let segment = self.segment.as_mut()?;
         match &mut segment.snapshot {
             SnapshotProgress::Writing { cursor, header } => {
                 let chunk = cursor.next_chunk(table, now.time, self.config.chunk_bytes)?;
-                let create = header.is_some().then_some(Operation::Create(file));
+                let create = header.is_some().then_some(FileOperation::Create(file));
                 let mut data = header.take().unwrap_or_default();
                 JournalFrame::Chunk {
                     index: self.last.index,
@@ -453,16 +458,18 @@ impl Journal {
                 let task = JobPurpose::WriteChunk {
                     last: cursor.is_done(),
                 };
-                let operations = create.into_iter().chain([Operation::Append(file, data)]);
-                self.start(Queue::Snapshot, task, operations.collect())
+                let operations = create
+                    .into_iter()
+                    .chain([FileOperation::Append(file, data)]);
+                self.start(DiskQueue::Snapshot, task, operations.collect())
             }
             SnapshotProgress::NeedsRename => {
                 let operations = vec![
-                    Operation::Sync(file),
-                    Operation::Rename(file, FileId::Snapshot(self.files.number())),
-                    Operation::SyncDirectory(Directory::Journal),
+                    FileOperation::Sync(file),
+                    FileOperation::Rename(file, FileId::Snapshot(self.files.number())),
+                    FileOperation::SyncDirectory(DiskDirectory::Journal),
                 ];
-                self.start(Queue::Snapshot, JobPurpose::RenameSnapshot, operations)
+                self.start(DiskQueue::Snapshot, JobPurpose::RenameSnapshot, operations)
             }
             SnapshotProgress::Idle | SnapshotProgress::NeedsSync | SnapshotProgress::Syncing => {
                 None
@@ -589,8 +596,8 @@ impl Journal {
         let needs_fsync = self.closing || self.config.durability == Durability::Fsync;
         for (queue, job) in &mut self.in_flight {
             let awaited = match (queue, self.base) {
-                (Queue::Snapshot, Base::Missing) => true,
-                (Queue::Snapshot, Base::Written) | (Queue::Sync, _) => needs_fsync,
+                (DiskQueue::Snapshot, Base::Missing) => true,
+                (DiskQueue::Snapshot, Base::Written) | (DiskQueue::Sync, _) => needs_fsync,
                 _ => false,
             };
             let deadline = job.deadline.unwrap_or(now.after(STALL_TIMEOUT));

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::engine::{ConnectionId, Deadlock, Engine};
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Input, MAX_READ, Output, SocketId};
-use crate::journal::{Journal, Queue, Recovered};
+use crate::journal::{DiskQueue, Journal, Recovered};
 use crate::log::Log;
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
@@ -24,7 +24,7 @@ use crate::replication::{PeerOwner, Replication};
 use crate::reply::JOURNAL_FAILING;
 use crate::secret::Secret;
 use crate::session::members::{self, PendingChange};
-use crate::session::{Context, DeferredQueue, Sessions, Sweeper};
+use crate::session::{DeferredQueue, SessionContext, Sessions, Sweeper};
 use crate::store::Store;
 use crate::time::{Now, Time};
 use crate::view::{DeadlockView, Status};
@@ -321,7 +321,7 @@ impl Node {
             self.needs_flush = self.flush(now);
         }
         let output = self.outputs.pop_front();
-        self.writing = matches!(&output, Some(Output::Disk(job)) if job.queue == Queue::Inline);
+        self.writing = matches!(&output, Some(Output::Disk(job)) if job.queue == DiskQueue::Inline);
         output
     }
 
@@ -337,13 +337,13 @@ impl Node {
             self.poll_cluster(now);
         }
         while let Some(job) = self.store.journal.poll_job(now, self.store.engine.table()) {
-            if job.queue == Queue::Inline {
+            if job.queue == DiskQueue::Inline {
                 // Write an entry before sending it, or its acknowledgement, to a peer.
                 self.outputs.push_front(Output::Disk(job));
                 return true;
             }
             // A snapshot chunk must reflect exactly the entries that the journal has.
-            debug_assert!(job.queue != Queue::Snapshot || !self.store.engine.has_records());
+            debug_assert!(job.queue != DiskQueue::Snapshot || !self.store.engine.has_records());
             self.outputs.push_back(Output::Disk(job));
         }
         if let Some((term, result)) = self.store.journal.poll_term() {
@@ -605,8 +605,8 @@ impl Node {
         }
     }
 
-    fn split(&mut self, now: Now) -> (Context<'_>, &mut Sessions, &mut Sweeper) {
-        let cx = Context {
+    fn split(&mut self, now: Now) -> (SessionContext<'_>, &mut Sessions, &mut Sweeper) {
+        let cx = SessionContext {
             now,
             config: &self.config,
             store: &mut self.store,

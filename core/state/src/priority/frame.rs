@@ -5,7 +5,7 @@ use super::message::ElectionMessage;
 use crate::buffer;
 use crate::cluster::{MAX_NODES, NodeId};
 use crate::engine::MAX_TERM;
-use crate::log::{Entry, Position};
+use crate::log::{LogEntry, Position};
 use crate::time::Time;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -73,11 +73,11 @@ pub(super) struct Append {
     /// The position that `entry` follows.
     pub(super) previous: Position,
     age_micros: u64,
-    pub(super) entry: Entry,
+    pub(super) entry: LogEntry,
 }
 
 impl Append {
-    pub(super) fn new(now: Time, previous: Position, (created, entry): &(Time, Entry)) -> Self {
+    pub(super) fn new(now: Time, previous: Position, (created, entry): &(Time, LogEntry)) -> Self {
         Self {
             previous,
             age_micros: now.0.saturating_sub(created.0),

@@ -37,7 +37,7 @@ use crate::cluster::{
     NodeView, RESTART_GRACE, ServingState,
 };
 use crate::engine::{Engine, Leases, Term, TermError, node_of, term_of};
-use crate::log::{Entry, Log, Position};
+use crate::log::{Log, LogEntry, Position};
 use crate::log_rate_limited;
 use crate::time::Time;
 use crate::version::RELEASE;
@@ -230,7 +230,7 @@ impl Cluster {
             node: self.own_id().0,
             index: cx.log.last().index + 1,
         };
-        let entry = Entry { position, payload };
+        let entry = LogEntry { position, payload };
         cx.log.append(cx.now.time, entry.clone());
         self.outputs.push_back(ClusterOutput::Append(entry));
     }

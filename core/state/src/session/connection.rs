@@ -1,6 +1,6 @@
 //! The lifecycle of one inbound connection: framing, authentication, backpressure and closing.
 
-use super::context::Context;
+use super::context::SessionContext;
 use super::handler::{Endpoint, Handler};
 use super::limits::{SocketClass, Usage};
 use super::output::OutputBuffer;
@@ -44,7 +44,7 @@ const SHUTDOWN_LINGER: Millis = Millis(100);
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
 
 #[allow(clippy::large_enum_variant, reason = "nearly every session is open")]
-enum Phase {
+enum SessionPhase {
     /// The driver has not completed the TLS handshake.
     Connecting,
     AwaitingFirstLine,
@@ -65,9 +65,9 @@ enum Phase {
     Closed,
 }
 
-pub(super) struct Session {
+pub(super) struct ServerSession {
     endpoint: Endpoint,
-    phase: Phase,
+    phase: SessionPhase,
     /// When the phase began or, while open, when input last arrived.
     since: Time,
     /// The end of [`TIMEOUT_GRACE`], once it has started.
@@ -89,11 +89,11 @@ pub(super) struct Session {
     owner: Option<Arc<Owner>>,
 }
 
-impl Session {
-    pub(super) fn new(cx: &Context<'_>, endpoint: Endpoint) -> Self {
+impl ServerSession {
+    pub(super) fn new(cx: &SessionContext<'_>, endpoint: Endpoint) -> Self {
         Self {
             endpoint,
-            phase: Phase::Connecting,
+            phase: SessionPhase::Connecting,
             since: cx.now.time,
             grace_end: None,
             slot: SocketClass::Connecting,
@@ -110,7 +110,7 @@ impl Session {
 
     pub(super) fn handler(&mut self) -> Option<&mut Handler> {
         match &mut self.phase {
-            Phase::Open(handler) => Some(handler),
+            SessionPhase::Open(handler) => Some(handler),
             _ => None,
         }
     }
@@ -119,14 +119,14 @@ impl Session {
         &mut self.output
     }
 
-    fn enter(&mut self, cx: &mut Context<'_>, phase: Phase) {
+    fn enter(&mut self, cx: &mut SessionContext<'_>, phase: SessionPhase) {
         self.since = cx.now.time;
         self.grace_end = None;
-        if let Phase::Open(_) = phase {
+        if let SessionPhase::Open(_) = phase {
             debug_assert!(self.slot == SocketClass::Unauthenticated);
             self.slot = SocketClass::Client;
         }
-        if let Phase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
+        if let SessionPhase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
             // Only a close by the client's side can start `release_after_disconnect`, because the
             // client may not notice any other (Disconnected holders 1 and 2).
             let by = if self.eof {
@@ -142,15 +142,15 @@ impl Session {
     }
 
     fn discards_input(&self) -> bool {
-        matches!(self.phase, Phase::Flushing | Phase::Lingering) || self.is_closing()
+        matches!(self.phase, SessionPhase::Flushing | SessionPhase::Lingering) || self.is_closing()
     }
 
     fn is_closing(&self) -> bool {
-        matches!(self.phase, Phase::Closing | Phase::Closed)
+        matches!(self.phase, SessionPhase::Closing | SessionPhase::Closed)
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.phase, Phase::Closed)
+        matches!(self.phase, SessionPhase::Closed)
     }
 
     /// Prevents a login, because clients use all of `max_connections`.
@@ -164,12 +164,12 @@ impl Session {
         self.slot == SocketClass::Excess
     }
 
-    pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
-        if !matches!(self.phase, Phase::Connecting) {
+    pub(super) fn connected(&mut self, cx: &mut SessionContext<'_>) {
+        if !matches!(self.phase, SessionPhase::Connecting) {
             return;
         }
         tracing::debug!(address = %self.endpoint.remote, "connection accepted");
-        self.enter(cx, Phase::AwaitingFirstLine);
+        self.enter(cx, SessionPhase::AwaitingFirstLine);
         if !self.is_excess() {
             self.slot = SocketClass::Unauthenticated;
             cx.counters.accepted += 1;
@@ -186,8 +186,8 @@ impl Session {
         match self.phase {
             _ if self.reading_paused => 0,
             // The input may have to be buffered.
-            Phase::AwaitingFirstLine | Phase::AwaitingProof(_) => LINE_BYTES,
-            Phase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
+            SessionPhase::AwaitingFirstLine | SessionPhase::AwaitingProof(_) => LINE_BYTES,
+            SessionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
             _ => MAX_READ,
         }
     }
@@ -198,11 +198,12 @@ impl Session {
 
     /// Returns whether there are requests to execute or rows to produce.
     fn has_work(&self) -> bool {
-        self.has_line() || matches!(&self.phase, Phase::Open(handler) if handler.is_listing())
+        self.has_line()
+            || matches!(&self.phase, SessionPhase::Open(handler) if handler.is_listing())
     }
 
     /// Returns whether the session has work that it can do now.
-    pub(super) fn needs_turn(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn needs_turn(&self, cx: &SessionContext<'_>) -> bool {
         // A closed session revokes its unsent grants in batches, one per turn.
         (self.has_work() && self.can_run(cx)) || (self.is_closed() && self.output.has_grants())
     }
@@ -210,18 +211,20 @@ impl Session {
     /// Applies backpressure: a client can cause more replies and records only as fast as it reads
     /// the replies and as the records are committed.
     #[inline(always)]
-    fn can_run(&self, cx: &Context<'_>) -> bool {
+    fn can_run(&self, cx: &SessionContext<'_>) -> bool {
         // Only `Sessions::receive` hands over a peer's socket, so a proof must never be buffered.
-        if let Phase::AwaitingProof(_) = self.phase {
+        if let SessionPhase::AwaitingProof(_) = self.phase {
             return true;
         }
-        matches!(self.phase, Phase::AwaitingFirstLine | Phase::Open(_))
-            && self.output.unsent() == 0
+        matches!(
+            self.phase,
+            SessionPhase::AwaitingFirstLine | SessionPhase::Open(_)
+        ) && self.output.unsent() == 0
             && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
     }
 
-    pub(super) fn receive(&mut self, cx: &mut Context<'_>, data: &[u8], budget: usize) {
-        if let Phase::Open(_) = self.phase {
+    pub(super) fn receive(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
+        if let SessionPhase::Open(_) = self.phase {
             self.since = cx.now.time;
             self.grace_end = None;
         }
@@ -230,7 +233,7 @@ impl Session {
 
     /// Processes the buffered input and then `data`, until the turn has cost `budget`. Buffers
     /// the rest.
-    pub(super) fn run(&mut self, cx: &mut Context<'_>, data: &[u8], budget: usize) {
+    pub(super) fn run(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
         let mut buffered = std::mem::take(&mut self.input);
         let mut input = if buffered.is_empty() {
             data
@@ -279,7 +282,7 @@ impl Session {
     }
 
     /// Processes the first line of `input`, and returns its length if it was consumed.
-    fn process_line(&mut self, cx: &mut Context<'_>, input: &[u8]) -> Option<usize> {
+    fn process_line(&mut self, cx: &mut SessionContext<'_>, input: &[u8]) -> Option<usize> {
         if self.handler().is_none() && input.starts_with(TLS_HANDSHAKE_RECORD) {
             self.reject_tls(cx);
             return None;
@@ -304,11 +307,11 @@ impl Session {
             },
             None => self.process_first_line(cx, line),
         }
-        (!matches!(self.phase, Phase::Authenticating)).then_some(len)
+        (!matches!(self.phase, SessionPhase::Authenticating)).then_some(len)
     }
 
-    fn process_first_line(&mut self, cx: &mut Context<'_>, line: &[u8]) {
-        if let Phase::AwaitingProof(handshake) = &mut self.phase {
+    fn process_first_line(&mut self, cx: &mut SessionContext<'_>, line: &[u8]) {
+        if let SessionPhase::AwaitingProof(handshake) = &mut self.phase {
             let handshake = std::mem::take(&mut **handshake);
             return self.accept_peer(cx, handshake, line);
         }
@@ -347,22 +350,27 @@ impl Session {
             Ok(request) => {
                 let mut handler = Handler::connect(cx, self.endpoint, Login::default());
                 handler.handle(cx, &request, line);
-                self.enter(cx, Phase::Open(handler));
+                self.enter(cx, SessionPhase::Open(handler));
             }
         }
     }
 
-    fn challenge_peer(&mut self, cx: &mut Context<'_>, greeting: &[u8]) {
+    fn challenge_peer(&mut self, cx: &mut SessionContext<'_>, greeting: &[u8]) {
         match InboundHandshake::start(greeting, cx.nonces.generate()) {
             Some((handshake, challenge)) => {
                 self.output.push(&challenge, None);
-                self.enter(cx, Phase::AwaitingProof(Box::new(handshake)));
+                self.enter(cx, SessionPhase::AwaitingProof(Box::new(handshake)));
             }
             None => self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake"),
         }
     }
 
-    fn accept_peer(&mut self, cx: &mut Context<'_>, handshake: InboundHandshake, line: &[u8]) {
+    fn accept_peer(
+        &mut self,
+        cx: &mut SessionContext<'_>,
+        handshake: InboundHandshake,
+        line: &[u8],
+    ) {
         // The proof comes first, because a verdict reveals the peer list and this node's proof.
         let config = cx.config;
         let Some(dialer) = handshake.verify(&config.cluster_secrets, line) else {
@@ -373,8 +381,8 @@ impl Session {
         };
         let responder = cx.store.cluster.responder(&request);
         let (phase, outcome) = match cx.store.cluster.accept(cx.now.time, &request) {
-            Ok((peer, version)) => (Phase::Peer(peer), Ok(version)),
-            Err(error) => (Phase::Flushing, Err(error.to_string())),
+            Ok((peer, version)) => (SessionPhase::Peer(peer), Ok(version)),
+            Err(error) => (SessionPhase::Flushing, Err(error.to_string())),
         };
         if let Err(reason) = &outcome {
             self.record_peer_rejection(cx, reason);
@@ -386,12 +394,12 @@ impl Session {
         self.enter(cx, phase);
     }
 
-    fn reject_peer(&mut self, cx: &mut Context<'_>, code: ErrorCode, reason: &str) {
+    fn reject_peer(&mut self, cx: &mut SessionContext<'_>, code: ErrorCode, reason: &str) {
         self.record_peer_rejection(cx, reason);
         self.fail(cx, &connection_error(code, reason));
     }
 
-    fn record_peer_rejection(&self, cx: &mut Context<'_>, reason: &str) {
+    fn record_peer_rejection(&self, cx: &mut SessionContext<'_>, reason: &str) {
         let address = self.endpoint.remote;
         log_rate_limited!(cx.now.time, error, %address, reason, "rejected peer connection");
         cx.counters.auth_failures += 1;
@@ -399,25 +407,25 @@ impl Session {
 
     /// If this is a peer, ends the session and returns the link and the input after the handshake.
     pub(super) fn take_peer(&mut self) -> Option<(PeerOwner, Vec<u8>)> {
-        let Phase::Peer(link) = self.phase else {
+        let SessionPhase::Peer(link) = self.phase else {
             return None;
         };
-        self.phase = Phase::Closed;
+        self.phase = SessionPhase::Closed;
         Some((link, std::mem::take(&mut self.input)))
     }
 
-    fn authenticate(&mut self, cx: &mut Context<'_>, hello: &Hello<'_>) {
+    fn authenticate(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
         let Endpoint { socket, remote, .. } = self.endpoint;
         let auth = hello.auth.map(|auth| auth.decode());
         match cx.acl.authenticate(socket, remote.ip(), auth.as_deref()) {
             AuthResult::Accepted(login) => {
                 let mut handler = Handler::connect(cx, self.endpoint, login);
                 handler.hello(cx, hello);
-                self.enter(cx, Phase::Open(handler));
+                self.enter(cx, SessionPhase::Open(handler));
             }
             AuthResult::Pending(check) => {
                 cx.outputs.extend(check.map(Output::CheckPassword));
-                self.enter(cx, Phase::Authenticating);
+                self.enter(cx, SessionPhase::Authenticating);
             }
             AuthResult::Rejected => self.reject_credentials(cx, self.claimed_client(cx, hello)),
             AuthResult::Busy => {
@@ -428,9 +436,9 @@ impl Session {
         }
     }
 
-    pub(super) fn password_checked(&mut self, cx: &mut Context<'_>, rejected: bool) {
+    pub(super) fn password_checked(&mut self, cx: &mut SessionContext<'_>, rejected: bool) {
         match self.phase {
-            Phase::Authenticating if rejected => {
+            SessionPhase::Authenticating if rejected => {
                 let line = split_line(&self.input).ok().flatten();
                 let client = match line.map(|(line, _)| Request::parse(line)) {
                     Some(Ok(Request::Hello(hello))) => self.claimed_client(cx, &hello),
@@ -439,12 +447,12 @@ impl Session {
                 self.reject_credentials(cx, client);
             }
             // The hello is still in the input, and the next turn authenticates it again.
-            Phase::Authenticating => self.enter(cx, Phase::AwaitingFirstLine),
+            SessionPhase::Authenticating => self.enter(cx, SessionPhase::AwaitingFirstLine),
             _ => {}
         }
     }
 
-    fn reject_credentials(&mut self, cx: &mut Context<'_>, client: Arc<Owner>) {
+    fn reject_credentials(&mut self, cx: &mut SessionContext<'_>, client: Arc<Owner>) {
         let text = "wrong or missing secret";
         cx.counters.auth_failures += 1;
         cx.record_failed_login(client, text);
@@ -452,16 +460,16 @@ impl Session {
     }
 
     /// Returns what is known about the client, for an incident.
-    pub(super) fn client(&self, cx: &Context<'_>) -> Arc<Owner> {
+    pub(super) fn client(&self, cx: &SessionContext<'_>) -> Arc<Owner> {
         let known = match &self.phase {
-            Phase::Open(handler) => handler.owner(cx),
+            SessionPhase::Open(handler) => handler.owner(cx),
             _ => self.owner.clone(),
         };
         known.unwrap_or_else(|| Owner::anonymous(self.endpoint.remote))
     }
 
     /// Like [`Self::client`], for a hello that was not accepted.
-    fn claimed_client(&self, cx: &Context<'_>, hello: &Hello<'_>) -> Arc<Owner> {
+    fn claimed_client(&self, cx: &SessionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
         let user = hello
             .auth
             .and_then(|auth| cx.acl.claimed_user(&auth.decode()));
@@ -470,13 +478,13 @@ impl Session {
         Arc::new(Owner::new(None, user, name, &address.to_string()))
     }
 
-    fn reject_excess(&mut self, cx: &mut Context<'_>) {
+    fn reject_excess(&mut self, cx: &mut SessionContext<'_>) {
         cx.record_limit(Limit::Connections, Some(self.client(cx)), None);
         let text = format!("max_connections reached: {}", cx.config.max_connections);
         self.fail(cx, &connection_error(ErrorCode::Busy, &text));
     }
 
-    fn reject_tls(&mut self, cx: &mut Context<'_>) {
+    fn reject_tls(&mut self, cx: &mut SessionContext<'_>) {
         let (address, reason) = (self.endpoint.remote, "TLS connection to a plaintext port");
         log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
         cx.counters.tls_errors += 1;
@@ -487,54 +495,56 @@ impl Session {
     }
 
     /// Sends `error` and closes the connection without executing further requests.
-    pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: &Reply<'_>) {
+    pub(super) fn fail(&mut self, cx: &mut SessionContext<'_>, error: &Reply<'_>) {
         // Only the code is logged, because the rest can echo a line that has a secret.
         if let Reply::Error { code, .. } = error {
             tracing::debug!(address = %self.endpoint.remote, code, "closing connection after an error");
         }
         cx.reply(self.endpoint.socket, error);
-        self.enter(cx, Phase::Flushing);
+        self.enter(cx, SessionPhase::Flushing);
     }
 
     /// Closes the connection after the replies that have passed the gate.
-    pub(super) fn close(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn close(&mut self, cx: &mut SessionContext<'_>) {
         if !self.discards_input() {
-            self.enter(cx, Phase::Flushing);
+            self.enter(cx, SessionPhase::Flushing);
         }
     }
 
-    pub(super) fn end_of_input(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn end_of_input(&mut self, cx: &mut SessionContext<'_>) {
         self.eof = true;
         self.close_if_done(cx);
     }
 
-    pub(super) fn drain(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn drain(&mut self, cx: &mut SessionContext<'_>) {
         self.draining = true;
         self.close_if_done(cx);
     }
 
-    fn close_if_done(&mut self, cx: &mut Context<'_>) {
+    fn close_if_done(&mut self, cx: &mut SessionContext<'_>) {
         let ending = match self.phase {
-            Phase::Connecting | Phase::AwaitingFirstLine | Phase::AwaitingProof(_) => self.eof,
-            Phase::Open(_) => self.eof || self.draining,
+            SessionPhase::Connecting
+            | SessionPhase::AwaitingFirstLine
+            | SessionPhase::AwaitingProof(_) => self.eof,
+            SessionPhase::Open(_) => self.eof || self.draining,
             _ => false,
         };
         // The requests that arrived before a half-close or a shutdown are still answered.
         if ending && !self.has_work() {
-            self.enter(cx, Phase::Flushing);
+            self.enter(cx, SessionPhase::Flushing);
         }
     }
 
     /// Closes the socket without sending the remaining replies.
-    fn abort(&mut self, cx: &mut Context<'_>) {
+    fn abort(&mut self, cx: &mut SessionContext<'_>) {
         if !self.is_closing() {
             cx.outputs.push_back(Output::Close(self.endpoint.socket));
-            self.enter(cx, Phase::Closing);
+            self.enter(cx, SessionPhase::Closing);
         }
     }
 
     /// Closes the socket because `limit` was reached.
-    pub(super) fn evict(&mut self, cx: &mut Context<'_>, limit: Limit) {
+    pub(super) fn evict(&mut self, cx: &mut SessionContext<'_>, limit: Limit) {
         let already_rejected = self.is_excess() && self.discards_input();
         if !already_rejected {
             cx.record_limit(limit, Some(self.client(cx)), None);
@@ -543,18 +553,18 @@ impl Session {
     }
 
     /// Like [`Self::closed`], when the client's side has reset the connection.
-    pub(super) fn reset(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn reset(&mut self, cx: &mut SessionContext<'_>) {
         self.eof = true;
         self.closed(cx);
     }
 
-    pub(super) fn closed(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn closed(&mut self, cx: &mut SessionContext<'_>) {
         tracing::debug!(address = %self.endpoint.remote, eof = self.eof, "connection closed");
-        self.enter(cx, Phase::Closed);
+        self.enter(cx, SessionPhase::Closed);
     }
 
     /// Passes the queued replies to the driver.
-    pub(super) fn send(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn send(&mut self, cx: &mut SessionContext<'_>) {
         if !self.is_closing()
             && let Some(data) = self.output.start_send()
         {
@@ -564,18 +574,18 @@ impl Session {
     }
 
     /// Ends a turn, after the gate has released its replies.
-    pub(super) fn flush(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn flush(&mut self, cx: &mut SessionContext<'_>) {
         let socket = self.endpoint.socket;
         self.turn_cost = 0;
         self.send(cx);
         let flushed = self.output.unsent() == 0 && cx.gate.delayed_bytes(socket) == 0;
         match self.phase {
-            Phase::Flushing if flushed => {
+            SessionPhase::Flushing if flushed => {
                 cx.outputs.push_back(Output::CloseWrite(socket));
-                self.enter(cx, Phase::Lingering);
+                self.enter(cx, SessionPhase::Lingering);
             }
             // Only now is it certain which grants the client cannot have received (Locks 9).
-            Phase::Closed => {
+            SessionPhase::Closed => {
                 for grant in self.output.discard(REVOCATIONS_PER_TURN) {
                     if let Some(owner) = &self.owner {
                         (cx.store.engine).revoke_undelivered(cx.now.time, owner, grant);
@@ -585,7 +595,7 @@ impl Session {
             _ => {}
         }
         // No more input can arrive, so closing cannot reset the connection.
-        if self.eof && matches!(self.phase, Phase::Lingering) {
+        if self.eof && matches!(self.phase, SessionPhase::Lingering) {
             self.abort(cx);
         }
         if self.reading_paused && !self.has_line() && !self.is_closing() {
@@ -605,32 +615,32 @@ impl Session {
         }
     }
 
-    pub(super) fn deadline(&self, cx: &Context<'_>) -> Option<Time> {
+    pub(super) fn deadline(&self, cx: &SessionContext<'_>) -> Option<Time> {
         let timeout = match &self.phase {
-            Phase::AwaitingFirstLine if self.is_excess() || self.draining => {
+            SessionPhase::AwaitingFirstLine if self.is_excess() || self.draining => {
                 SHORT_HANDSHAKE_TIMEOUT
             }
-            Phase::AwaitingProof(_) => HANDSHAKE_TIMEOUT,
-            Phase::AwaitingFirstLine if cx.acl.requires_auth() => HANDSHAKE_TIMEOUT,
-            Phase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
-            Phase::Lingering if self.draining => SHUTDOWN_LINGER,
-            Phase::Lingering => LINGER,
+            SessionPhase::AwaitingProof(_) => HANDSHAKE_TIMEOUT,
+            SessionPhase::AwaitingFirstLine if cx.acl.requires_auth() => HANDSHAKE_TIMEOUT,
+            SessionPhase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
+            SessionPhase::Lingering if self.draining => SHUTDOWN_LINGER,
+            SessionPhase::Lingering => LINGER,
             _ => return None,
         };
         Some(self.grace_end.unwrap_or(self.since.after(timeout)))
     }
 
-    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn handle_timeout(&mut self, cx: &mut SessionContext<'_>) {
         let now = cx.now.time;
         if self.deadline(cx).is_none_or(|deadline| deadline > now) {
             return;
         }
         match self.phase {
-            Phase::Lingering => self.abort(cx),
+            SessionPhase::Lingering => self.abort(cx),
             // The client is not idle: the node has stopped reading.
             _ if self.has_line() => (self.since, self.grace_end) = (now, None),
             _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
-            Phase::Open(_) => self.evict(cx, Limit::IdleTimeout),
+            SessionPhase::Open(_) => self.evict(cx, Limit::IdleTimeout),
             _ if self.is_excess() => self.reject_excess(cx),
             _ if self.draining => self.abort(cx),
             _ => self.evict(cx, Limit::HandshakeTimeout),

@@ -7,7 +7,7 @@ use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, Delivery};
 use crate::config::Config;
 use crate::engine::{
-    Completion, ConnectionId, EndCause, EndedGrant, GrantId, Outcome, RejectReason,
+    ConnectionId, EndCause, EndedGrant, GrantId, RejectReason, WaitCompletion, WaitOutcome,
 };
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Output, SocketId};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const NOTIFIED_CONNECTIONS: usize = 4;
 
 /// The state that all sessions share, lent for one call.
-pub(crate) struct Context<'a> {
+pub(crate) struct SessionContext<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a Config,
     pub(crate) store: &'a mut Store,
@@ -43,7 +43,7 @@ pub(crate) struct Context<'a> {
     pub(crate) connection_count: u64,
 }
 
-impl Context<'_> {
+impl SessionContext<'_> {
     /// Returns whether new requests must stay in their connections' buffers for now. Deferred
     /// requests go first (Locks 2).
     pub(super) fn holds_back_requests(&self) -> bool {
@@ -148,19 +148,19 @@ impl Context<'_> {
         ));
     }
 
-    fn reply_to_waiter(&mut self, socket: SocketId, done: &Completion) {
+    fn reply_to_waiter(&mut self, socket: SocketId, done: &WaitCompletion) {
         let (connection, key, tag) = (done.connection, done.key.as_ref(), done.tag);
         let subject = Subject::new(Opcode::Acquire, key, tag);
         match done.outcome {
-            Outcome::Granted(grant) => {
+            WaitOutcome::Granted(grant) => {
                 self.reply_with_grant(socket, key, grant, tag, Some(self.now.time))
             }
-            Outcome::TimedOut => {
+            WaitOutcome::TimedOut => {
                 self.waiter_timed_out(key);
                 self.reply_with_timeout(socket, connection, key, done.position, tag)
             }
-            Outcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
-            Outcome::Redirected => self.redirect(socket, subject),
+            WaitOutcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
+            WaitOutcome::Redirected => self.redirect(socket, subject),
         }
     }
 

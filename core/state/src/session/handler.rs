@@ -1,13 +1,13 @@
 //! Executes the requests of one authenticated connection.
 
-use super::context::Context;
+use super::context::SessionContext;
 use super::deferred::DeferredRequest;
 use super::listing::Listing;
 use super::members;
-use crate::acl::{Fingerprint, Login, Permission, User};
+use crate::acl::{CredentialHash, Login, Permission, User};
 use crate::cluster::ClusterInput;
 use crate::engine::{
-    AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantTerms, Observer, RejectReason,
+    AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantOptions, PendingObserve, RejectReason,
 };
 use crate::raft::RaftStatus;
 use crate::record::{Owner, StaleRelease, UserId};
@@ -56,7 +56,7 @@ pub(super) struct Handler {
     connection: ConnectionId,
     user: Option<Arc<User>>,
     /// Identifies the secret or password that the client sent, if the node requires one.
-    fingerprint: Option<Fingerprint>,
+    fingerprint: Option<CredentialHash>,
     hello: Option<HelloExchange>,
     listing: Option<Listing>,
     /// Deferred requests that wait for the listing before them.
@@ -64,7 +64,7 @@ pub(super) struct Handler {
 }
 
 impl Handler {
-    pub(super) fn connect(cx: &mut Context<'_>, endpoint: Endpoint, login: Login) -> Self {
+    pub(super) fn connect(cx: &mut SessionContext<'_>, endpoint: Endpoint, login: Login) -> Self {
         let connection = cx.store.engine.connect(&endpoint.remote.to_string());
         cx.sockets.insert(connection, endpoint.socket);
         let handler = Self {
@@ -80,18 +80,22 @@ impl Handler {
         handler
     }
 
-    fn user_max_memory(&self, cx: &Context<'_>) -> Option<(UserId, u64)> {
+    fn user_max_memory(&self, cx: &SessionContext<'_>) -> Option<(UserId, u64)> {
         let user = self.user.as_deref()?;
         Some((user.id(), user.max_memory(cx.config.engine.max_memory)?))
     }
 
-    fn apply_memory_limit(&self, cx: &mut Context<'_>) {
+    fn apply_memory_limit(&self, cx: &mut SessionContext<'_>) {
         let limit = self.user_max_memory(cx);
         cx.store.engine.set_user_max_memory(self.connection, limit);
     }
 
     /// Detaches the connection's waiters.
-    pub(super) fn disconnect(self, cx: &mut Context<'_>, by: ClosedBy) -> Option<Arc<Owner>> {
+    pub(super) fn disconnect(
+        self,
+        cx: &mut SessionContext<'_>,
+        by: ClosedBy,
+    ) -> Option<Arc<Owner>> {
         let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
         cx.reply_to_waiters();
         cx.sockets.remove(&self.connection);
@@ -101,7 +105,7 @@ impl Handler {
         owner
     }
 
-    pub(super) fn owner(&self, cx: &Context<'_>) -> Option<Arc<Owner>> {
+    pub(super) fn owner(&self, cx: &SessionContext<'_>) -> Option<Arc<Owner>> {
         cx.store.engine.connection_owner(self.connection)
     }
 
@@ -109,7 +113,7 @@ impl Handler {
         self.hello.is_some_and(|hello| hello.has_client_id)
     }
 
-    pub(super) fn hello(&mut self, cx: &mut Context<'_>, hello: &Hello<'_>) {
+    pub(super) fn hello(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
         let user = self.user.as_deref();
         let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
         let name = hello.name.unwrap_or(NameRef::NONE);
@@ -134,7 +138,7 @@ impl Handler {
     /// Repeats the hello if the cluster ID has changed, so that a client never receives a result
     /// or a redirect from a cluster that it has not seen.
     #[inline(always)]
-    fn report_cluster(&mut self, cx: &mut Context<'_>) {
+    fn report_cluster(&mut self, cx: &mut SessionContext<'_>) {
         if let Some(hello) = self.hello
             && hello.reported_cluster != cx.store.cluster_id()
         {
@@ -143,7 +147,7 @@ impl Handler {
     }
 
     #[cold]
-    fn send_hello(&mut self, cx: &mut Context<'_>, has_client_id: bool) {
+    fn send_hello(&mut self, cx: &mut SessionContext<'_>, has_client_id: bool) {
         let reported_cluster = cx.store.cluster_id();
         self.hello = Some(HelloExchange {
             has_client_id,
@@ -166,7 +170,12 @@ impl Handler {
     }
 
     /// Handles `request`, which was parsed from `line`.
-    pub(super) fn handle(&mut self, cx: &mut Context<'_>, request: &Request<'_>, line: &[u8]) {
+    pub(super) fn handle(
+        &mut self,
+        cx: &mut SessionContext<'_>,
+        request: &Request<'_>,
+        line: &[u8],
+    ) {
         self.report_cluster(cx);
         if matches!(
             request,
@@ -182,7 +191,7 @@ impl Handler {
     }
 
     #[cold]
-    fn defer(&self, cx: &mut Context<'_>, request: &Request<'_>, line: &[u8]) {
+    fn defer(&self, cx: &mut SessionContext<'_>, request: &Request<'_>, line: &[u8]) {
         let cluster = &cx.store.cluster;
         let may_fail_over = cluster.has_peers() && !cluster.is_handing_off();
         let longest = cx.config.cluster.timing.failover_wait_timeout();
@@ -222,7 +231,7 @@ impl Handler {
     }
 
     /// Handles a deferred request, because it has expired or the node has stopped deferring.
-    pub(super) fn resume(&mut self, cx: &mut Context<'_>, deferred: DeferredRequest) {
+    pub(super) fn resume(&mut self, cx: &mut SessionContext<'_>, deferred: DeferredRequest) {
         // Like a new request, it must not overtake a listing on its connection.
         if self.is_listing() {
             self.postponed.push_back(deferred);
@@ -231,7 +240,7 @@ impl Handler {
         }
     }
 
-    fn handle_deferred(&mut self, cx: &mut Context<'_>, deferred: &DeferredRequest) {
+    fn handle_deferred(&mut self, cx: &mut SessionContext<'_>, deferred: &DeferredRequest) {
         self.report_cluster(cx);
         let Ok(mut request) = Request::parse(&deferred.line) else {
             return;
@@ -271,7 +280,7 @@ impl Handler {
     }
 
     /// Redirects, rejects or executes a request that needs the active node.
-    fn dispatch(&mut self, cx: &mut Context<'_>, request: &Request<'_>) {
+    fn dispatch(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
         let subject = || Subject::of(request);
         let shutting_down =
             || subject().error(ErrorCode::Unavailable, RejectReason::ShuttingDown.text());
@@ -323,7 +332,7 @@ impl Handler {
         self.execute(cx, request);
     }
 
-    fn execute(&mut self, cx: &mut Context<'_>, request: &Request<'_>) {
+    fn execute(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
         let (now, socket) = (cx.now.time, self.endpoint.socket);
         let engine = &mut cx.store.engine;
         match *request {
@@ -338,7 +347,7 @@ impl Handler {
                 campaign,
                 tag,
             } => {
-                let terms = GrantTerms {
+                let options = GrantOptions {
                     lease,
                     min_hold: min_hold.unwrap_or_default(),
                     release_after_disconnect: release_after_disconnect.unwrap_or_default(),
@@ -346,7 +355,7 @@ impl Handler {
                     value: value.map(ValueRef::to_value),
                     campaign,
                 };
-                let result = engine.acquire(now, self.connection, key, terms, wait, tag);
+                let result = engine.acquire(now, self.connection, key, options, wait, tag);
                 cx.reply_to_waiters();
                 match result {
                     AcquireResult::Granted(grant) => {
@@ -435,7 +444,7 @@ impl Handler {
 
     fn release(
         &self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         key: KeyRef<'_>,
         token: Token,
         force: bool,
@@ -466,7 +475,7 @@ impl Handler {
         self.reply(cx, &Reply::Released { key, ok, tag });
     }
 
-    fn inspect(&self, cx: &mut Context<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
+    fn inspect(&self, cx: &mut SessionContext<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
         let deadlock = cx
             .store
             .engine
@@ -507,7 +516,7 @@ impl Handler {
     /// Replies with the leader of a key, unless the client knows it already (Observers 2).
     fn observe(
         &self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         key: KeyRef<'_>,
         known: Option<Option<Token>>,
         tag: Tag,
@@ -533,7 +542,7 @@ impl Handler {
                 reason,
             );
         }
-        cx.store.engine.observers_mut().insert(Observer {
+        cx.store.engine.observers_mut().insert(PendingObserve {
             connection,
             user: self.user.as_deref().map(User::id),
             key: key.to_key(),
@@ -543,7 +552,7 @@ impl Handler {
     }
 
     #[cold]
-    fn status(&self, cx: &mut Context<'_>) {
+    fn status(&self, cx: &mut SessionContext<'_>) {
         let node = self.node_address(cx);
         let stats = cx.store.engine.stats();
         let standbys = cx.store.cluster.standby_list();
@@ -573,7 +582,7 @@ impl Handler {
         self.listing.is_some() || !self.postponed.is_empty()
     }
 
-    pub(super) fn continue_listing(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn continue_listing(&mut self, cx: &mut SessionContext<'_>) {
         if self.listing.is_none()
             && let Some(deferred) = self.postponed.pop_front()
         {
@@ -601,7 +610,7 @@ impl Handler {
     }
 
     /// Applies reloaded permissions (Authorization 10).
-    pub(super) fn refresh_user(&mut self, cx: &mut Context<'_>) -> UserChange {
+    pub(super) fn refresh_user(&mut self, cx: &mut SessionContext<'_>) -> UserChange {
         let Some(fingerprint) = &self.fingerprint else {
             return UserChange::None;
         };
@@ -625,7 +634,7 @@ impl Handler {
     /// number examined, which is below `limit` if none are left.
     pub(super) fn deny_requests(
         &self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         cursor: &mut Option<(Key, u64)>,
         limit: usize,
     ) -> usize {
@@ -646,7 +655,7 @@ impl Handler {
             let (key, number) = &*cursor.insert(next);
             let (key, observers) = (key.as_ref(), cx.store.engine.observers_mut());
             if !user.can(Permission::Inspect, key)
-                && let Some(Observer { tag, .. }) = observers.remove(connection, key, *number)
+                && let Some(PendingObserve { tag, .. }) = observers.remove(connection, key, *number)
             {
                 let subject = Subject::new(Opcode::Observe, key, Some(tag));
                 let text = "no permission to inspect this key";
@@ -657,31 +666,31 @@ impl Handler {
         examined
     }
 
-    pub(super) fn announce_active(&self, cx: &mut Context<'_>, address: &str) {
+    pub(super) fn announce_active(&self, cx: &mut SessionContext<'_>, address: &str) {
         if self.hello.is_some() {
             self.reply(cx, &Reply::ActiveChanged { address });
         }
     }
 
     /// Fails up to `limit` waiters because of a shutdown. Returns whether there are more.
-    pub(super) fn reject_waiters(&self, cx: &mut Context<'_>, limit: usize) -> bool {
+    pub(super) fn reject_waiters(&self, cx: &mut SessionContext<'_>, limit: usize) -> bool {
         let (engine, reason) = (&mut cx.store.engine, RejectReason::ShuttingDown);
         let more = engine.reject_waiters(cx.now.time, self.connection, reason, limit);
         cx.reply_to_waiters();
         more
     }
 
-    fn node_address(&self, cx: &Context<'_>) -> String {
+    fn node_address(&self, cx: &SessionContext<'_>) -> String {
         let advertised = cx.config.advertise.clone();
         advertised.unwrap_or_else(|| self.endpoint.local.to_string())
     }
 
-    fn reply_with_lease(&self, cx: &mut Context<'_>, reply: &Reply<'_>) {
+    fn reply_with_lease(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
         cx.gate
             .push_lease(cx.store, self.endpoint.socket, reply, None);
     }
 
-    fn reply(&self, cx: &mut Context<'_>, reply: &Reply<'_>) {
+    fn reply(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
         cx.reply(self.endpoint.socket, reply);
     }
 }

@@ -3,7 +3,7 @@
 //! A handoff request follows the active role: the old node redirects it, and only the target
 //! confirms it. The reply therefore shows that the target serves, and a retry changes nothing.
 
-use super::context::Context;
+use super::context::SessionContext;
 use super::table::Sessions;
 use crate::cluster::{ChangeError, HandoffError};
 use crate::engine::RejectReason;
@@ -31,7 +31,7 @@ impl PendingChange {
 }
 
 pub(super) fn execute(
-    cx: &mut Context<'_>,
+    cx: &mut SessionContext<'_>,
     socket: SocketId,
     change: Option<MemberChange<&str>>,
     tag: Option<Tag>,
@@ -67,12 +67,15 @@ pub(super) fn execute(
     }
 }
 
-fn start_change(cx: &mut Context<'_>, change: Option<MembershipChange>) -> Result<(), Refusal> {
+fn start_change(
+    cx: &mut SessionContext<'_>,
+    change: Option<MembershipChange>,
+) -> Result<(), Refusal> {
     let started = cx.store.cluster.change_members(change);
     started.map_err(|text| (ErrorCode::Member, text))
 }
 
-fn start_handoff(cx: &mut Context<'_>, address: &str) -> Result<(), Refusal> {
+fn start_handoff(cx: &mut SessionContext<'_>, address: &str) -> Result<(), Refusal> {
     let refuse = |text: String| (ErrorCode::Member, text);
     if !cx.store.cluster.has_peers() {
         return Err(refuse("a single node cannot hand off".into()));
@@ -87,7 +90,7 @@ fn start_handoff(cx: &mut Context<'_>, address: &str) -> Result<(), Refusal> {
 }
 
 /// Answers the client that requested a change.
-pub(crate) fn changed(cx: &mut Context<'_>, result: Result<(), ChangeError>) {
+pub(crate) fn changed(cx: &mut SessionContext<'_>, result: Result<(), ChangeError>) {
     let result = result.map_err(|error| match error {
         ChangeError::Refused(text) => (ErrorCode::Member, text),
         // Clients repeat the request after this error, and so learn the outcome.
@@ -99,7 +102,7 @@ pub(crate) fn changed(cx: &mut Context<'_>, result: Result<(), ChangeError>) {
 }
 
 /// Answers a handoff request that has failed, or whose target is this node.
-pub(crate) fn handoff_ended(cx: &mut Context<'_>, result: Result<(), HandoffError>) {
+pub(crate) fn handoff_ended(cx: &mut SessionContext<'_>, result: Result<(), HandoffError>) {
     let pending = cx.pending_change.as_ref();
     if let Some(target) = pending.and_then(PendingChange::handoff_target) {
         let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
@@ -108,7 +111,7 @@ pub(crate) fn handoff_ended(cx: &mut Context<'_>, result: Result<(), HandoffErro
 }
 
 /// Treats a handoff request like a new one once this node is not active, which redirects it.
-pub(crate) fn redirect_handoff(cx: &mut Context<'_>, sessions: &mut Sessions) {
+pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
     let is_due = |pending: &mut PendingChange| {
         pending.handoff_target().is_some() && !cx.store.engine.is_active()
     };
@@ -129,7 +132,12 @@ pub(crate) fn redirect_handoff(cx: &mut Context<'_>, sessions: &mut Sessions) {
     });
 }
 
-fn reply(cx: &mut Context<'_>, socket: SocketId, tag: Option<Tag>, result: &Result<(), Refusal>) {
+fn reply(
+    cx: &mut SessionContext<'_>,
+    socket: SocketId,
+    tag: Option<Tag>,
+    result: &Result<(), Refusal>,
+) {
     if let Err((code, text)) = result {
         let subject = Subject::of(&Request::Members { change: None, tag });
         return cx.reply(socket, &subject.error(*code, text));

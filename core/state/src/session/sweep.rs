@@ -2,8 +2,8 @@
 //! credentials, redirecting waiters, resuming deferred requests, answering observers, and
 //! announcing a new active node or a shutdown.
 
-use super::connection::Session;
-use super::context::Context;
+use super::connection::ServerSession;
+use super::context::SessionContext;
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
 use super::table::Sessions;
@@ -36,7 +36,11 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    pub(crate) fn credentials_reloaded(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+    pub(crate) fn credentials_reloaded(
+        &mut self,
+        cx: &mut SessionContext<'_>,
+        sessions: &mut Sessions,
+    ) {
         self.reload.get_or_insert_default().cursor = SocketId::default();
         self.step(cx, sessions);
     }
@@ -70,7 +74,7 @@ impl Sweeper {
         timeout.filter(|_| !store.is_batch_full())
     }
 
-    pub(crate) fn step(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+    pub(crate) fn step(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
         if cx.store.is_batch_full() {
             return;
         }
@@ -99,7 +103,7 @@ impl Sweeper {
         self.reload.is_some() && !store.state().is_frozen()
     }
 
-    fn reload_users(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+    fn reload_users(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
         let mut work = 0;
         while work < BATCH
             && let Some(reload) = &mut self.reload
@@ -145,7 +149,7 @@ impl Sweeper {
         }
     }
 
-    fn announce(&mut self, cx: &mut Context<'_>, sessions: &mut Sessions) {
+    fn announce(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
         let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
         for _ in 0..BATCH {
             self.announce_cursor = self
@@ -164,7 +168,7 @@ impl Sweeper {
     }
 
     /// Returns `false` if the session needs another call.
-    fn notify(&self, cx: &mut Context<'_>, session: &mut Session) -> bool {
+    fn notify(&self, cx: &mut SessionContext<'_>, session: &mut ServerSession) -> bool {
         if let Some(handler) = session.handler() {
             if let Some(address) = &self.announced {
                 handler.announce_active(cx, address);
@@ -179,7 +183,7 @@ impl Sweeper {
     }
 }
 
-fn resume_deferred(cx: &mut Context<'_>, sessions: &mut Sessions) {
+fn resume_deferred(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
     for _ in 0..BATCH {
         let next = if cx.store.state().is_deferring() {
             cx.deferred.pop_expired(cx.now.time)
@@ -214,7 +218,7 @@ fn must_redirect_observers(store: &Store) -> bool {
 }
 
 /// Answers a batch of observers (Observers 2 and 5).
-fn answer_observers(cx: &mut Context<'_>) {
+fn answer_observers(cx: &mut SessionContext<'_>) {
     for _ in 0..BATCH {
         let redirect = must_redirect_observers(cx.store);
         let observer = if redirect {

@@ -1,7 +1,7 @@
 //! The table of sessions: admission, scheduling and timers.
 
-use super::connection::{Session, TURN_BYTES};
-use super::context::Context;
+use super::connection::{ServerSession, TURN_BYTES};
+use super::context::SessionContext;
 use super::handler::Endpoint;
 use super::limits::{TotalUsage, Usage};
 use crate::metrics::Limit;
@@ -23,7 +23,7 @@ const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
 /// A session and its membership in the table's indexes.
 struct SessionEntry {
-    session: Session,
+    session: ServerSession,
     usage: Usage,
     timer: Option<Time>,
     dirty: bool,
@@ -62,7 +62,7 @@ impl Sessions {
     pub(super) fn update<T>(
         &mut self,
         socket: SocketId,
-        change: impl FnOnce(&mut Session) -> T,
+        change: impl FnOnce(&mut ServerSession) -> T,
     ) -> Option<T> {
         let entry = self.entries.get_mut(&socket)?;
         let result = change(&mut entry.session);
@@ -79,7 +79,7 @@ impl Sessions {
     /// Adds a session. If there is no room, it displaces the oldest socket without a login.
     pub(crate) fn accept(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         socket: SocketId,
         remote: SocketAddr,
         local: SocketAddr,
@@ -90,7 +90,7 @@ impl Sessions {
             remote,
             local,
         };
-        let mut session = Session::new(cx, endpoint);
+        let mut session = ServerSession::new(cx, endpoint);
         if self.usage.is_full(cx.config) {
             session.deny_login();
         }
@@ -107,7 +107,7 @@ impl Sessions {
     }
 
     /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
-    fn make_room(&mut self, cx: &mut Context<'_>) {
+    fn make_room(&mut self, cx: &mut SessionContext<'_>) {
         let limit = cx.config.max_connections;
         let excess = match cx.store.cluster.has_peers() {
             true => MAX_EXCESS_WITH_PEERS,
@@ -123,7 +123,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn connected(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+    pub(crate) fn connected(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
         self.update(socket, |session| session.connected(cx));
     }
 
@@ -134,7 +134,7 @@ impl Sessions {
     /// Processes input. After a peer handshake, returns the link and the remaining input.
     pub(crate) fn receive(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         socket: SocketId,
         data: &[u8],
     ) -> Option<(PeerOwner, Vec<u8>)> {
@@ -161,7 +161,7 @@ impl Sessions {
         peer
     }
 
-    pub(crate) fn sent(&mut self, cx: &mut Context<'_>, socket: SocketId, len: usize) {
+    pub(crate) fn sent(&mut self, cx: &mut SessionContext<'_>, socket: SocketId, len: usize) {
         let (now, histogram) = (cx.now.time, &mut cx.counters.delivery_times);
         self.update(socket, |session| {
             session.output().mark_sent(now, len, histogram)
@@ -177,21 +177,21 @@ impl Sessions {
         });
     }
 
-    pub(crate) fn end_of_input(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+    pub(crate) fn end_of_input(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
         self.update(socket, |session| session.end_of_input(cx));
     }
 
-    pub(crate) fn reset(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+    pub(crate) fn reset(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
         self.update(socket, |session| session.reset(cx));
     }
 
-    pub(crate) fn closed(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+    pub(crate) fn closed(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
         self.update(socket, |session| session.closed(cx));
     }
 
     pub(crate) fn password_checked(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionContext<'_>,
         id: u64,
         matched: Option<usize>,
     ) {
@@ -216,7 +216,7 @@ impl Sessions {
     }
 
     /// Gives a turn to some of the sessions that have work left.
-    pub(crate) fn run(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn run(&mut self, cx: &mut SessionContext<'_>) {
         let budget = self.turn_budget();
         let mut cost = 0;
         for _ in 0..TURNS_PER_STEP {
@@ -243,7 +243,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn expire_timers(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn expire_timers(&mut self, cx: &mut SessionContext<'_>) {
         for _ in 0..TIMERS_PER_STEP {
             let Some(&(_, socket)) = self.timers.first().filter(|(at, _)| *at <= cx.now.time)
             else {
@@ -258,7 +258,7 @@ impl Sessions {
     }
 
     /// Sends the replies that the gate releases, with one write per connection.
-    pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn flush(&mut self, cx: &mut SessionContext<'_>) {
         let enqueue = |socket, line: &[u8], delivery| {
             // Unlike `update`, this runs for every reply, and cannot change the session's slot.
             let Some(entry) = self.entries.get_mut(&socket) else {
@@ -285,7 +285,7 @@ impl Sessions {
         }
     }
 
-    fn flush_session(&mut self, cx: &mut Context<'_>, socket: SocketId) {
+    fn flush_session(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
         let Some(entry) = self.entries.get_mut(&socket) else {
             return;
         };

@@ -45,13 +45,16 @@ fn retry_returns_new_token_and_renews() {
 #[test]
 fn keeps_mode_value_and_min_hold() {
     let (mut f, [a, b]) = setup();
-    let terms = GrantTerms {
+    let options = GrantOptions {
         min_hold: Millis(10_000),
         mode: Mode::Shared,
         value: Some(Value::encode(b"v").unwrap()),
         ..Millis(LEASE).into()
     };
-    let old = granted(f.engine.acquire(f.now, a, key("k"), terms, Wait::No, None));
+    let old = granted(
+        f.engine
+            .acquire(f.now, a, key("k"), options, Wait::No, None),
+    );
     f.queue(a, "k", None);
     f.advance(4000);
     let new = attach(&mut f, b, old.token, None).unwrap();

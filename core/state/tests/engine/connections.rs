@@ -37,7 +37,7 @@ fn reconnect_keeps_deadline() {
     f.advance(99);
     assert_eq!(f.completions(), []);
     f.advance(1);
-    assert_eq!(f.completions(), [(b, Outcome::TimedOut)]);
+    assert_eq!(f.completions(), [(b, WaitOutcome::TimedOut)]);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn shutdown_keeps_queue_for_restart() {
     let reason = RejectReason::ShuttingDown;
     assert!(f.engine.reject_waiters(f.now, b, reason, 1));
     assert!(!f.engine.reject_waiters(f.now, b, reason, 1));
-    assert_eq!(f.completions(), [(b, Outcome::Rejected(reason)); 2]);
+    assert_eq!(f.completions(), [(b, WaitOutcome::Rejected(reason)); 2]);
     f.disconnect(b, &[]);
     f.advance(2 * GRACE);
     assert_eq!(f.standby().row("k").waiters, 2);
@@ -148,7 +148,7 @@ fn denies_only_forbidden_keys() {
     assert_eq!(f.deny(b, |k| k != key("k0")), 3);
     assert_eq!(
         f.completions(),
-        [(b, Outcome::Rejected(RejectReason::Denied)); 2]
+        [(b, WaitOutcome::Rejected(RejectReason::Denied)); 2]
     );
     for (name, next) in [("k0", c), ("k1", b)] {
         f.release_holder(name);

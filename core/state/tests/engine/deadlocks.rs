@@ -12,13 +12,13 @@ fn weighted(weight: u32, limit: u32) -> Mode {
 }
 
 fn send(f: &mut Fixture, from: ConnectionId, name: &str, mode: Mode, campaign: bool) {
-    let terms = GrantTerms {
+    let options = GrantOptions {
         mode,
         campaign,
         ..Millis(3_600_000).into()
     };
     f.engine
-        .acquire(f.now, from, key(name), terms, Wait::Forever, None);
+        .acquire(f.now, from, key(name), options, Wait::Forever, None);
 }
 
 fn script(f: &mut Fixture, requests: &[(ConnectionId, &str, Mode)]) {

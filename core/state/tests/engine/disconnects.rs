@@ -4,22 +4,34 @@ use crate::fixture::*;
 
 const DELAY: u64 = 2000;
 
-fn terms(delay: u64) -> GrantTerms {
-    GrantTerms {
+fn options(delay: u64) -> GrantOptions {
+    GrantOptions {
         release_after_disconnect: Millis(delay),
         ..Millis(LEASE).into()
     }
 }
 
-fn request(f: &mut Fixture, from: ConnectionId, name: &str, terms: GrantTerms) -> AcquireResult {
+fn request(
+    f: &mut Fixture,
+    from: ConnectionId,
+    name: &str,
+    options: GrantOptions,
+) -> AcquireResult {
     let number = name.bytes().map(u64::from).sum();
-    (f.engine).acquire(f.now, from, key(name), terms, Wait::Forever, tag(number, 0))
+    (f.engine).acquire(
+        f.now,
+        from,
+        key(name),
+        options,
+        Wait::Forever,
+        tag(number, 0),
+    )
 }
 
 /// Returns client 1's connection and grant of `k`, and a connection that waits for the key.
 fn held() -> (Fixture, ConnectionId, GrantId, ConnectionId) {
     let (mut f, [holder, waiter]) = setup();
-    let grant = granted(request(&mut f, holder, "k", terms(DELAY)));
+    let grant = granted(request(&mut f, holder, "k", options(DELAY)));
     f.queue(waiter, "k", None);
     (f, holder, grant, waiter)
 }
@@ -90,7 +102,7 @@ fn turning_the_option_off_is_final() {
 fn attach_and_demotion_drop_the_option() {
     for attach in [true, false] {
         let (mut f, [holder, waiter]) = setup();
-        let token = granted(request(&mut f, holder, "k", terms(DELAY))).token;
+        let token = granted(request(&mut f, holder, "k", options(DELAY))).token;
         f.disconnect(holder, &[]);
         if attach {
             let attached = (f.engine).attach(f.now, waiter, key("k"), token, Millis(LEASE), None);
@@ -108,7 +120,7 @@ fn attach_and_demotion_drop_the_option() {
 /// already connected to the successor if `connected` is set.
 fn successor(connected: bool) -> (Fixture, GrantId, Option<ConnectionId>) {
     let (mut f, [holder]) = setup();
-    let grant = granted(request(&mut f, holder, "k", terms(DELAY)));
+    let grant = granted(request(&mut f, holder, "k", options(DELAY)));
     f.disconnect(holder, &[]);
     f.advance(DELAY / 2);
     f.engine.record_disconnect_timers(f.now);
@@ -137,7 +149,7 @@ fn inherited_timer_stops_and_regains_its_delay_when_the_client_returns() {
 fn timers_of_an_aborted_handoff_are_not_inherited() {
     for leases in [Leases::Exact, Leases::Restart] {
         let (mut f, [holder]) = setup();
-        granted(request(&mut f, holder, "k", terms(DELAY)));
+        granted(request(&mut f, holder, "k", options(DELAY)));
         f.disconnect(holder, &[]);
         f.engine.record_disconnect_timers(f.now);
         f.connect(1);
@@ -156,11 +168,11 @@ fn timers_of_an_aborted_handoff_are_not_inherited() {
 fn waiter_keeps_the_option_and_min_hold_applies() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");
-    let terms = GrantTerms {
+    let options = GrantOptions {
         min_hold: Millis(3 * DELAY),
-        ..terms(DELAY)
+        ..options(DELAY)
     };
-    assert_eq!(request(&mut f, b, "k", terms), Queued);
+    assert_eq!(request(&mut f, b, "k", options), Queued);
     f.queue(a, "k", None);
     f.release_holder("k");
     let grant = f.expect_grant(b);
@@ -174,7 +186,7 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
 fn mass_expiry_does_not_delay_the_timer() {
     let (mut f, [a, b]) = setup();
     f.request_many(a, 1000);
-    granted((f.engine).acquire(f.now, b, key("job"), terms(DELAY), Wait::No, None));
+    granted((f.engine).acquire(f.now, b, key("job"), options(DELAY), Wait::No, None));
     f.advance(LEASE - DELAY);
     f.disconnect(b, &[]);
     f.now = f.now.after(Millis(DELAY));
@@ -186,8 +198,8 @@ fn mass_expiry_does_not_delay_the_timer() {
 fn many_grants_end_in_batches_after_their_own_delays() {
     let (mut f, [a]) = setup();
     for index in 0..3000 {
-        let terms = terms([0, DELAY, 2 * DELAY][index % 3]);
-        granted((f.engine).acquire(f.now, a, key(&index.to_string()), terms, Wait::No, None));
+        let options = options([0, DELAY, 2 * DELAY][index % 3]);
+        granted((f.engine).acquire(f.now, a, key(&index.to_string()), options, Wait::No, None));
     }
     f.disconnect(a, &[]);
     f.now = f.now.after(Millis(DELAY));

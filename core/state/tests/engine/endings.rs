@@ -5,11 +5,14 @@ use crate::fixture::*;
 #[test]
 fn expiry_and_revocation_are_reported_once() {
     let (mut f, [a, b]) = setup();
-    let terms = GrantTerms {
+    let options = GrantOptions {
         min_hold: Millis(2 * LEASE),
         ..Millis(LEASE).into()
     };
-    let retained = granted(f.engine.acquire(f.now, a, key("k"), terms, Wait::No, None));
+    let retained = granted(
+        f.engine
+            .acquire(f.now, a, key("k"), options, Wait::No, None),
+    );
     let unsent = f.hold(b, "j");
     f.disconnect(b, &[unsent]);
     f.advance(GRACE);

@@ -204,7 +204,7 @@ impl Fixture {
         self.engine.table().inspect(self.now, key(name)).unwrap()
     }
 
-    pub(crate) fn completions(&mut self) -> Vec<(ConnectionId, Outcome)> {
+    pub(crate) fn completions(&mut self) -> Vec<(ConnectionId, WaitOutcome)> {
         std::iter::from_fn(|| self.engine.poll_completion())
             .map(|done| (done.connection, done.outcome))
             .collect()
@@ -220,7 +220,7 @@ impl Fixture {
     #[track_caller]
     pub(crate) fn expect_grant(&mut self, expected: ConnectionId) -> GrantId {
         match self.completions()[..] {
-            [(to, Outcome::Granted(grant))] if to == expected => grant,
+            [(to, WaitOutcome::Granted(grant))] if to == expected => grant,
             ref other => panic!("expected a grant to {expected:?}, got {other:?}"),
         }
     }

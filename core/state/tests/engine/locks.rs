@@ -81,8 +81,8 @@ fn wait_has_one_outcome() {
         f.acquire(b, "k", LEASE, wait(limit), None);
         f.advance(2 * LEASE);
         match f.completions()[..] {
-            [(_, Outcome::Granted(_))] => assert!(lease <= limit),
-            [(_, Outcome::TimedOut)] => assert!(limit <= lease),
+            [(_, WaitOutcome::Granted(_))] => assert!(lease <= limit),
+            [(_, WaitOutcome::TimedOut)] => assert!(limit <= lease),
             ref other => panic!("{other:?}"),
         }
         f.assert_empty();
@@ -109,7 +109,7 @@ fn later_waiter_times_out_first() {
     f.acquire(b, "k", LEASE, wait(200), None);
     f.acquire(c, "k", LEASE, wait(100), None);
     f.advance(150);
-    assert_eq!(f.completions(), [(c, Outcome::TimedOut)]);
+    assert_eq!(f.completions(), [(c, WaitOutcome::TimedOut)]);
     f.release_holder("k");
     f.expect_grant(b);
 }
@@ -149,7 +149,7 @@ fn mass_expiry_does_not_delay_other_users() {
         let served = f.completions().into_iter().filter(|&(to, _)| to == waiter);
         assert!(matches!(
             Vec::from_iter(served)[..],
-            [(_, Outcome::Granted(_))]
+            [(_, WaitOutcome::Granted(_))]
         ));
 
         f.advance(1);

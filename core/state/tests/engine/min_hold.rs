@@ -6,13 +6,19 @@ const MIN_HOLD: u64 = 10_000;
 const SHORT_LEASE: u64 = 1000;
 
 fn request(f: &mut Fixture, from: ConnectionId, lease: u64, attempt: u32) -> AcquireResult {
-    let terms = GrantTerms {
+    let options = GrantOptions {
         lease: Millis(lease),
         min_hold: Millis(MIN_HOLD),
-        ..GrantTerms::default()
+        ..GrantOptions::default()
     };
-    f.engine
-        .acquire(f.now, from, key("k"), terms, Wait::Forever, tag(1, attempt))
+    f.engine.acquire(
+        f.now,
+        from,
+        key("k"),
+        options,
+        Wait::Forever,
+        tag(1, attempt),
+    )
 }
 
 /// Returns a fixture in which the first connection holds `k` and the second waits for it.

@@ -11,8 +11,8 @@ fn permits(weight: u32, limit: u32) -> Mode {
     Mode::Permit(fairlock_protocol::Permits::new(weight, limit).unwrap())
 }
 
-fn terms(mode: Mode) -> GrantTerms {
-    GrantTerms {
+fn options(mode: Mode) -> GrantOptions {
+    GrantOptions {
         mode,
         ..Millis(LEASE).into()
     }
@@ -21,7 +21,7 @@ fn terms(mode: Mode) -> GrantTerms {
 fn request(f: &mut Fixture, from: ConnectionId, mode: Mode, tag: Option<Tag>) -> AcquireResult {
     let result = f
         .engine
-        .acquire(f.now, from, key("k"), terms(mode), Wait::Forever, tag);
+        .acquire(f.now, from, key("k"), options(mode), Wait::Forever, tag);
     f.engine.check_invariants();
     result
 }
@@ -30,7 +30,7 @@ fn recipients(f: &mut Fixture) -> Vec<ConnectionId> {
     let grants = f
         .completions()
         .into_iter()
-        .filter(|(_, outcome)| matches!(outcome, Outcome::Granted(_)));
+        .filter(|(_, outcome)| matches!(outcome, WaitOutcome::Granted(_)));
     grants.map(|(to, _)| to).collect()
 }
 
@@ -70,8 +70,14 @@ fn departing_head_unblocks_the_queue() {
     for (depart, (light, heavy)) in departures.iter().flat_map(|f| modes.map(|pair| (f, pair))) {
         let (mut f, [a, b, writer]) = setup();
         request(&mut f, a, light, None);
-        f.engine
-            .acquire(f.now, writer, key("k"), terms(heavy), wait(1000), tag(1, 0));
+        f.engine.acquire(
+            f.now,
+            writer,
+            key("k"),
+            options(heavy),
+            wait(1000),
+            tag(1, 0),
+        );
         request(&mut f, b, light, None);
         request(&mut f, a, light, None);
         depart(&mut f, writer);
@@ -188,13 +194,13 @@ fn conflict_changes_nothing() {
 #[test]
 fn retained_permit_counts() {
     let (mut f, [a, b]) = setup();
-    let terms = GrantTerms {
+    let options = GrantOptions {
         min_hold: Millis(100),
-        ..terms(permits(2, 3))
+        ..options(permits(2, 3))
     };
     let first = granted(
         f.engine
-            .acquire(f.now, a, key("k"), terms, Wait::No, tag(1, 0)),
+            .acquire(f.now, a, key("k"), options, Wait::No, tag(1, 0)),
     );
     granted(request(&mut f, a, permit(3), tag(2, 0)));
     f.release("k", first);
@@ -263,7 +269,7 @@ fn keys_take_turns_granting_readers() {
         f.hold(from, name);
         for _ in 0..30 {
             f.engine
-                .acquire(f.now, from, key(name), terms(Shared), Wait::Forever, None);
+                .acquire(f.now, from, key(name), options(Shared), Wait::Forever, None);
         }
     }
     f.release_holder("j");
@@ -281,15 +287,15 @@ fn keys_take_turns_granting_readers() {
 fn snapshot_keeps_modes_and_values() {
     let (mut f, [a]) = setup();
     for value in [b"1", b"2", b"3"] {
-        let terms = GrantTerms {
+        let options = GrantOptions {
             value: Value::encode(value).ok(),
-            ..terms(permit(2))
+            ..options(permit(2))
         };
         f.engine.acquire(
             f.now,
             a,
             key("k"),
-            terms,
+            options,
             Wait::Forever,
             tag(value[0].into(), 0),
         );

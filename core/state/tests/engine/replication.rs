@@ -74,7 +74,10 @@ fn demotion_redirects_and_keeps_table() {
     f.release_holder("k");
     let standby = f.standby();
     f.engine.demote();
-    assert_eq!(f.completions(), [b, c].map(|to| (to, Outcome::Redirected)));
+    assert_eq!(
+        f.completions(),
+        [b, c].map(|to| (to, WaitOutcome::Redirected))
+    );
     f.disconnect(c, &[]);
     assert_eq!(f.contents(), standby.contents());
     assert_eq!(f.engine.poll_timeout(), None);
@@ -87,7 +90,7 @@ fn install_keeps_connections() {
     let grant = f.hold(a, "k");
     f.queue(b, "k", None);
     f.engine.install(LockTable::default());
-    assert_eq!(f.completions(), [(b, Outcome::Redirected)]);
+    assert_eq!(f.completions(), [(b, WaitOutcome::Redirected)]);
     assert!(!f.engine.has_records() && !f.engine.table().holds(grant));
     f.promote(Leases::Restart);
     f.hold(b, "k");
@@ -257,7 +260,7 @@ fn redirects_are_batched_while_table_changes() {
         for done in batch {
             assert_eq!(
                 (done.key.as_ref(), done.outcome),
-                (key("k"), Outcome::Redirected)
+                (key("k"), WaitOutcome::Redirected)
             );
             numbers.push(done.tag.unwrap().number);
         }

@@ -115,17 +115,17 @@ fn snapshot_and_log_reproduce_table() {
 #[test]
 fn chunks_end_within_a_key() {
     let (mut f, [a]) = setup();
-    let mode = |mode| GrantTerms {
+    let mode = |mode| GrantOptions {
         mode,
         ..Millis(LEASE).into()
     };
     for number in 0..1001 {
-        let terms = mode(if number == 500 {
+        let options = mode(if number == 500 {
             Mode::Exclusive
         } else {
             Mode::Shared
         });
-        (f.engine).acquire(f.now, a, key("k"), terms, Wait::Forever, tag(number, 0));
+        (f.engine).acquire(f.now, a, key("k"), options, Wait::Forever, tag(number, 0));
     }
     let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
     let mut rng = Rng::with_seed(1);

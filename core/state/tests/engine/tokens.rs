@@ -85,7 +85,7 @@ fn exhaustion_rejects_in_batches() {
     for client in clients {
         f.request(client, "k", None);
     }
-    let rejected = clients.map(|client| (client, Outcome::Rejected(EXHAUSTED)));
+    let rejected = clients.map(|client| (client, WaitOutcome::Rejected(EXHAUSTED)));
     f.release_holder("k");
     assert_eq!(f.completions(), rejected[1..3]);
     assert_eq!(f.try_acquire(clients[0], "k"), WouldBlock);
@@ -108,7 +108,7 @@ fn denied_waiter_of_stalled_queue_is_not_granted() {
     f.deny(b, |_| false);
     assert_eq!(
         f.completions(),
-        [(b, Outcome::Rejected(RejectReason::Denied)); 8]
+        [(b, WaitOutcome::Rejected(RejectReason::Denied)); 8]
     );
     f.advance(0);
     f.assert_empty();

@@ -45,11 +45,11 @@ fn inspect_describes_holder() {
 fn listing_describes_oldest_holder() {
     let (mut f, clients) = setup::<2>();
     let [oldest, latest] = clients.map(|client| {
-        let terms = GrantTerms {
+        let options = GrantOptions {
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
-        granted((f.engine).acquire(f.now, client, key("k"), terms, Wait::No, None)).token
+        granted((f.engine).acquire(f.now, client, key("k"), options, Wait::No, None)).token
     });
     let (mut cursor, mut rows) = (ListCursor::new(Prefix::ALL, None), Vec::new());
     while cursor.next_rows(f.engine.table(), f.now, 1, |row| {
@@ -161,7 +161,7 @@ fn counters_and_histograms() {
     f.release("k", grant);
     f.advance(LEASE);
     f.hold(a, "other");
-    let expected = Stats {
+    let expected = EngineStats {
         held: 1,
         holders: HolderCounts {
             exclusive: 1,
@@ -177,7 +177,7 @@ fn counters_and_histograms() {
         released: 1,
         expired: 1,
         timed_out: 1,
-        ..Stats::default()
+        ..EngineStats::default()
     };
     assert_eq!(f.engine.stats(), expected);
     let (waits, holds) = (f.engine.wait_times(), f.engine.hold_times());

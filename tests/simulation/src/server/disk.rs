@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
-use fairlock_state::journal::{Completion, Files, Job, MemoryDisk, Queue};
+use fairlock_state::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
 
 #[derive(Default)]
 pub(super) struct Disk {
@@ -11,12 +11,12 @@ pub(super) struct Disk {
     backup: MemoryDisk,
     fault: Option<DiskState>,
     /// When each busy queue finishes its next operation.
-    busy: Vec<(Micros, Queue)>,
+    busy: Vec<(Micros, DiskQueue)>,
 }
 
 impl Disk {
     /// Takes a backup and returns the files.
-    pub(super) fn open(&mut self) -> Files {
+    pub(super) fn open(&mut self) -> FileContents {
         self.backup = self.contents.clone();
         self.contents.files()
     }
@@ -40,15 +40,15 @@ impl Disk {
         self.set_state(self.fault.unwrap_or(DiskState::Healthy));
     }
 
-    pub(super) fn submit(&mut self, cx: &mut Context, job: Job) -> Option<Completion> {
-        if job.queue != Queue::Inline {
+    pub(super) fn submit(&mut self, cx: &mut Context, job: DiskJob) -> Option<DiskCompletion> {
+        if job.queue != DiskQueue::Inline {
             self.schedule(cx, job.queue);
         }
         self.contents.submit(job)
     }
 
     /// Executes part of a job, possibly ending in the middle of a write.
-    pub(super) fn tear(&mut self, cx: &mut Context, job: Job) {
+    pub(super) fn tear(&mut self, cx: &mut Context, job: DiskJob) {
         self.contents.kill_during(job, cx.rng.u64(..));
     }
 
@@ -69,7 +69,7 @@ impl Disk {
     }
 
     /// Executes the operations that are due, until one completes a job.
-    pub(super) fn poll(&mut self, cx: &mut Context) -> Option<Completion> {
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Option<DiskCompletion> {
         while self.next_step() <= cx.now {
             let (_, queue) = self.busy.pop()?;
             match self.contents.step(queue) {
@@ -80,7 +80,7 @@ impl Disk {
         None
     }
 
-    fn schedule(&mut self, cx: &mut Context, queue: Queue) {
+    fn schedule(&mut self, cx: &mut Context, queue: DiskQueue) {
         self.busy
             .push((cx.now + cx.rng.u64(cx.plan.disk_latency.clone()), queue));
         self.busy.sort_by(|a, b| b.cmp(a));

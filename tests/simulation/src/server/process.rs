@@ -7,7 +7,7 @@ use crate::fault::Crash;
 use crate::history::{Connection, Traffic};
 use crate::network::{Host, Packet, Socket, resolve};
 use fairlock_state::cluster::DialError;
-use fairlock_state::journal::{FileId, Job, Operation};
+use fairlock_state::journal::{DiskJob, FileId, FileOperation};
 use fairlock_state::time::Now;
 use fairlock_state::{Input, Node, Output, SocketId};
 use std::collections::BTreeMap;
@@ -259,9 +259,9 @@ impl Process {
         }
     }
 
-    fn is_compaction(&self, job: &Job) -> bool {
+    fn is_compaction(&self, job: &DiskJob) -> bool {
         let starts_snapshot =
-            |operation| matches!(operation, &Operation::Create(FileId::TempSnapshot(_)));
+            |operation| matches!(operation, &FileOperation::Create(FileId::TempSnapshot(_)));
         self.node.engine().is_active()
             && self.node.journal().is_healthy()
             && job.operations.iter().any(starts_snapshot)

@@ -22,7 +22,7 @@ use super::memory::{HISTORY_ENTRY_BYTES, MemoryUsage, request_bytes};
 use super::stats::HolderCounts;
 use super::tokens::{MAX_TERM, term_of};
 use crate::record::RecordError::{self, Inconsistent};
-use crate::record::{EndReason, Grant, Owner, Record, RequestId, UserId, Waiter, WaiterId};
+use crate::record::{EndReason, Grant, Owner, QueuedRequest, Record, RequestId, UserId, WaiterId};
 use crate::time::Time;
 use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
@@ -297,7 +297,12 @@ impl LockTable {
         Ok(slot)
     }
 
-    fn add_waiter(&mut self, now: Time, hash: u64, waiter: Waiter) -> Result<Slot, RecordError> {
+    fn add_waiter(
+        &mut self,
+        now: Time,
+        hash: u64,
+        waiter: QueuedRequest,
+    ) -> Result<Slot, RecordError> {
         let lock = self.find_or_add_lock(hash, waiter.key);
         let last = self.locks[lock].queue.last(&self.requests);
         ensure(last.and_then(|slot| self.requests[slot].waiter_id()) < Some(waiter.id))?;
@@ -618,7 +623,7 @@ impl LockTable {
         // The sort is stable, so it preserves the order within a queue.
         records.sort_by_cached_key(|record| match record {
             Record::Granted(Grant { key, .. }) => (Some((key.clone(), 0)), None),
-            Record::Enqueued(Waiter { key, .. }) => (Some((key.clone(), 1)), None),
+            Record::Enqueued(QueuedRequest { key, .. }) => (Some((key.clone(), 1)), None),
             Record::DedupInserted { request, .. } => (None, Some(*request)),
             _ => (None, None),
         });
@@ -963,7 +968,7 @@ impl LockTable {
             Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
                 SnapshotPosition::Shard(shard_of(self.hasher().request(*request)), None)
             }
-            Record::Enqueued(Waiter {
+            Record::Enqueued(QueuedRequest {
                 key, id: waiter, ..
             })
             | Record::WaiterGranted { key, waiter, .. }
@@ -1063,7 +1068,7 @@ impl LockTable {
             RequestState::Holding(token) => {
                 Record::Granted(self.to_grant(now, GrantId { token, slot }))
             }
-            RequestState::Waiting(id) => Record::Enqueued(Waiter {
+            RequestState::Waiting(id) => Record::Enqueued(QueuedRequest {
                 key: self.key(slot).clone(),
                 id,
                 owner: self.owner(slot).clone(),

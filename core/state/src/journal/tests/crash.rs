@@ -47,7 +47,7 @@ impl Workload {
                 if self.node.journal.rejects_grants()
                     && matches!(
                         job.operations[..],
-                        [Operation::Rename(_, FileId::Discarded(_))]
+                        [FileOperation::Rename(_, FileId::Discarded(_))]
                     )
                 {
                     assert_eq!(self.node.engine.table().held(), 0);
@@ -100,9 +100,9 @@ impl Workload {
             13..=35 => node.toggle(rng.u32(..12)),
             _ => {
                 let queue = if rng.u8(..3) == 0 {
-                    Queue::Sync
+                    DiskQueue::Sync
                 } else {
-                    Queue::Snapshot
+                    DiskQueue::Snapshot
                 };
                 if let Some(completion) = node.disk.step(queue) {
                     node.journal.complete(node.now, completion);
@@ -181,8 +181,8 @@ fn term_write_is_atomic_and_durable() {
     node.settle();
     node.journal.persist_term(8);
     node.run(&[]);
-    while node.disk.is_busy(Queue::Term) {
-        let done = node.disk.step(Queue::Term).is_some();
+    while node.disk.is_busy(DiskQueue::Term) {
+        let done = node.disk.step(DiskQueue::Term).is_some();
         for seed in 0..50 {
             let mut disk = node.disk.clone();
             disk.power_loss(seed);

@@ -6,7 +6,7 @@ use crate::engine::SnapshotCursor;
 use crate::golden::{self, Samples, Tree};
 use crate::journal::format::{JournalFrame, encode_header, encode_term};
 use crate::record::{
-    self, EndReason, Grant, Owner, Record, RequestId, StaleRelease, Waiter, WaiterId,
+    self, EndReason, Grant, Owner, QueuedRequest, Record, RequestId, StaleRelease, WaiterId,
 };
 use crate::secret::Secret;
 use fairlock_protocol::{ClientId, Mode, NameRef, Permits, Tag, Value};
@@ -52,7 +52,7 @@ fn grant(name: &str, counter: u64, mode: Mode) -> Record {
 }
 
 fn waiter(name: &str, id: u64) -> Record {
-    Record::Enqueued(Waiter {
+    Record::Enqueued(QueuedRequest {
         key: key(name),
         id: WaiterId(id),
         owner: owner(),

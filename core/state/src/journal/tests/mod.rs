@@ -8,7 +8,7 @@ mod writer;
 use super::format::FormatError;
 use super::*;
 use crate::engine::{Engine, EngineConfig, Leases, LockTable, Term};
-use crate::log::{Entry, Position};
+use crate::log::{LogEntry, Position};
 use crate::time::{Now, Time};
 use fairlock_protocol::{Key, KeyRef, Millis, Token, Wait};
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ struct Harness {
 
 impl Harness {
     fn new(config: JournalConfig) -> Self {
-        let recovered = recover(config.clone(), START, &Files::new()).unwrap();
+        let recovered = recover(config.clone(), START, &FileContents::new()).unwrap();
         let mut harness = Self {
             config,
             now: START,
@@ -84,7 +84,7 @@ impl Harness {
 
     fn seal(&mut self) {
         self.position.index += 1;
-        let entry = Entry {
+        let entry = LogEntry {
             position: self.position,
             payload: self.engine.take_records().unwrap(),
         };
@@ -131,18 +131,18 @@ impl Harness {
         recovered.position
     }
 
-    fn poll_job(&mut self) -> Option<Job> {
+    fn poll_job(&mut self) -> Option<DiskJob> {
         self.journal.poll_job(self.now, self.engine.table())
     }
 
-    fn submit(&mut self, job: Job) {
+    fn submit(&mut self, job: DiskJob) {
         if let Some(completion) = self.disk.submit(job) {
             self.journal.complete(self.now, completion);
         }
     }
 
     /// Runs until there is no more work, while all other background queues are stalled.
-    fn run(&mut self, queues: &[Queue]) {
+    fn run(&mut self, queues: &[DiskQueue]) {
         loop {
             while let Some(job) = self.poll_job() {
                 self.submit(job);
@@ -155,7 +155,7 @@ impl Harness {
     }
 
     fn settle(&mut self) {
-        self.run(&Queue::BACKGROUND);
+        self.run(&DiskQueue::BACKGROUND);
     }
 
     /// Advances to the journal's timeout, and returns how far away that was.
@@ -165,7 +165,7 @@ impl Harness {
     }
 
     /// Recovers `files`, and checks that the table is the one that existed at that position.
-    fn recover(&self, files: &Files) -> Result<Position, RecoveryError> {
+    fn recover(&self, files: &FileContents) -> Result<Position, RecoveryError> {
         let recovered = recover(self.config.clone(), self.now, files)?;
         assert_eq!(grants(&recovered.table), self.history[&recovered.position]);
         Ok(recovered.position)

@@ -17,7 +17,7 @@ fn entries_share_one_write() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     (0..10).for_each(|key| node.toggle(key));
     let job = node.poll_job().unwrap();
-    assert!(matches!(job.operations[..], [Operation::Append(..)]));
+    assert!(matches!(job.operations[..], [FileOperation::Append(..)]));
     node.submit(job);
     assert_eq!(node.journal.written_index(), node.position.index);
     assert_eq!(node.poll_job(), None);
@@ -30,7 +30,7 @@ fn replacement_needs_no_fsync() {
     node.replace(10);
     node.run(&[]);
     assert_eq!((node.journal.written_index(), node.after_kill()), (0, old));
-    node.run(&[Queue::Snapshot]);
+    node.run(&[DiskQueue::Snapshot]);
     assert_eq!(node.journal.written_index(), node.position.index);
     assert_eq!(node.after_kill(), node.position);
 }
@@ -186,12 +186,12 @@ fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
         node.journal.persist_term(term);
         node.run(&[]);
         assert_eq!(node.journal.poll_term(), None);
-        node.run(&[Queue::Term]);
+        node.run(&[DiskQueue::Term]);
         assert_eq!(node.journal.poll_term(), Some((term, Ok(()))));
     }
     node.disk.set_fault(Some(Fault::Full));
     node.journal.persist_term(9);
-    node.run(&[Queue::Term]);
+    node.run(&[DiskQueue::Term]);
     assert!(matches!(node.journal.poll_term(), Some((9, Err(_)))));
     assert_eq!(
         recover(node.config, START, &node.disk.files())
@@ -238,7 +238,7 @@ fn entries_appended_during_inline_jobs_are_recovered() {
         for key in 0..20 {
             node.toggle(key);
             let job = node.poll_job().unwrap();
-            assert_eq!(job.queue, Queue::Inline);
+            assert_eq!(job.queue, DiskQueue::Inline);
             node.toggle(100 + key);
             node.submit(job);
             node.settle();

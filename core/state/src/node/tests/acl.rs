@@ -1,6 +1,6 @@
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
-use crate::journal::Queue;
+use crate::journal::DiskQueue;
 use crate::metrics::Limit;
 use crate::secret::Secret;
 use crate::{Input, SocketId};
@@ -199,7 +199,7 @@ fn only_unrestricted_users_advance_term() {
 #[test]
 fn deferred_request_uses_reloaded_permissions() {
     let mut server = start();
-    server.stalled = Some(Queue::Term);
+    server.stalled = Some(DiskQueue::Term);
     let client = login(
         &mut server,
         &format!("seen={} auth=root:pw", 1000_u64 << 32),

@@ -1,5 +1,5 @@
 use super::harness::{Harness, Pair, assert_prefix};
-use crate::journal::{Durability, Fault, Queue};
+use crate::journal::{DiskQueue, Durability, Fault};
 use crate::{Config, Input, Output, SocketId};
 use fairlock_protocol::Millis;
 
@@ -8,7 +8,7 @@ fn stalled_fsync() -> (Harness, SocketId, u64) {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     let client = server.connect();
     let token = server.acquire(client, "A held 60 -");
-    server.stalled = Some(Queue::Sync);
+    server.stalled = Some(DiskQueue::Sync);
     (server, client, token)
 }
 
@@ -248,15 +248,15 @@ fn pair_with_staged_grant() -> (Pair, SocketId) {
 fn write_precedes_replication_after_term_write() {
     let (mut pair, client) = sync_pair();
     let active = &mut pair.nodes[0];
-    active.stalled = Some(Queue::Term);
+    active.stalled = Some(DiskQueue::Term);
     active.node.store.journal.persist_term(0);
     active.input(Input::Timeout);
-    let completion = active.disk.finish(Queue::Term).expect("term write");
+    let completion = active.disk.finish(DiskQueue::Term).expect("term write");
     active.node.handle(active.now, Input::Disk(completion));
     stage_grant(active, client);
     let first = active.node.poll_output(active.now);
     assert!(
-        matches!(&first, Some(Output::Disk(job)) if job.queue == Queue::Inline),
+        matches!(&first, Some(Output::Disk(job)) if job.queue == DiskQueue::Inline),
         "{first:?}"
     );
 }

@@ -2,7 +2,7 @@
 
 use crate::acl::PasswordCheck;
 use crate::cluster::Membership;
-use crate::journal::{self, Durability, JournalConfig, MemoryDisk, Queue};
+use crate::journal::{self, DiskQueue, Durability, JournalConfig, MemoryDisk};
 use crate::metrics::Counters;
 use crate::time::{Now, Time};
 use crate::{Config, Input, Node, Output, SocketId};
@@ -25,7 +25,7 @@ pub(super) struct Harness {
     pub(super) node: Node,
     pub(super) now: Now,
     pub(super) disk: MemoryDisk,
-    pub(super) stalled: Option<Queue>,
+    pub(super) stalled: Option<DiskQueue>,
     pub(super) journal_writes: usize,
     pub(super) sockets: BTreeMap<SocketId, Socket>,
     pub(super) send_order: Vec<SocketId>,
@@ -141,7 +141,7 @@ impl Harness {
         let end = self.now.time.after(Millis(millis));
         for _ in 0..100_000 {
             self.drain_outputs();
-            let mut queues = Queue::BACKGROUND
+            let mut queues = DiskQueue::BACKGROUND
                 .into_iter()
                 .filter(|&queue| Some(queue) != self.stalled);
             if let Some(completion) = queues.find_map(|queue| self.disk.finish(queue)) {

@@ -3,7 +3,7 @@
 
 use super::harness::{Harness, assert_prefix};
 use crate::acl::{Credential, Permission, User};
-use crate::journal::{Durability, Queue};
+use crate::journal::{DiskQueue, Durability};
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 
@@ -53,7 +53,7 @@ fn notification_does_not_overtake_a_renewal() {
     let mut server = Harness::new(Config::default(), Durability::Fsync);
     let (holder, other) = (hello(&mut server, ""), server.connect());
     let token = server.acquire(holder, "A k 30 -");
-    server.stalled = Some(Queue::Sync);
+    server.stalled = Some(DiskQueue::Sync);
     assert_eq!(server.request(holder, &format!("K k {token} 60")), "");
     assert_eq!(server.request(other, &format!("R k {token}")), "R k ok");
     assert_eq!(server.read(holder), "");

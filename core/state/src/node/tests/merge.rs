@@ -326,7 +326,7 @@ fn new_cluster_id_precedes_deferred_grant() {
 #[test]
 fn single_node_has_cluster_id_before_promotion() {
     let mut server = Harness::new(crate::Config::default(), Durability::Write);
-    server.stalled = Some(crate::journal::Queue::Term);
+    server.stalled = Some(crate::journal::DiskQueue::Term);
     let id = cluster_id(&mut server);
     assert_eq!((server.node.role(), id.is_some()), (Role::Starting, true));
     server.resume_disk();

@@ -1,5 +1,5 @@
 use super::harness::{Harness, Pair, assert_prefix};
-use crate::journal::{Durability, Fault, Queue};
+use crate::journal::{DiskQueue, Durability, Fault};
 use crate::metrics::Limit;
 use crate::{Config, Input};
 use fairlock_protocol::{Millis, Role};
@@ -105,7 +105,7 @@ fn input_during_pause_precedes_expiry() {
 #[test]
 fn deferred_requests_keep_their_order() {
     let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(Queue::Term);
+    server.stalled = Some(DiskQueue::Term);
     let [second, first, closed] = [(); 3].map(|()| server.connect());
     server.request(closed, "A k 30 0");
     server.input(Input::Closed(closed));
@@ -123,11 +123,11 @@ fn deferred_requests_keep_their_order() {
 #[test]
 fn requests_behind_deferred_ones_keep_their_order() {
     let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(Queue::Term);
+    server.stalled = Some(DiskQueue::Term);
     let [second, first] = [(); 2].map(|()| server.connect());
     server.request(first, "H 1\nI other");
     server.request(second, "H 1");
-    let term_written = server.disk.finish(Queue::Term).expect("a term write");
+    let term_written = server.disk.finish(DiskQueue::Term).expect("a term write");
     server.node.handle(server.now, Input::Disk(term_written));
     server.drain_outputs();
     assert_eq!(server.node.role(), Role::Active);
@@ -146,7 +146,7 @@ fn requests_behind_deferred_ones_keep_their_order() {
 #[test]
 fn deferred_request_does_not_overtake_listing() {
     let mut server = Harness::new(Config::default(), Durability::Write);
-    server.stalled = Some(Queue::Term);
+    server.stalled = Some(DiskQueue::Term);
     let client = server.connect();
     server.request(client, "B k 1\nA k 30 0");
     server.resume_disk();

@@ -3,7 +3,7 @@
 use super::harness::Harness;
 use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
-use crate::journal::{Durability, Queue};
+use crate::journal::{DiskQueue, Durability};
 use crate::raft::RaftEvent;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
@@ -181,7 +181,7 @@ fn pause_is_detected_during_batched_work() {
 fn uncommitted_records_stop_only_their_connection() {
     let mut fsync = Harness::new(Config::default(), Durability::Fsync);
     fsync.advance(0);
-    fsync.stalled = Some(Queue::Sync);
+    fsync.stalled = Some(DiskQueue::Sync);
     for mut server in [fsync, leader()] {
         let (flooder, other) = (server.connect(), server.connect());
         let name = "n".repeat(128);

@@ -65,7 +65,7 @@ fn frames_are_unchanged() {
         MergeMessage::Done { round },
     ]);
 
-    let entry = Entry { position: position(41), payload: payload.clone() };
+    let entry = LogEntry { position: position(41), payload: payload.clone() };
     let append = Append::new(Time(800), end, &(Time(200), entry));
     let frames = [
         Frame::Election(ElectionMessage::Probe { round }),

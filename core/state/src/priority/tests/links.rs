@@ -159,7 +159,7 @@ fn rejects_invalid_frames() {
     padded.push(0);
     assert_eq!(error(&padded), PeerFrameError::TrailingBytes);
     for (term, node, index) in [(1 << 31, 0, 1), (1, 16, 1), (1, 0, 2)] {
-        let entry = Entry {
+        let entry = LogEntry {
             position: Position { term, node, index },
             payload: Vec::new().into(),
         };

@@ -65,13 +65,13 @@ impl Host {
         self.seal();
     }
 
-    fn seal(&mut self) -> Entry {
+    fn seal(&mut self) -> LogEntry {
         let position = Position {
             term: self.engine.term(),
             node: self.id,
             index: self.log.last().index + 1,
         };
-        let entry = Entry {
+        let entry = LogEntry {
             position,
             payload: self.engine.take_records().unwrap(),
         };

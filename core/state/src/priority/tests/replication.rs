@@ -127,7 +127,7 @@ fn recovered_locks_are_replaced() {
 fn invalid_entry_forces_snapshot() {
     let mut pair = Pair::synced();
     let (now, previous) = (pair.active.now, pair.active.log.last());
-    let entry = Entry {
+    let entry = LogEntry {
         position: Position {
             index: previous.index + 1,
             ..previous
