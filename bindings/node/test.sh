@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks formatting, builds the addon and runs the tests. Arguments are passed to `node --test`.
+# Builds the addon and runs the tests. Arguments are passed to `node --test`.
 #
 # FAIRLOCK_PROFILE  cargo profile of the addon: dev (default) or release
 set -euo pipefail
@@ -11,7 +11,6 @@ if [ tools/package.json -nt tools/node_modules ]; then
     npm install --loglevel error --no-audit --no-fund --no-package-lock --prefix tools
     touch tools/node_modules
 fi
-tools/node_modules/.bin/prettier --log-level warn --check '**/*.{js,mjs,ts,mts}'
 
 build_binding -p fairlock-node -p fairlock-server
 node scripts/build.js --from "$BUILD_DIR"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the sources, builds and installs the wheel, and tests it. Arguments are passed to pytest.
+# Builds and installs the wheel, and tests it. Arguments are passed to pytest.
 # With --install, only installs the wheel and prints the path of the interpreter.
 #
 # FAIRLOCK_PROFILE   Cargo profile of the wheel: dev (default) or release
@@ -37,7 +37,5 @@ if [ "${1:-}" = --install ]; then
     exit
 fi
 
-"$python" -m ruff check --no-cache
-"$python" -m ruff format --no-cache --check
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 exec "$python" -X dev -W error -m pytest "$@"

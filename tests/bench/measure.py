@@ -74,7 +74,8 @@ class Bench:
         system.settle()
         sample = json.loads(output)
         del sample["workload"]
-        seconds, server_cpu, generator_cpu, written = (b - a for a, b in zip(start, stop))
+        deltas = (b - a for a, b in zip(start, stop, strict=True))
+        seconds, server_cpu, generator_cpu, written = deltas
         return sample | {
             "server_cpu": server_cpu / seconds,
             "generator_cpu": generator_cpu / seconds,

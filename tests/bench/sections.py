@@ -147,13 +147,13 @@ def memory(bench):
     factories = {n: partial(Fairlock, build, *LARGE_BUDGET) for n, build in bench.builds.items()}
     rows = []
 
-    def add_row(workload, label, cell, peers={}, **options):
+    def add_row(workload, label, cell, peers=None, **options):
         def sample(factory):
             # A used server would reuse its freed memory.
             with factory() as system:
                 return bench.load(system, workload, **options)
 
-        results = bench.interleave(label, factories | peers, sample)
+        results = bench.interleave(label, factories | (peers or {}), sample)
         cells = {name: cell(samples) for name, samples in results.items()}
         rows.append({"Workload": f"`{workload}`", "Measurement": label} | cells)
 

@@ -94,7 +94,8 @@ class System:
         """Waits until a node serves requests, and returns its address and process."""
         deadline = time.monotonic() + START_TIMEOUT
         while True:
-            for index, (address, process) in enumerate(zip(self.addresses, self.processes)):
+            nodes = zip(self.addresses, self.processes, strict=False)
+            for index, (address, process) in enumerate(nodes):
                 if process.poll() is not None or time.monotonic() > deadline:
                     log = (self.directory / f"log-{index}").read_text()[-2000:]
                     raise BenchmarkError(f"{process.args[0]} is not serving:\n{log}")

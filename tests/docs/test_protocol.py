@@ -44,7 +44,7 @@ def test_transcript(sandbox, block):
             pattern = re.sub("…$", ".+", pattern).replace("…", r"\S+")
             match = re.fullmatch(pattern + "\n", reply)
             assert match, f"expected {line!r}, received {reply!r}"
-            for documented, issued in zip(TOKEN.findall(text), match.groups()):
+            for documented, issued in zip(TOKEN.findall(text), match.groups(), strict=True):
                 assert tokens.setdefault(documented, issued) == issued, line
         elif text == "(closed)":
             connection.close()

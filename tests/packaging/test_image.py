@@ -19,7 +19,7 @@ def test_pinned_base_and_non_root_user():
     arguments = dict(re.findall(r"^ARG (\w+)=(\S+)$", text, re.M))
     for base in re.findall(r"^FROM (\S+)", text, re.M):
         for name, value in arguments.items():
-            base = base.replace("${%s}" % name, value)
+            base = base.replace("${" + name + "}", value)
         assert base == "scratch" or re.search(r":\d+\.\d+\.\d+-[a-z-]+$", base), base
     instructions, _ = dockerfile()
     user = [rest for word, rest in instructions if word == "USER"][-1]

@@ -88,7 +88,8 @@ def complete_in_bash(installed, line):
 
 def complete_in_fish(installed, line):
     fish = require("fish")
-    script = f"source {installed}/usr/share/fish/vendor_completions.d/fairlock.fish; complete --do-complete '{line}'"
+    completions = installed / "usr/share/fish/vendor_completions.d/fairlock.fish"
+    script = f"source {completions}; complete --do-complete '{line}'"
     return [row.split("\t")[0] for row in succeed(fish, "--no-config", "-c", script).splitlines()]
 
 
@@ -108,7 +109,7 @@ def complete_in_zsh(installed, line):
         zpty -w inner $'\\x15print EN""D'
         zpty -r -m inner out '*END*' && print -r -- "$out"
         zpty -d inner
-    """
+    """  # noqa: E501
     return re.findall(r"<<(\S+?)>>", run(zsh, "-f", "-c", script).stdout)
 
 

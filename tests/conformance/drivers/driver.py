@@ -104,7 +104,7 @@ class Context:
         return lambda reason: self.report(op, f"lost {reason}")
 
     def acquire(self, command: Command, enter: str) -> Any:
-        """Returns a lock or, with asyncio, an awaitable. `enter` names the method that enters a scope."""
+        """Returns a lock or, with asyncio, an awaitable. The method `enter` enters a scope."""
         options = {**command.lock_options(), "on_lost": self.on_lost(command.op)}
         match command.verb:
             case "acquire":
