@@ -285,6 +285,24 @@ fn failover_exceeds_reported_term() -> Result {
 }
 
 #[test]
+fn term_is_not_reused_after_journal_loses_it() -> Result {
+    let world = &mut pair()?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    // The terms are ahead of the wall clock, and unsynced entries survive some power losses.
+    for round in 1..=10 {
+        report_term(world, 0, HIGH_TERM + 100 * round)?;
+        let before = token(&world.request(0, "A key 1 5")?);
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        world.inject(Fault::Start(0));
+        world.run_for(20 * SECOND)?;
+        let after = acquire(world, 0)?;
+        assert!(term_of(after) > term_of(before), "the term was reused");
+        release(world, 0, after)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn seen_token_replaces_lost_disk_and_clock() -> Result {
     let world = &mut start(Plan::scripted(1))?;
     let before = acquire(world, 0)?;
