@@ -1,8 +1,9 @@
 """Runs pdoc. Members that a class inherits from a private base class are documented as its own."""
 
-import fairlock
 import pdoc.__main__
 import pdoc.doc
+
+import fairlock
 
 
 def own_members(cls):

@@ -10,21 +10,47 @@ import { Client, Server } from './support.mjs'
 const { chromium } = await import(pathToFileURL(process.env.FAIRLOCK_PLAYWRIGHT))
 const TIMEOUT = 30_000
 const HOSTILE = [
-  '<img src=x onerror="window.injected = 1">', '</script><script>window.injected = 2</script>', '"><svg onload=injected=3>',
-  '\u202egnp.exe', 'a\0b\r\nc', '{{nonce}}', 'x'.repeat(255), '${injected = 4}', 'javascript:injected=5', '🔒 café',
+  '<img src=x onerror="window.injected = 1">',
+  '</script><script>window.injected = 2</script>',
+  '"><svg onload=injected=3>',
+  '\u202egnp.exe',
+  'a\0b\r\nc',
+  '{{nonce}}',
+  'x'.repeat(255),
+  '${injected = 4}',
+  'javascript:injected=5',
+  '🔒 café',
 ]
 let context
 const contexts = []
 
 async function browse(options = {}) {
   const dir = mkdtempSync(path.join(os.tmpdir(), 'fairlock-browser-'))
-  const flags = ['--no-sandbox', '--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync']
-  const browser = await chromium.launchPersistentContext(dir, { executablePath: process.env.FAIRLOCK_CHROMIUM, headless: true, args: flags, ...options })
+  const flags = [
+    '--no-sandbox',
+    '--disable-gpu',
+    '--disable-quic',
+    '--no-first-run',
+    '--disable-background-networking',
+    '--disable-component-update',
+    '--disable-sync',
+  ]
+  const browser = await chromium.launchPersistentContext(dir, {
+    executablePath: process.env.FAIRLOCK_CHROMIUM,
+    headless: true,
+    args: flags,
+    ...options,
+  })
   browser.setDefaultTimeout(TIMEOUT)
   contexts.push([browser, dir])
   return browser
 }
-before(async () => { context = await browse({ viewport: { width: 1180, height: 900 } }) }, { timeout: TIMEOUT })
+before(
+  async () => {
+    context = await browse({ viewport: { width: 1180, height: 900 } })
+  },
+  { timeout: TIMEOUT },
+)
 after(async () => {
   for (const [browser, dir] of contexts) {
     await browser.close()
@@ -38,30 +64,54 @@ async function open(server, within = context, url = server.page) {
   const problems = []
   page.on('console', (message) => problems.push(`console: ${message.text()}`))
   page.on('pageerror', (error) => problems.push(`error: ${error}`))
-  page.on('dialog', (dialog) => { problems.push(`dialog: ${dialog.message()}`); dialog.dismiss() })
+  page.on('dialog', (dialog) => {
+    problems.push(`dialog: ${dialog.message()}`)
+    dialog.dismiss()
+  })
   page.on('request', (request) => {
     const { origin, protocol } = new URL(request.url())
-    if (protocol !== 'data:' && origin !== new URL(server.page).origin) problems.push(`request: ${request.url()}`)
+    if (protocol !== 'data:' && origin !== new URL(server.page).origin)
+      problems.push(`request: ${request.url()}`)
   })
   await page.goto(url)
   return { page, problems }
 }
 const text = (page, id) => page.locator(`#${id}`).innerText()
-const waitForText = (page, id, expected) => page.waitForFunction(([id, expected]) => document.getElementById(id).innerText.includes(expected), [id, expected])
+const waitForText = (page, id, expected) =>
+  page.waitForFunction(
+    ([id, expected]) => document.getElementById(id).innerText.includes(expected),
+    [id, expected],
+  )
 
 // Checks the layout at desktop and phone width, in both colour schemes, and saves it.
 async function screenshots(page, name) {
-  for (const [device, size] of [['phone', { width: 375, height: 800 }], ['screen', { width: 1180, height: 900 }]]) {
+  for (const [device, size] of [
+    ['phone', { width: 375, height: 800 }],
+    ['screen', { width: 1180, height: 900 }],
+  ]) {
     for (const colorScheme of ['dark', 'light']) {
       await page.setViewportSize(size)
       await page.emulateMedia({ colorScheme })
-      const wide = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth)
+      const wide = await page.evaluate(
+        () => document.documentElement.scrollWidth - window.innerWidth,
+      )
       assert.ok(wide <= 0, `${device}: ${wide} too wide`)
       const search = await page.locator('#search').boundingBox()
       assert.ok(search.y < size.height / 2, `${device}: the search is at ${search.y}`)
-      const background = await page.evaluate(() => getComputedStyle(document.body).backgroundColor.match(/\d+/g).map(Number))
-      assert.equal(background.every((part) => part > 128), colorScheme === 'light')
-      await page.screenshot({ path: path.join(process.env.FAIRLOCK_SCREENSHOTS, `admin-${name}-${device}-${colorScheme}.png`), fullPage: true })
+      const background = await page.evaluate(() =>
+        getComputedStyle(document.body).backgroundColor.match(/\d+/g).map(Number),
+      )
+      assert.equal(
+        background.every((part) => part > 128),
+        colorScheme === 'light',
+      )
+      await page.screenshot({
+        path: path.join(
+          process.env.FAIRLOCK_SCREENSHOTS,
+          `admin-${name}-${device}-${colorScheme}.png`,
+        ),
+        fullPage: true,
+      })
     }
   }
 }
@@ -81,17 +131,26 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
   assert.equal(await text(page, 'node'), server.address)
   assert.equal(await text(page, 'cluster-hint'), 'Single node.')
   await waitForText(page, 'oldest', 'billing on host-1')
-  assert.match(await text(page, 'oldest'), /order:1[^]*127\.0\.0\.1:\d+[^]*(\d s|\d ms)[^]*9 min \d+ s/)
+  assert.match(
+    await text(page, 'oldest'),
+    /order:1[^]*127\.0\.0\.1:\d+[^]*(\d s|\d ms)[^]*9 min \d+ s/,
+  )
   await waitForText(page, 'queues', 'order:2')
   assert.equal(await tile(page, 'Keys held').innerText(), '2')
   assert.equal(await tile(page, 'Requests waiting').innerText(), '1')
 
   await holder.acquire('order:3')
-  await page.waitForFunction(() => [...document.querySelectorAll('.tile')].some((tile) => tile.innerText.includes('Keys held\n3')))
+  await page.waitForFunction(() =>
+    [...document.querySelectorAll('.tile')].some((tile) => tile.innerText.includes('Keys held\n3')),
+  )
   await page.fill('#prefix', 'order:')
   await page.keyboard.press('Enter')
   await waitForText(page, 'found', '3 locks, as of')
-  assert.deepEqual(await page.locator('#locks a').allInnerTexts(), ['order:1', 'order:2', 'order:3'])
+  assert.deepEqual(await page.locator('#locks a').allInnerTexts(), [
+    'order:1',
+    'order:2',
+    'order:3',
+  ])
   await page.locator('#locks a', { hasText: 'order:2' }).click()
   await waitForText(page, 'waiters', 'billing on host-2')
   waiter.close()
@@ -103,7 +162,7 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
   const before = await samples()
   await page.reload()
   await waitForText(page, 'live', 'live')
-  assert.ok(before > 1 && await samples() > before)
+  assert.ok(before > 1 && (await samples()) > before)
   assert.deepEqual(problems, [])
   holder.close()
 })
@@ -111,25 +170,48 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
 test('a key has a URL with its holders, queue and incidents', { timeout: TIMEOUT }, async (t) => {
   const dir = mkdtempSync(path.join(os.tmpdir(), 'fairlock-users-'))
   t.after(() => rmSync(dir, { recursive: true }))
-  writeFileSync(path.join(dir, 'users'), '[[user]]\nname = "billing"\nsecret = "pw"\nkey_prefixes = ["gpu"]\n')
-  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0', '--users-file', path.join(dir, 'users')], { FAIRLOCK_SECRET: 'root' })
+  writeFileSync(
+    path.join(dir, 'users'),
+    '[[user]]\nname = "billing"\nsecret = "pw"\nkey_prefixes = ["gpu"]\n',
+  )
+  const server = await Server.start(
+    ['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0', '--users-file', path.join(dir, 'users')],
+    { FAIRLOCK_SECRET: 'root' },
+  )
   t.after(() => server.kill())
-  const [crashed, trainer, operator] = await Promise.all([['crashed', 'billing:pw'], ['trainer', 'billing:pw'], ['on-call', 'root']]
-    .map(([name, auth]) => Client.connect(server.address, name, auth)))
+  const [crashed, trainer, operator] = await Promise.all(
+    [
+      ['crashed', 'billing:pw'],
+      ['trainer', 'billing:pw'],
+      ['on-call', 'root'],
+    ].map(([name, auth]) => Client.connect(server.address, name, auth)),
+  )
   const key = 'gpu#0&1+2'
   await crashed.request(`A ${key} 0.05 -`)
   const token = (await trainer.request(`A ${key} 600 0`)).split(' ')[2]
   await operator.request(`R ${key} ${token} force=1`)
-  const retained = (await trainer.request(`A ${key} 600 - min_hold=600 limit=4 weight=3`)).split(' ')[2]
+  const retained = (await trainer.request(`A ${key} 600 - min_hold=600 limit=4 weight=3`)).split(
+    ' ',
+  )[2]
   await trainer.request(`R ${key} ${retained}`)
   operator.send(`A ${key} 600 0 limit=4 weight=2`)
   await trainer.request('A payroll 600 -')
 
-  const { page, problems } = await open(server, context, `${server.page}#key=${encodeURIComponent(key)}`)
+  const { page, problems } = await open(
+    server,
+    context,
+    `${server.page}#key=${encodeURIComponent(key)}`,
+  )
   await waitForText(page, 'waiters', 'on-call')
-  assert.match(await text(page, 'holders'), /trainer\s+user billing, 127[^]*released\s+kept by min_hold[^]*weight 3, limit 4/)
+  assert.match(
+    await text(page, 'holders'),
+    /trainer\s+user billing, 127[^]*released\s+kept by min_hold[^]*weight 3, limit 4/,
+  )
   await waitForText(page, 'incidents', 'lease expired')
-  assert.match(await text(page, 'incidents'), /released by force\s+by on-call \(127[^]*trainer[^]*lease expired[^]*crashed\s+user billing/)
+  assert.match(
+    await text(page, 'incidents'),
+    /released by force\s+by on-call \(127[^]*trainer[^]*lease expired[^]*crashed\s+user billing/,
+  )
   assert.doesNotMatch(await text(page, 'incidents'), /payroll/)
   await screenshots(page, 'key')
 
@@ -149,14 +231,19 @@ test('a key has a URL with its holders, queue and incidents', { timeout: TIMEOUT
 test('shows a deadlock until it ends', { timeout: TIMEOUT }, async (t) => {
   const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
   t.after(() => server.kill())
-  const [refund, transfer] = await Promise.all(['refund', 'transfer'].map((name) => Client.connect(server.address, name)))
+  const [refund, transfer] = await Promise.all(
+    ['refund', 'transfer'].map((name) => Client.connect(server.address, name)),
+  )
   await refund.acquire('account:1')
   await transfer.acquire('account:2')
   refund.enqueue('account:2')
   transfer.enqueue('account:1')
   const { page, problems } = await open(server)
   await waitForText(page, 'banners', 'Possible deadlock')
-  assert.match(await text(page, 'banners'), /refund \(127\S+ waits for account:2, blocked by transfer/)
+  assert.match(
+    await text(page, 'banners'),
+    /refund \(127\S+ waits for account:2, blocked by transfer/,
+  )
   await screenshots(page, 'deadlock')
   await page.locator('#banners').getByText('account:1').click()
   await waitForText(page, 'holders', 'refund')
@@ -171,12 +258,25 @@ test('shows a split brain, during and after', { timeout: TIMEOUT }, async (t) =>
   const { page } = await open(server)
   // The node's own tests cause real partitions.
   const status = await (await page.request.get(`${server.page}status.json`)).json()
-  const node = (address) => ({ address, local: address === 'a:1', up: true, role: 'active', term: 1, synced: true, lag: null })
-  for (const [change, expected] of [[{ nodes: [node('a:1'), node('b:1')] }, 'Several nodes are active: a:1, b:1'], [{ since_split_brain: 60 }, 'Two nodes were active']]) {
+  const node = (address) => ({
+    address,
+    local: address === 'a:1',
+    up: true,
+    role: 'active',
+    term: 1,
+    synced: true,
+    lag: null,
+  })
+  for (const [change, expected] of [
+    [{ nodes: [node('a:1'), node('b:1')] }, 'Several nodes are active: a:1, b:1'],
+    [{ since_split_brain: 60 }, 'Two nodes were active'],
+  ]) {
     await page.route('**/status.json', (route) => route.fulfill({ json: { ...status, ...change } }))
     await page.locator('.banner.critical', { hasText: expected }).waitFor()
   }
-  await page.route('**/status.json', (route) => route.fulfill({ json: { ...status, since_split_brain: 3600 } }))
+  await page.route('**/status.json', (route) =>
+    route.fulfill({ json: { ...status, since_split_brain: 3600 } }),
+  )
   await page.locator('.banner').waitFor({ state: 'detached' })
 })
 
@@ -185,7 +285,8 @@ test('pages through the holders of a semaphore', { timeout: TIMEOUT }, async (t)
   t.after(() => server.kill())
   const client = await Client.connect(server.address, 'trainer')
   t.after(() => client.close())
-  for (let job = 1; job <= 51; job++) await client.request(`A gpu 600 - limit=51 value=<i>${job}</i>`)
+  for (let job = 1; job <= 51; job++)
+    await client.request(`A gpu 600 - limit=51 value=<i>${job}</i>`)
   client.send('A gpu 600 0 limit=51')
   const { page, problems } = await open(server)
   await page.locator('#search button').click()
@@ -204,32 +305,50 @@ test('renders hostile keys and names as text', { timeout: TIMEOUT }, async (t) =
   const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'])
   t.after(() => server.kill())
   for (const hostile of HOSTILE) {
-    const client = await Client.connect(server.address, Buffer.from(hostile).subarray(0, 128).toString())
+    const client = await Client.connect(
+      server.address,
+      Buffer.from(hostile).subarray(0, 128).toString(),
+    )
     await client.acquire(hostile)
     client.enqueue(hostile)
     t.after(() => client.close())
   }
   const { page, problems } = await open(server)
   await waitForText(page, 'live', 'live')
-  const shown = HOSTILE.map((key) => key.replace(/[\0\r\n\u202e]/g, (char) => `\\u{${char.codePointAt(0).toString(16)}}`))
-  const elided = shown.map((key) => key.length > 100 ? `${key.slice(0, 79)}…${key.slice(-20)}` : key)
-  const inList = (id) => page.waitForFunction(([id, keys]) => {
-    const texts = [...document.querySelectorAll(`#${id} a.key`)].map((link) => link.textContent)
-    return keys.every((key) => texts.includes(key))
-  }, [id, elided])
+  const shown = HOSTILE.map((key) =>
+    key.replace(/[\0\r\n\u202e]/g, (char) => `\\u{${char.codePointAt(0).toString(16)}}`),
+  )
+  const elided = shown.map((key) =>
+    key.length > 100 ? `${key.slice(0, 79)}…${key.slice(-20)}` : key,
+  )
+  const inList = (id) =>
+    page.waitForFunction(
+      ([id, keys]) => {
+        const texts = [...document.querySelectorAll(`#${id} a.key`)].map((link) => link.textContent)
+        return keys.every((key) => texts.includes(key))
+      },
+      [id, elided],
+    )
   await inList('oldest')
   await inList('queues')
   await page.locator('#search button').click()
   await inList('locks')
   for (const [at, key] of shown.entries()) {
     await page.locator('#locks a.key').getByText(elided[at], { exact: true }).click()
-    await page.waitForFunction((key) => document.getElementById('queue-key').textContent === key, key)
+    await page.waitForFunction(
+      (key) => document.getElementById('queue-key').textContent === key,
+      key,
+    )
     await waitForText(page, 'queue-count', '1 request')
     await page.goBack()
   }
   const found = await page.evaluate(() => ({
-    injected: window.injected, images: document.images.length, scripts: document.scripts.length,
-    handlers: [...document.querySelectorAll('*')].filter((one) => [...one.attributes].some(({ name }) => name.startsWith('on'))).length,
+    injected: window.injected,
+    images: document.images.length,
+    scripts: document.scripts.length,
+    handlers: [...document.querySelectorAll('*')].filter((one) =>
+      [...one.attributes].some(({ name }) => name.startsWith('on')),
+    ).length,
     wide: document.documentElement.scrollWidth > window.innerWidth,
   }))
   assert.deepEqual(found, { injected: undefined, images: 0, scripts: 1, handlers: 0, wide: false })
@@ -239,7 +358,10 @@ test('renders hostile keys and names as text', { timeout: TIMEOUT }, async (t) =
     const script = document.createElement('script')
     script.textContent = 'window.injected = 6'
     document.body.append(script)
-    document.body.insertAdjacentHTML('beforeend', '<b onclick="window.injected = 7" id="bait">x</b>')
+    document.body.insertAdjacentHTML(
+      'beforeend',
+      '<b onclick="window.injected = 7" id="bait">x</b>',
+    )
     document.getElementById('bait').click()
   })
   assert.equal(await page.evaluate(() => window.injected), undefined)
@@ -256,7 +378,9 @@ test('escapes keys unambiguously', { timeout: TIMEOUT }, async (t) => {
   const { page } = await open(server)
   const expected = ['\\u{202e}x', '\\\\u{202e}x', 'hex ff00', '\\\\hex{ff00}', '\\hex{ff00}'].sort()
   await page.waitForFunction((expected) => {
-    const texts = [...document.querySelectorAll('#oldest a.key')].map((link) => link.textContent).sort()
+    const texts = [...document.querySelectorAll('#oldest a.key')]
+      .map((link) => link.textContent)
+      .sort()
     return JSON.stringify(texts) === JSON.stringify(expected)
   }, expected)
 })
@@ -270,7 +394,10 @@ test('reports an unreachable server and recovers', { timeout: TIMEOUT }, async (
   await waitForText(page, 'live', 'unreachable')
   assert.equal(await text(page, 'role'), 'was active')
   assert.equal(await page.title(), `unreachable · ${server.address} · fairlock`)
-  assert.match(await text(page, 'error'), /cannot be reached \(connection failed\)\. Last updated at/)
+  assert.match(
+    await text(page, 'error'),
+    /cannot be reached \(connection failed\)\. Last updated at/,
+  )
   server = await Server.start(['--listen', server.address, '--admin', server.admin])
   await waitForText(page, 'live', 'live')
   assert.equal(await page.locator('#error').isHidden(), true)
@@ -297,16 +424,19 @@ test('stops polling while hidden', { timeout: TIMEOUT }, async (t) => {
   t.after(() => server.kill())
   const { page } = await open(server)
   await waitForText(page, 'live', 'live')
-  const hide = (hidden) => page.evaluate((hidden) => {
-    Object.defineProperty(document, 'hidden', { configurable: true, get: () => hidden })
-    document.dispatchEvent(new Event('visibilitychange'))
-  }, hidden)
+  const hide = (hidden) =>
+    page.evaluate((hidden) => {
+      Object.defineProperty(document, 'hidden', { configurable: true, get: () => hidden })
+      document.dispatchEvent(new Event('visibilitychange'))
+    }, hidden)
   await hide(true)
   await waitForText(page, 'live', 'paused')
   // Let an in-flight request finish, then watch for three polling intervals.
   await page.waitForTimeout(500)
   let asked = 0
-  page.on('request', () => { asked += 1 })
+  page.on('request', () => {
+    asked += 1
+  })
   await page.waitForTimeout(3000)
   assert.equal(asked, 0)
   await hide(false)
@@ -314,7 +444,9 @@ test('stops polling while hidden', { timeout: TIMEOUT }, async (t) => {
 })
 
 test('works with Basic authentication', { timeout: TIMEOUT }, async (t) => {
-  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'], { FAIRLOCK_ADMIN_SECRET: 'open sesame' })
+  const server = await Server.start(['--listen', '127.0.0.1:0', '--admin', '127.0.0.1:0'], {
+    FAIRLOCK_ADMIN_SECRET: 'open sesame',
+  })
   t.after(() => server.kill())
   const known = await browse({ httpCredentials: { username: 'anybody', password: 'open sesame' } })
   const { page } = await open(server, known)
@@ -330,8 +462,20 @@ test('shows the quorum in Raft mode', { timeout: TIMEOUT }, async (t) => {
     rmSync(dir, { recursive: true })
   })
   for (const [index, address] of addresses.entries()) {
-    nodes.push(await Server.start(['--cluster-mode', 'raft', '--peers', addresses.join(), '--node', address,
-      '--data-dir', path.join(dir, String(index)), '--admin', '127.0.0.1:0']))
+    nodes.push(
+      await Server.start([
+        '--cluster-mode',
+        'raft',
+        '--peers',
+        addresses.join(),
+        '--node',
+        address,
+        '--data-dir',
+        path.join(dir, String(index)),
+        '--admin',
+        '127.0.0.1:0',
+      ]),
+    )
   }
   const { page, problems } = await open(nodes[0])
   await waitForText(page, 'cluster-hint', 'Raft mode, 3 voters: 2 of 2 standbys synced.')
@@ -344,38 +488,67 @@ test('shows the quorum in Raft mode', { timeout: TIMEOUT }, async (t) => {
   assert.deepEqual(problems, [])
 })
 
-test('shows a cluster at each viewport size and colour scheme', { timeout: 2 * TIMEOUT }, async (t) => {
-  // Separate hosts, as in production, with the same two ports on each.
-  const [port, adminPort] = (await freeAddresses(2)).map((address) => address.split(':')[1])
-  const hosts = ['127.0.0.1', '127.0.0.2', '127.0.0.3'], addresses = hosts.map((host) => `${host}:${port}`)
-  const nodes = []
-  t.after(() => Promise.all(nodes.map((node) => node.kill())))
-  for (const host of hosts) {
-    nodes.push(await Server.start(['--peers', addresses.join(), '--node', `${host}:${port}`, '--admin', `${host}:${adminPort}`]))
-  }
-  const { page, problems } = await open(nodes[0])
-  await waitForText(page, 'cluster-hint', '2 of 2 standbys synced.')
-  const stop = await load(addresses[0])
-  t.after(stop)
-  // Wait until the charts have data.
-  await page.waitForFunction(() => (document.querySelector('.tile path.line').getAttribute('d') ?? '').split('L').length > 12)
-  await screenshots(page, 'overview')
-  await nodes[2].kill()
-  await page.waitForFunction(() => [...document.querySelectorAll('#nodes tr')].some((row) => row.innerText.includes('down')))
-  await waitForText(page, 'cluster-hint', '1 of 2 standbys synced.')
-  await waitForText(page, 'banners', `Cannot reach ${addresses[2]}`)
-  assert.deepEqual(problems, [])
-  const { page: other } = await open(nodes[1])
-  await waitForText(other, 'role', 'standby')
-  await waitForText(other, 'cluster-hint', `${addresses[0]} is active.`)
-  assert.match(await other.locator('.tile', { hasText: 'Requests waiting' }).innerText(), /replicated/)
-  await other.locator('#banners').getByText(addresses[0]).click()
-  await waitForText(other, 'role', 'active')
-})
+test(
+  'shows a cluster at each viewport size and colour scheme',
+  { timeout: 2 * TIMEOUT },
+  async (t) => {
+    // Separate hosts, as in production, with the same two ports on each.
+    const [port, adminPort] = (await freeAddresses(2)).map((address) => address.split(':')[1])
+    const hosts = ['127.0.0.1', '127.0.0.2', '127.0.0.3'],
+      addresses = hosts.map((host) => `${host}:${port}`)
+    const nodes = []
+    t.after(() => Promise.all(nodes.map((node) => node.kill())))
+    for (const host of hosts) {
+      nodes.push(
+        await Server.start([
+          '--peers',
+          addresses.join(),
+          '--node',
+          `${host}:${port}`,
+          '--admin',
+          `${host}:${adminPort}`,
+        ]),
+      )
+    }
+    const { page, problems } = await open(nodes[0])
+    await waitForText(page, 'cluster-hint', '2 of 2 standbys synced.')
+    const stop = await load(addresses[0])
+    t.after(stop)
+    // Wait until the charts have data.
+    await page.waitForFunction(
+      () =>
+        (document.querySelector('.tile path.line').getAttribute('d') ?? '').split('L').length > 12,
+    )
+    await screenshots(page, 'overview')
+    await nodes[2].kill()
+    await page.waitForFunction(() =>
+      [...document.querySelectorAll('#nodes tr')].some((row) => row.innerText.includes('down')),
+    )
+    await waitForText(page, 'cluster-hint', '1 of 2 standbys synced.')
+    await waitForText(page, 'banners', `Cannot reach ${addresses[2]}`)
+    assert.deepEqual(problems, [])
+    const { page: other } = await open(nodes[1])
+    await waitForText(other, 'role', 'standby')
+    await waitForText(other, 'cluster-hint', `${addresses[0]} is active.`)
+    assert.match(
+      await other.locator('.tile', { hasText: 'Requests waiting' }).innerText(),
+      /replicated/,
+    )
+    await other.locator('#banners').getByText(addresses[0]).click()
+    await waitForText(other, 'role', 'active')
+  },
+)
 
 // Starts clients that contend for a few keys. Returns a function that stops them.
 async function load(address) {
-  const keys = ['order:4711', 'order:4712', 'invoice:2026-11', 'nightly-report', 'ledger:eur', 'ledger:usd']
+  const keys = [
+    'order:4711',
+    'order:4712',
+    'invoice:2026-11',
+    'nightly-report',
+    'ledger:eur',
+    'ledger:usd',
+  ]
   const clients = []
   let running = true
   const keeper = await Client.connect(address, 'backup@db-1')
@@ -391,7 +564,7 @@ async function load(address) {
       const token = reply?.split(' ')[2]
       if (token === undefined) return
       await new Promise((resolve) => setTimeout(resolve, 20 * Math.random()))
-      if (await client.request(`R ${key} ${token}`) === undefined) return
+      if ((await client.request(`R ${key} ${token}`)) === undefined) return
     }
   }
   for (let number = 0; number < 24; number += 1) worker(number).catch(() => {})
@@ -405,7 +578,9 @@ async function load(address) {
 async function freeAddresses(count) {
   const { createServer } = await import('node:net')
   const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'))
-  await Promise.all(servers.map((server) => new Promise((resolve) => server.once('listening', resolve))))
+  await Promise.all(
+    servers.map((server) => new Promise((resolve) => server.once('listening', resolve))),
+  )
   const addresses = servers.map((server) => `127.0.0.1:${server.address().port}`)
   await Promise.all(servers.map((server) => new Promise((resolve) => server.close(resolve))))
   return addresses

@@ -7,8 +7,10 @@ export class Server {
   static async start(options, environment = {}) {
     const server = new Server()
     if (!options.includes('--data-dir')) options = ['--ephemeral', ...options]
-    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...options],
-      { env: { ...process.env, ...environment }, stdio: ['ignore', 'pipe', 'ignore'] })
+    server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...options], {
+      env: { ...process.env, ...environment },
+      stdio: ['ignore', 'pipe', 'ignore'],
+    })
     server.exited = new Promise((resolve) => server.process.once('exit', resolve))
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
     const after = async (begin) => {
@@ -40,9 +42,13 @@ export class Client {
     return client
   }
 
-  send(line) { this.socket.write(line + '\n') }
+  send(line) {
+    this.socket.write(line + '\n')
+  }
 
-  async receive() { return (await this.lines.next()).value }
+  async receive() {
+    return (await this.lines.next()).value
+  }
 
   async request(line) {
     this.send(line)
@@ -55,13 +61,20 @@ export class Client {
     return reply.split(' ').pop()
   }
 
-  enqueue(key) { this.send(`A ${encode(key)} 600 0`) }
+  enqueue(key) {
+    this.send(`A ${encode(key)} 600 0`)
+  }
 
-  close() { this.socket.destroy() }
+  close() {
+    this.socket.destroy()
+  }
 }
 
 // Percent-encodes a UTF-8 key for the wire protocol.
 export function encode(key) {
   const text = Buffer.from(key).toString('utf8')
-  return text.replace(/[\0-\x20\x7f%]/g, (char) => '%' + char.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'))
+  return text.replace(
+    /[\0-\x20\x7f%]/g,
+    (char) => '%' + char.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0'),
+  )
 }

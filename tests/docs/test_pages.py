@@ -5,6 +5,7 @@ import subprocess
 from urllib.parse import unquote, urlsplit
 
 import pytest
+
 from conftest import CODE_BLOCK, ROOT
 
 PAGES = subprocess.check_output(

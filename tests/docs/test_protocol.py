@@ -3,6 +3,7 @@
 import re
 
 import pytest
+
 from conftest import blocks, wait_until
 
 TRANSCRIPTS = [block for block in blocks("docs/protocol.md") if block.language == "transcript"]

@@ -17,6 +17,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+
 from conftest import ROOT, TIMEOUT, blocks, wait_until
 
 PAGES = [

@@ -11,17 +11,18 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
-import accounts
-import fairlock
 import psycopg
 import pytest
-import telemetry
 from opentelemetry import metrics, trace
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import accounts
+import fairlock
+import telemetry
 from polling import wait_for
 
 RECIPES = Path(accounts.__file__).resolve().parent

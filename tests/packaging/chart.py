@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import yaml
+
 from conftest import BINARY, PACKAGING, dockerfile, loopback, require, run, status_of, succeed
 from polling import wait_for
 
@@ -25,7 +26,16 @@ EVERYTHING = {
 
 
 def template(values, *options, release="fairlock"):
-    command = [require("helm"), "template", release, CHART, "--namespace", NAMESPACE, "--values", "-"]
+    command = [
+        require("helm"),
+        "template",
+        release,
+        CHART,
+        "--namespace",
+        NAMESPACE,
+        "--values",
+        "-",
+    ]
     return run(*command, *options, input=json.dumps(REQUIRED | values))
 
 
@@ -33,7 +43,11 @@ def render(values, *options, **keywords):
     """Return the chart's resources by kind and name."""
     done = template(values, *options, **keywords)
     assert done.returncode == 0, done.stderr
-    return {(item["kind"], item["metadata"]["name"]): item for item in yaml.safe_load_all(done.stdout) if item}
+    return {
+        (item["kind"], item["metadata"]["name"]): item
+        for item in yaml.safe_load_all(done.stdout)
+        if item
+    }
 
 
 def selects(selector, resource):
@@ -62,8 +76,13 @@ def api_server(resources):
         base = "/api/v1" if version == "v1" else f"/apis/{version}"
         if version != "v1":
             entry = {"groupVersion": version, "version": "v1"}
-            pages["/apis"]["groups"].append({"name": version[:-3], "versions": [entry], "preferredVersion": entry})
-        types = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]} for kind in kinds]
+            pages["/apis"]["groups"].append(
+                {"name": version[:-3], "versions": [entry], "preferredVersion": entry}
+            )
+        types = [
+            {"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]}
+            for kind in kinds
+        ]
         pages[base] = {"groupVersion": version, "resources": types}
         for (kind, name), item in resources.items():
             if kind in kinds:
@@ -82,7 +101,13 @@ def api_server(resources):
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         address = f"http://127.0.0.1:{server.server_port}"
         try:
-            yield ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation", "--kube-apiserver", address]
+            yield [
+                "--dry-run=server",
+                "--is-upgrade",
+                "--disable-openapi-validation",
+                "--kube-apiserver",
+                address,
+            ]
         finally:
             server.shutdown()
 
@@ -98,16 +123,41 @@ class Cluster:
         self.pods = {}
         self.ips = {f"fairlock-{ordinal}": loopback() for ordinal in range(4)}
         self.mounts = {}
-        request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+        request = [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-noenc",
+        ]
         succeed(*request, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt", cwd=directory)
         names = ",".join(f"IP:{ip}" for ip in self.ips.values())
-        request += ["-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=critical,CA:FALSE"]
+        request += [
+            "-CA",
+            "ca.crt",
+            "-CAkey",
+            "ca.key",
+            "-addext",
+            "basicConstraints=critical,CA:FALSE",
+        ]
         request += ["-addext", f"subjectAltName={names}"]
-        succeed(*request, "-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt", cwd=directory)
+        succeed(
+            *request, "-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt", cwd=directory
+        )
         tls = {name: (directory / name).read_text() for name in ["ca.crt", "tls.crt", "tls.key"]}
         self.secrets = {
-            "fairlock": {"secret": "s1\n", "cluster_secret": "c1\n", "admin_secret": "a1\n", "metrics_token": "a1\n"},
-            "fairlock-users": {"users.toml": '[[user]]\nname = "app"\nsecret = "one"\nkey_prefixes = ["app:"]\n'},
+            "fairlock": {
+                "secret": "s1\n",
+                "cluster_secret": "c1\n",
+                "admin_secret": "a1\n",
+                "metrics_token": "a1\n",
+            },
+            "fairlock-users": {
+                "users.toml": '[[user]]\nname = "app"\nsecret = "one"\nkey_prefixes = ["app:"]\n'
+            },
             "fairlock-tls": tls,
             "fairlock-ca": {"ca.crt": tls["ca.crt"]},
         }
@@ -149,13 +199,17 @@ class Cluster:
         (container,) = spec["containers"]
         local = {"0.0.0.0": self.ips[name]}
         for (kind, service), item in self.resources.items():
-            if kind == "Service" and (pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name")):
+            if kind == "Service" and (
+                pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name")
+            ):
                 assert item["spec"]["publishNotReadyAddresses"]
                 local[f"{service}.{NAMESPACE}.svc"] = self.ips[pod]
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for mount in container["volumeMounts"]:
             assert "subPath" not in mount, "the kubelet would not update it"
-            volume = volumes.get(mount["name"], {"persistentVolumeClaim": {"claimName": f"{mount['name']}-{name}"}})
+            volume = volumes.get(
+                mount["name"], {"persistentVolumeClaim": {"claimName": f"{mount['name']}-{name}"}}
+            )
             if "secret" in volume:
                 path = self.directory / mount["name"]
                 self.mounts[path] = volume["secret"]
@@ -183,7 +237,9 @@ class Cluster:
                 case {"valueFrom": {"fieldRef": source}}:
                     value = {"metadata.name": name}[source["fieldPath"]]
             env[variable["name"]] = value
-        return [localize(expand(word)) for word in container["args"]], {key: localize(env[key]) for key in env}
+        return [localize(expand(word)) for word in container["args"]], {
+            key: localize(env[key]) for key in env
+        }
 
     def update_secrets(self):
         """Write the Secret volumes as the kubelet does, by replacing the link `..data`."""
@@ -199,7 +255,9 @@ class Cluster:
 
     def address(self, name, port="fairlock"):
         ports = self.template["spec"]["containers"][0]["ports"]
-        return f"{self.ips[name]}:{next(one['containerPort'] for one in ports if one['name'] == port)}"
+        return (
+            f"{self.ips[name]}:{next(one['containerPort'] for one in ports if one['name'] == port)}"
+        )
 
     def probe(self, name, kind):
         get = self.template["spec"]["containers"][0][f"{kind}Probe"]["httpGet"]
@@ -215,5 +273,7 @@ class Cluster:
 
     def exec_as(self, secret, *arguments, pod="fairlock-0"):
         """Return the exit code of a command that logs in with `secret`."""
-        env = {key: value for key, value in self.pods[pod].env.items() if key != "FAIRLOCK_SECRET_FILE"}
+        env = {
+            key: value for key, value in self.pods[pod].env.items() if key != "FAIRLOCK_SECRET_FILE"
+        }
         return run(BINARY, *arguments, env=env | {"FAIRLOCK_SECRET": secret}).returncode

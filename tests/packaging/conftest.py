@@ -14,6 +14,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+
 from polling import wait_for
 
 sys.dont_write_bytecode = True
@@ -33,14 +34,21 @@ def clean_env(extra=None):
 
 def run(*command, env=None, **options):
     return subprocess.run(
-        [str(word) for word in command], env=clean_env(env), capture_output=True, text=True, timeout=TIMEOUT, **options
+        [str(word) for word in command],
+        env=clean_env(env),
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+        **options,
     )
 
 
 def succeed(*command, **options):
     """Run a command, assert that it succeeds, and return its standard output."""
     done = run(*command, **options)
-    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    assert done.returncode == 0, (
+        f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    )
     return done.stdout
 
 
@@ -119,14 +127,18 @@ def wait_for_cluster(servers, env):
         if done.returncode != 0:
             return None
         first = [node for node in json.loads(done.stdout)["nodes"] if node["server"] == servers[0]]
-        return first and first[0]["role"] == "active" and len(first[0]["standbys"]) == len(servers) - 1
+        return (
+            first and first[0]["role"] == "active" and len(first[0]["standbys"]) == len(servers) - 1
+        )
 
     wait_for(condition, "cluster formation")
 
 
 def status_of(url, token=None):
     """Return the HTTP status of a GET request."""
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    request = urllib.request.Request(
+        url, headers={"Authorization": f"Bearer {token}"} if token else {}
+    )
     try:
         with urllib.request.urlopen(request, timeout=TIMEOUT) as result:
             return result.status

@@ -5,6 +5,7 @@ import tarfile
 
 import pytest
 import yaml
+
 from chart import CHART, EVERYTHING, NAMESPACE, api_server, render, selects, template
 from conftest import BINARY, ROOT, require, succeed
 
@@ -19,7 +20,9 @@ CUSTOM = {
     "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []}},
     "nodeSelector": {"pool": "locks"},
     "tolerations": [{"operator": "Exists"}],
-    "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"}],
+    "topologySpreadConstraints": [
+        {"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"}
+    ],
     "priorityClassName": "high",
     "podAnnotations": {"a": "1"},
     "podLabels": {"b": "2"},
@@ -72,7 +75,9 @@ def test_rollback_does_not_recover_again():
 
 
 def test_documented_values_render():
-    blocks = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs/kubernetes.md").read_text(), re.M | re.S)
+    blocks = re.findall(
+        r"^```yaml\n(.*?)^```", (ROOT / "docs/kubernetes.md").read_text(), re.M | re.S
+    )
     assert blocks
     for block in blocks:
         render(yaml.safe_load(block))
@@ -91,7 +96,9 @@ def test_selectors_match_only_the_servers_of_their_release():
     job = resources["Job", "fairlock-1-preview"]["spec"]["template"]
     policy = resources["NetworkPolicy", "fairlock"]["spec"]
     (clients,) = policy["ingress"]
-    (apart,) = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    (apart,) = pod_of(render({}))["spec"]["affinity"]["podAntiAffinity"][
+        "requiredDuringSchedulingIgnoredDuringExecution"
+    ]
     for selector in [
         resources["StatefulSet", "fairlock"]["spec"]["selector"]["matchLabels"],
         resources["PodDisruptionBudget", "fairlock"]["spec"]["selector"]["matchLabels"],
@@ -135,7 +142,9 @@ def test_defaults():
 )
 def test_settings(values, argument):
     name = argument.partition("=")[0]
-    assert [word for word in container_of(render(values))["args"] if word.startswith(f"{name}=")] == [argument]
+    assert [
+        word for word in container_of(render(values))["args"] if word.startswith(f"{name}=")
+    ] == [argument]
 
 
 def test_alert_overrides():
@@ -143,7 +152,9 @@ def test_alert_overrides():
         "FairlockLongQueue": {"enabled": False},
         "FairlockNodeDown": {"expr": 'up{job="fairlock"} < 1', "labels": {"severity": "critical"}},
     }
-    values = EVERYTHING | {"prometheusRule": {"enabled": True, "alertLabels": {"team": "a"}, "overrides": overrides}}
+    values = EVERYTHING | {
+        "prometheusRule": {"enabled": True, "alertLabels": {"team": "a"}, "overrides": overrides}
+    }
 
     def by_name(spec):
         return {rule["alert"]: rule for group in spec["groups"] for rule in group["rules"]}
@@ -179,7 +190,10 @@ def test_alert_overrides():
         ({"resources": {"limits": {"memory": "64Mi"}}}, "at least 256Mi"),
         ({"podLabels": {"app.kubernetes.io/name": "x"}}, "selects the pods"),
         ({"prometheusRule": {"enabled": True}}, "needs serviceMonitor.enabled"),
-        (EVERYTHING | {"prometheusRule": {"enabled": True, "overrides": {"Typo": {}}}}, "no alert named Typo"),
+        (
+            EVERYTHING | {"prometheusRule": {"enabled": True, "overrides": {"Typo": {}}}},
+            "no alert named Typo",
+        ),
         (RAFT | {"recover": {"pod": "fairlock-3"}}, "one of fairlock-0, fairlock-1, fairlock-2"),
         ({"recover": {"confirm": True}}, "needs recover.pod"),
         ({"recover": {"pod": "fairlock-0"}}, "needs mode=raft"),
@@ -197,7 +211,12 @@ IMAGE = {"image": {"tag": "next"}}
     ("before", "ready", "after", "message"),
     [
         ({}, [0, 1, 2], IMAGE, None),
-        ({}, [1, 2], IMAGE, "pod fairlock-0 is not ready, and this upgrade would also stop fairlock-1"),
+        (
+            {},
+            [1, 2],
+            IMAGE,
+            "pod fairlock-0 is not ready, and this upgrade would also stop fairlock-1",
+        ),
         ({}, [1, 2], IMAGE | {"upgradeChecks": False}, None),
         # No pod restarts.
         ({}, [1, 2], {"dashboard": {"enabled": True}}, None),
@@ -211,14 +230,23 @@ IMAGE = {"image": {"tag": "next"}}
         ({}, [0, 1, 2], RAFT, "the cluster runs in priority mode"),
         ({}, [0, 1, 2], RECOVER, None),
         (RECOVER, [], RAFT, None),
-        ({}, [0, 1, 2], {"serviceMonitor": {"enabled": True}}, "the Secret fairlock has no key metrics_token"),
+        (
+            {},
+            [0, 1, 2],
+            {"serviceMonitor": {"enabled": True}},
+            "the Secret fairlock has no key metrics_token",
+        ),
         ({}, [0, 1, 2], {"serviceMonitor": {"enabled": True, "secretKey": "admin_secret"}}, None),
     ],
 )
 def test_upgrade_checks(before, ready, after, message):
     live = render(before) | {("Secret", "fairlock"): {"data": {"admin_secret": "YQ=="}}}
     for ordinal in range(live["StatefulSet", "fairlock"]["spec"]["replicas"]):
-        live["Pod", f"fairlock-{ordinal}"] = {"status": {"conditions": [{"type": "Ready", "status": str(ordinal in ready)}]}}
+        live["Pod", f"fairlock-{ordinal}"] = {
+            "status": {"conditions": [{"type": "Ready", "status": str(ordinal in ready)}]}
+        }
     with api_server(live) as options:
         done = template(after, *options)
-    assert (done.returncode != 0 and message in done.stderr) if message else done.returncode == 0, done.stderr
+    assert (done.returncode != 0 and message in done.stderr) if message else done.returncode == 0, (
+        done.stderr
+    )

@@ -8,6 +8,7 @@ import urllib.request
 
 import pytest
 import yaml
+
 from chart import EVERYTHING, Cluster, selects
 from conftest import BINARY, TIMEOUT, loopback, require, status_of, succeed
 from polling import wait_for
@@ -43,7 +44,11 @@ def add_member(cluster, pod, through="fairlock-0"):
 
 @BOTH_MODES
 def test_credentials_reach_running_pods(cluster, mode):
-    tls = {"existingSecret": "fairlock-tls", "caSecret": "fairlock-ca", "requireClientCertificates": True}
+    tls = {
+        "existingSecret": "fairlock-tls",
+        "caSecret": "fairlock-ca",
+        "requireClientCertificates": True,
+    }
     del cluster.secrets["fairlock-tls"]["ca.crt"]
     install(cluster, EVERYTHING | {"mode": mode, "tls": tls})
     assert (cluster.volume("fairlock-0") / "raft").is_dir() == (mode == "raft")
@@ -57,7 +62,9 @@ def test_credentials_reach_running_pods(cluster, mode):
     users["users.toml"] = users["users.toml"].replace('"one"', '"two"')
     cluster.secrets["fairlock"] |= {"secret": "s1\ns2\n", "admin_secret": "a1\na2\n"}
     cluster.update_secrets()
-    wait_for(lambda: cluster.exec_as("app:two", "run", "app:2", "--", "true") == 0, "the new password")
+    wait_for(
+        lambda: cluster.exec_as("app:two", "run", "app:2", "--", "true") == 0, "the new password"
+    )
     wait_for(lambda: cluster.exec_as("s2", "locks") == 0, "the new shared secret")
     wait_for(lambda: status_of(metrics, "a2") == 200, "the new admin secret")
     for pod in cluster.pods.values():
@@ -73,7 +80,11 @@ def test_cold_start(cluster, mode):
         cluster.stop(name)
     # A pod that waits for its peers receives no clients, and is not restarted.
     cluster.start("fairlock-2")
-    assert [cluster.probe("fairlock-2", kind) for kind in ["startup", "liveness", "readiness"]] == [True, True, False]
+    assert [cluster.probe("fairlock-2", kind) for kind in ["startup", "liveness", "readiness"]] == [
+        True,
+        True,
+        False,
+    ]
     cluster.apply(values)
     cluster.wait_until_ready()
     assert_held()
@@ -148,8 +159,14 @@ class Prometheus:
         monitor = cluster.resources["ServiceMonitor", "fairlock"]["spec"]
         (endpoint,) = monitor["endpoints"]
         services = [item for (kind, _), item in cluster.resources.items() if kind == "Service"]
-        (service,) = [item for item in services if selects(monitor["selector"]["matchLabels"], item)]
-        (port,) = [port["targetPort"] for port in service["spec"]["ports"] if port["name"] == endpoint["port"]]
+        (service,) = [
+            item for item in services if selects(monitor["selector"]["matchLabels"], item)
+        ]
+        (port,) = [
+            port["targetPort"]
+            for port in service["spec"]["ports"]
+            if port["name"] == endpoint["port"]
+        ]
         names = {"sourceLabels": "source_labels", "targetLabel": "target_label"}
         credentials = endpoint["authorization"]["credentials"]
         token = cluster.directory / "token"
@@ -158,21 +175,41 @@ class Prometheus:
             "job_name": service["metadata"]["name"],
             "scheme": endpoint["scheme"],
             "metrics_path": endpoint["path"],
-            "authorization": {"type": endpoint["authorization"]["type"], "credentials_file": str(token)},
+            "authorization": {
+                "type": endpoint["authorization"]["type"],
+                "credentials_file": str(token),
+            },
             "static_configs": [
-                {"targets": [cluster.address(pod, port)], "labels": {"__meta_kubernetes_pod_name": pod}}
+                {
+                    "targets": [cluster.address(pod, port)],
+                    "labels": {"__meta_kubernetes_pod_name": pod},
+                }
                 for pod in cluster.pods
             ],
-            "relabel_configs": [{names.get(key, key): step[key] for key in step} for step in endpoint["relabelings"]],
+            "relabel_configs": [
+                {names.get(key, key): step[key] for key in step} for step in endpoint["relabelings"]
+            ],
         }
         rules = cluster.directory / "rules.yaml"
         rules.write_text(yaml.safe_dump(cluster.resources["PrometheusRule", "fairlock"]["spec"]))
         intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
         config = cluster.directory / "prometheus.yaml"
-        config.write_text(yaml.safe_dump({"global": intervals, "rule_files": [str(rules)], "scrape_configs": [scrape]}))
+        config.write_text(
+            yaml.safe_dump(
+                {"global": intervals, "rule_files": [str(rules)], "scrape_configs": [scrape]}
+            )
+        )
         self.address = f"{loopback()}:9090"
-        options = {"config.file": config, "storage.tsdb.path": cluster.directory / "tsdb", "web.listen-address": self.address}
-        cluster.spawn([f"--{name}={value}" for name, value in options.items()], {}, program=[require("prometheus")])
+        options = {
+            "config.file": config,
+            "storage.tsdb.path": cluster.directory / "tsdb",
+            "web.listen-address": self.address,
+        }
+        cluster.spawn(
+            [f"--{name}={value}" for name, value in options.items()],
+            {},
+            program=[require("prometheus")],
+        )
         wait_for(self.is_ready, "the start of Prometheus")
 
     def is_ready(self):
@@ -213,7 +250,9 @@ class Prometheus:
             labels |= {label for one in series for label in one}
             for label, values in re.findall(r'(\w+)[=!~]+"([^"]*)"', matchers):
                 found = {one.get(label) for one in series}
-                missing |= {f"{metric}:{label}={value}" for value in values.split("|") if value not in found}
+                missing |= {
+                    f"{metric}:{label}={value}" for value in values.split("|") if value not in found
+                }
         if missing:
             return missing
         for word, names in re.findall(grouping, query):
@@ -232,8 +271,12 @@ def test_monitoring(cluster, mode):
     wait_for(lambda: len(prometheus.query("rate(fairlock_grants_total[1m])")) == 3, "two scrapes")
     assert {one["instance"] for one in prometheus.query("up == 1")} == set(cluster.pods)
 
-    dashboard = json.loads(cluster.resources["ConfigMap", "fairlock-dashboard"]["data"]["fairlock.json"])
-    variables = {variable["name"]: variable["query"] for variable in dashboard["templating"]["list"]}
+    dashboard = json.loads(
+        cluster.resources["ConfigMap", "fairlock-dashboard"]["data"]["fairlock.json"]
+    )
+    variables = {
+        variable["name"]: variable["query"] for variable in dashboard["templating"]["list"]
+    }
     metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", variables["job"]).groups()
     (job,) = {one[label] for one in prometheus.query(metric)}
 
@@ -250,7 +293,9 @@ def test_monitoring(cluster, mode):
     def check(query, shown):
         """Assert that the query lacks nothing, unless it is for the other mode."""
         missing = prometheus.missing(query, job, shown)
-        other_mode = "fairlock_raft_" if mode == "priority" else "fairlock_cluster_mode:mode=priority"
+        other_mode = (
+            "fairlock_raft_" if mode == "priority" else "fairlock_cluster_mode:mode=priority"
+        )
         assert [name for name in missing if not name.startswith(other_mode)] == [], query
         return not missing
 
@@ -264,8 +309,14 @@ def test_monitoring(cluster, mode):
         check(rule["query"], re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
 
     def active():
-        return {rule["name"] for rule in prometheus.rules() if (rule["health"], rule["state"]) != ("ok", "inactive")}
+        return {
+            rule["name"]
+            for rule in prometheus.rules()
+            if (rule["health"], rule["state"]) != ("ok", "inactive")
+        }
 
     wait_for(lambda: not active(), "a healthy cluster without alerts")
     cluster.stop("fairlock-2")
-    wait_for(lambda: active() >= {"FairlockNodeDown", "FairlockPeerDown"}, "alerts for a stopped pod")
+    wait_for(
+        lambda: active() >= {"FairlockNodeDown", "FairlockPeerDown"}, "alerts for a stopped pod"
+    )

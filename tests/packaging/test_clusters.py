@@ -5,7 +5,17 @@ import socket
 
 import pytest
 import yaml
-from conftest import BINARY, PACKAGING, command_of, dockerfile, loopback, status_of, succeed, wait_for_cluster
+
+from conftest import (
+    BINARY,
+    PACKAGING,
+    command_of,
+    dockerfile,
+    loopback,
+    status_of,
+    succeed,
+    wait_for_cluster,
+)
 from polling import wait_for
 
 COMPOSE = PACKAGING / "compose.yaml"
@@ -83,8 +93,16 @@ def test_compose_forms_cluster(tmp_path, start, raft):
         hosts[host] = f"{address}:{container}"
         environments[name] = service["environment"]
         if raft:
-            environments[name] |= yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name]["environment"]
-    known = start_cluster(tmp_path, start, environments, hosts, ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"])
+            environments[name] |= yaml.safe_load(COMPOSE_RAFT.read_text())["services"][name][
+                "environment"
+            ]
+    known = start_cluster(
+        tmp_path,
+        start,
+        environments,
+        hosts,
+        ["/run/secrets/fairlock_secret", "/run/secrets/fairlock_cluster_secret"],
+    )
     assert (tmp_path / "node-1/raft").is_dir() == raft
     for name, service in compose["services"].items():
         kind, *health = service["healthcheck"]["test"]

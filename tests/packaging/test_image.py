@@ -7,7 +7,19 @@ import shutil
 import subprocess
 
 import pytest
-from conftest import BINARY, PACKAGING, ROOT, clean_env, command_of, dockerfile, loopback, run, skip, succeed
+
+from conftest import (
+    BINARY,
+    PACKAGING,
+    ROOT,
+    clean_env,
+    command_of,
+    dockerfile,
+    loopback,
+    run,
+    skip,
+    succeed,
+)
 
 
 def test_hadolint():
@@ -55,9 +67,18 @@ def in_context(path, rules):
 def test_build_context(tmp_path):
     rules = (PACKAGING / "Dockerfile.dockerignore").read_text().splitlines()
     rules = [rule for rule in rules if rule and not rule.startswith("#")]
-    for excluded in ["packaging/secret", ".git/config", "target/debug/fairlock", "core/target/x", ".env", "ca.key"]:
+    for excluded in [
+        "packaging/secret",
+        ".git/config",
+        "target/debug/fairlock",
+        "core/target/x",
+        ".env",
+        "ca.key",
+    ]:
         assert not in_context(excluded, rules), excluded
-    files = succeed("git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard").splitlines()
+    files = succeed(
+        "git", "-C", ROOT, "ls-files", "--cached", "--others", "--exclude-standard"
+    ).splitlines()
     for file in files:
         if in_context(file, rules) and (ROOT / file).is_file():
             (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
@@ -65,7 +86,10 @@ def test_build_context(tmp_path):
     # The context must contain the workspace, its lock file and all included files.
     succeed("cargo", "tree", "--locked", "--offline", "--package", "fairlock-server", cwd=tmp_path)
     assert (tmp_path / "packaging/image-root.sh").stat().st_mode & 0o111
-    for source in [*(tmp_path / "core/src").rglob("*.rs"), *(tmp_path / "server/src").rglob("*.rs")]:
+    for source in [
+        *(tmp_path / "core/src").rglob("*.rs"),
+        *(tmp_path / "server/src").rglob("*.rs"),
+    ]:
         for included in re.findall(r'include_(?:str|bytes)!\("([^"]+)"\)', source.read_text()):
             assert (source.parent / included).exists(), f"{source}: {included}"
 
@@ -118,7 +142,9 @@ def test_image_serves_and_passes_healthcheck(image, start):
 def test_image_requires_authentication(image):
     instructions, env = dockerfile()
     command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
-    done = subprocess.run(inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30)
+    done = subprocess.run(
+        inside(image, *command), env=clean_env(env), capture_output=True, text=True, timeout=30
+    )
     assert done.returncode == 64
     assert "secret_file" in done.stderr and "insecure" in done.stderr
 
@@ -126,5 +152,9 @@ def test_image_requires_authentication(image):
 def test_image_is_minimal(image):
     names = {path.name for path in image.rglob("*") if path.is_file()}
     assert not names & {"sh", "bash", "dash", "busybox", "ls", "apt"}
-    libraries = sum(path.stat().st_size for path in image.rglob("*") if path.is_file() and path.name != "fairlock")
+    libraries = sum(
+        path.stat().st_size
+        for path in image.rglob("*")
+        if path.is_file() and path.name != "fairlock"
+    )
     assert libraries < 8 << 20, f"{libraries} bytes beside the binary"

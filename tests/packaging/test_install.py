@@ -4,6 +4,7 @@ import os
 import re
 
 import pytest
+
 from conftest import BINARY, PACKAGING, ROOT, require, run, succeed
 
 
@@ -18,7 +19,9 @@ def commands():
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory):
     directory = tmp_path_factory.mktemp("package")
-    succeed(PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(directory), "BINARY": str(BINARY)})
+    succeed(
+        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(directory), "BINARY": str(BINARY)}
+    )
     return directory
 
 
@@ -44,7 +47,9 @@ def test_installed_files(installed):
 def test_keeps_existing_configuration(installed):
     settings = installed / "etc/fairlock/fairlock.toml"
     settings.write_text("max_connections = 5\n")
-    succeed(PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(installed), "BINARY": str(BINARY)})
+    succeed(
+        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(installed), "BINARY": str(BINARY)}
+    )
     assert settings.read_text() == "max_connections = 5\n"
 
 
@@ -58,12 +63,24 @@ def test_man_pages_cover_all_options(installed):
         assert options, name
         missing = {option for option in options if option not in page}
         assert not missing, f"{name}: {missing}"
-    text = succeed(require("man"), "--local-file", "--warnings", directory / "fairlock-serve.1", env={"MANWIDTH": "100", "LC_ALL": "C.UTF-8"})
+    text = succeed(
+        require("man"),
+        "--local-file",
+        "--warnings",
+        directory / "fairlock-serve.1",
+        env={"MANWIDTH": "100", "LC_ALL": "C.UTF-8"},
+    )
     assert "--data-dir" in text and "FAIRLOCK_DATA_DIR" in text
 
 
 def test_man_pages_lint(installed):
-    done = run(require("mandoc"), "-Tlint", "-W", "warning", *sorted((installed / "usr/share/man/man1").iterdir()))
+    done = run(
+        require("mandoc"),
+        "-Tlint",
+        "-W",
+        "warning",
+        *sorted((installed / "usr/share/man/man1").iterdir()),
+    )
     # The pages have no date, to keep builds reproducible.
     wrong = [
         line
@@ -141,14 +158,36 @@ def test_user_install_skips_system_files(tmp_path):
         (tmp_path / "home/.local", {"HOME": str(tmp_path / "home")}),
         (tmp_path / "opt", {"HOME": "/nonexistent", "PATH": path}),
     ]:
-        output = succeed(PACKAGING / "install.sh", f"--prefix={prefix}", env={"DESTDIR": "", "BINARY": str(BINARY), **env})
+        output = succeed(
+            PACKAGING / "install.sh",
+            f"--prefix={prefix}",
+            env={"DESTDIR": "", "BINARY": str(BINARY), **env},
+        )
         assert f"installed to {prefix}, without the systemd unit" in output
-        assert (prefix / "bin/fairlock").exists() and (prefix / "share/doc/fairlock/fairlock.sample.toml").exists()
+        assert (prefix / "bin/fairlock").exists() and (
+            prefix / "share/doc/fairlock/fairlock.sample.toml"
+        ).exists()
         assert not (prefix / "lib").exists()
 
 
-@pytest.mark.parametrize("arguments", [["help"], ["relative/path"], [""], ["--frobnicate"], ["--prefix=x"], ["--prefix", "/x"], ["/x", "/y"]])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["help"],
+        ["relative/path"],
+        [""],
+        ["--frobnicate"],
+        ["--prefix=x"],
+        ["--prefix", "/x"],
+        ["/x", "/y"],
+    ],
+)
 def test_rejects_invalid_prefix(tmp_path, arguments):
-    done = run(PACKAGING / "install.sh", *arguments, env={"DESTDIR": str(tmp_path), "BINARY": str(BINARY)}, cwd=tmp_path)
+    done = run(
+        PACKAGING / "install.sh",
+        *arguments,
+        env={"DESTDIR": str(tmp_path), "BINARY": str(BINARY)},
+        cwd=tmp_path,
+    )
     assert (done.returncode, done.stdout) == (64, "") and "packaging/install.sh" in done.stderr
     assert not list(tmp_path.iterdir())

@@ -3,6 +3,7 @@
 import re
 
 import yaml
+
 from conftest import PACKAGING, ROOT, require, run
 
 RULES = PACKAGING / "helm/files/prometheus-rules.yaml"
@@ -77,7 +78,9 @@ def active(values, instance="a"):
 
 
 def times(name, *buckets):
-    return [on(f"fairlock_{name}_seconds_bucket", values, f'le="{bound}"') for bound, values in buckets]
+    return [
+        on(f"fairlock_{name}_seconds_bucket", values, f'le="{bound}"') for bound, values in buckets
+    ]
 
 
 def handovers(mode, low, high):
@@ -89,11 +92,20 @@ def handovers(mode, low, high):
 # For each alert: series that must trigger it, and similar series that must not.
 CASES = {
     "FairlockNoActiveNode": ([active("0x90")], [active("0x90"), active("1x90", "b")]),
-    "FairlockSplitBrain": ([active("1x90"), active("1x90", "b")], [active("1x90"), active("0x90", "b")]),
+    "FairlockSplitBrain": (
+        [active("1x90"), active("1x90", "b")],
+        [active("1x90"), active("0x90", "b")],
+    ),
     "FairlockNodeDown": ([on("up", "0x90")], [on("up", "1x90")]),
     "FairlockPeerDown": (
-        [on("fairlock_peer_up", "0x90", 'peer="c"'), on("fairlock_peer_up", "0x90", 'peer="c"', "b")],
-        [on("fairlock_peer_up", "0x90", 'peer="c"'), on("fairlock_peer_up", "1x90", 'peer="c"', "b")],
+        [
+            on("fairlock_peer_up", "0x90", 'peer="c"'),
+            on("fairlock_peer_up", "0x90", 'peer="c"', "b"),
+        ],
+        [
+            on("fairlock_peer_up", "0x90", 'peer="c"'),
+            on("fairlock_peer_up", "1x90", 'peer="c"', "b"),
+        ],
     ),
     "FairlockNotReady": ([on("fairlock_ready", "0x90")], [on("fairlock_ready", "1x90")]),
     "FairlockNoSyncedStandby": (
@@ -118,7 +130,11 @@ CASES = {
     "FairlockAcquiresTimingOut": (
         [active("1x90"), on("fairlock_longest_timeout_streak_seconds", "0+30x90")],
         # A former active node keeps its streaks.
-        [active("1x90"), on("fairlock_longest_timeout_streak_seconds", "60x90"), active("0x90", "b")]
+        [
+            active("1x90"),
+            on("fairlock_longest_timeout_streak_seconds", "60x90"),
+            active("0x90", "b"),
+        ]
         + [on("fairlock_longest_timeout_streak_seconds", "900x90", "", "b")],
     ),
     "FairlockCertificateExpiring": (
@@ -153,7 +169,10 @@ CASES = {
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+10x90")],
         # A standby's counters stay at zero.
         [on("fairlock_leases_expired_total", "0+2x90"), on("fairlock_grants_total", "0+100x90")]
-        + [on("fairlock_leases_expired_total", "0x90", "", "b"), on("fairlock_grants_total", "0x90", "", "b")],
+        + [
+            on("fairlock_leases_expired_total", "0x90", "", "b"),
+            on("fairlock_grants_total", "0x90", "", "b"),
+        ],
     ),
     "FairlockLimitReached": (
         [on("fairlock_limits_reached_total", "0+1x90", 'limit="max_memory"')],
@@ -171,7 +190,10 @@ CASES = {
         [on("fairlock_journal_errors_total", "0+1x90")],
         [on("fairlock_journal_errors_total", "7x90")],
     ),
-    "FairlockAcceptErrors": ([on("fairlock_accept_pauses_total", "0+1x90")], [on("fairlock_accept_pauses_total", "7x90")]),
+    "FairlockAcceptErrors": (
+        [on("fairlock_accept_pauses_total", "0+1x90")],
+        [on("fairlock_accept_pauses_total", "7x90")],
+    ),
     "FairlockAuthFailures": (
         [on("fairlock_connections_dropped_total", "0+30x90", 'reason="auth_failed"')],
         [on("fairlock_connections_dropped_total", "0+1x90", 'reason="auth_failed"')],
@@ -204,11 +226,15 @@ def test_alerts_fire(tmp_path):
                     "name": f"{alert} {'fires' if fires else 'is silent'}",
                     "interval": "30s",
                     "input_series": series,
-                    "promql_expr_test": [{"expr": expr, "eval_time": "40m", "exp_samples": samples}],
+                    "promql_expr_test": [
+                        {"expr": expr, "eval_time": "40m", "exp_samples": samples}
+                    ],
                 }
             )
     file = tmp_path / "rules.yaml"
-    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": "30s", "tests": tests}))
+    file.write_text(
+        yaml.safe_dump({"rule_files": [str(RULES)], "evaluation_interval": "30s", "tests": tests})
+    )
     done = run(require("promtool"), "test", "rules", file)
     assert done.returncode == 0, done.stdout + done.stderr
 

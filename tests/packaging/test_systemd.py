@@ -6,6 +6,7 @@ import signal
 import socket
 
 import pytest
+
 from conftest import BINARY, PACKAGING, loopback, require, run, skip, succeed
 
 UNIT = PACKAGING / "systemd/fairlock.service"
@@ -35,18 +36,26 @@ def installed(tmp_path):
 def test_unit_verifies(installed):
     require("systemd-analyze")
     done = run(
-        "systemd-analyze", "verify", "--man=no", installed, env={"SYSTEMD_UNIT_PATH": f"{installed.parent}:"}
+        "systemd-analyze",
+        "verify",
+        "--man=no",
+        installed,
+        env={"SYSTEMD_UNIT_PATH": f"{installed.parent}:"},
     )
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
     broken = installed.parent / "broken.service"
     broken.write_text(installed.read_text().replace("RestartSec=3", "RestartSec=soon"))
-    assert run("systemd-analyze", "verify", "--man=no", broken).stderr, "an invalid unit is reported"
+    assert run("systemd-analyze", "verify", "--man=no", broken).stderr, (
+        "an invalid unit is reported"
+    )
 
 
 def test_security_score(installed):
     require("systemd-analyze")
     # The threshold is in tenths: an exposure score of at most 1.2.
-    succeed("systemd-analyze", "security", "--offline=true", "--threshold=12", "--no-pager", installed)
+    succeed(
+        "systemd-analyze", "security", "--offline=true", "--threshold=12", "--no-pager", installed
+    )
 
 
 def test_sysusers_creates_user():
@@ -62,7 +71,11 @@ def start_like_unit(tmp_path, start, program):
     (tmp_path / "etc/secret").write_text("open sesame\n")
     sample = PACKAGING.parent / "fairlock.sample.toml"
     (tmp_path / "etc/fairlock.toml").write_text(sample.read_text())
-    substitutions = {"%S": str(tmp_path), "%d": str(tmp_path / "etc"), "/etc/fairlock/": f"{tmp_path}/etc/"}
+    substitutions = {
+        "%S": str(tmp_path),
+        "%d": str(tmp_path / "etc"),
+        "/etc/fairlock/": f"{tmp_path}/etc/",
+    }
     # As systemd does for a unit with a StateDirectory.
     env = {"STATE_DIRECTORY": f"{tmp_path}/{value('StateDirectory')}"}
     for path in [UNIT, SECRET]:
@@ -123,7 +136,9 @@ def test_restarts_after_transient_errors():
 def test_no_restart_after_configuration_error(tmp_path):
     wrong = tmp_path / "wrong.toml"
     wrong.write_text("lisen = 1\n")
-    assert run(BINARY, "serve", "--config", wrong).returncode == int(value("RestartPreventExitStatus"))
+    assert run(BINARY, "serve", "--config", wrong).returncode == int(
+        value("RestartPreventExitStatus")
+    )
 
 
 def allowed_calls():
@@ -159,7 +174,10 @@ def test_syscall_filter_allows_server(tmp_path, start):
         skip("ptrace is not permitted")
     node, env, notify = start_like_unit(tmp_path, start, program)
     assert notify.recv(100) == b"READY=1\n"
-    client = {"FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"], "FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"]}
+    client = {
+        "FAIRLOCK_SERVERS": env["FAIRLOCK_LISTEN"],
+        "FAIRLOCK_SECRET_FILE": env["FAIRLOCK_SECRET_FILE"],
+    }
     succeed(BINARY, "run", "k", "--", "true", env=client)
     succeed(BINARY, "bench", "--workload", "pipelined", "--seconds", "0.2", env=client)
     pid = int(trace.read_text().split()[0])

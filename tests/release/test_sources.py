@@ -3,6 +3,7 @@
 import shutil
 
 import pytest
+
 from conftest import ROOT, build, check_pip_install, npm_install, only, run, smoke
 
 INSTALLED_LICENSES = "venv/lib/*/site-packages/fairlock-*.dist-info/licenses"

@@ -3,7 +3,15 @@
 import { subscribe } from 'node:diagnostics_channel'
 import { createInterface } from 'node:readline'
 import {
-  Client, ClientClosed, ConnectionFailed, Fence, LockLost, Refused, ReleaseUnconfirmed, StaleToken, WaitTimeout,
+  Client,
+  ClientClosed,
+  ConnectionFailed,
+  Fence,
+  LockLost,
+  Refused,
+  ReleaseUnconfirmed,
+  StaleToken,
+  WaitTimeout,
 } from '../../../bindings/node/index.mjs'
 
 // Scenarios lose locks on purpose.
@@ -13,7 +21,7 @@ class ScopeError extends Error {}
 
 const report = (line) => process.stdout.write(`${line}\n`)
 
-function decode (encoded) {
+function decode(encoded) {
   const bytes = []
   const raw = Buffer.from(encoded)
   for (let at = 0; at < raw.length; at++) {
@@ -28,16 +36,16 @@ function decode (encoded) {
 }
 
 /** Decodes a key to a string if it is valid UTF-8, otherwise to a Buffer. */
-function key (encoded) {
+function key(encoded) {
   const bytes = decode(encoded)
   const text = bytes.toString()
   return Buffer.from(text).equals(bytes) ? text : bytes
 }
 
-function encode (key) {
+function encode(key) {
   const escaped = []
   for (const byte of Buffer.from(key)) {
-    if (byte <= 0x20 || byte === 0x25 || byte === 0x7F) {
+    if (byte <= 0x20 || byte === 0x25 || byte === 0x7f) {
       escaped.push(...Buffer.from(`%${byte.toString(16).toUpperCase().padStart(2, '0')}`))
     } else {
       escaped.push(byte)
@@ -46,9 +54,10 @@ function encode (key) {
   return Buffer.from(escaped).toString()
 }
 
-const formatLeader = (leader) => leader ? `leader ${leader.token} ${encode(leader.valueBytes)}` : 'leader none'
+const formatLeader = (leader) =>
+  leader ? `leader ${leader.token} ${encode(leader.valueBytes)}` : 'leader none'
 
-function formatError (error) {
+function formatError(error) {
   if (error instanceof ScopeError) return 'error scope'
   if (error instanceof Refused) return `error refused ${error.serverCode}`
   if (error instanceof LockLost) return `error lock_lost ${error.reason}`
@@ -74,13 +83,19 @@ class Context {
   aborts = new Map()
   fence = new Fence()
 
-  constructor (runId) { this.runId = runId }
+  constructor(runId) {
+    this.runId = runId
+  }
 
-  report (op, text) { report(`${this.runId} ${op} ${text}`) }
+  report(op, text) {
+    report(`${this.runId} ${op} ${text}`)
+  }
 
-  open (options) {
+  open(options) {
     this.client = new Client({
-      servers: options.url_prefix ? options.url_prefix + options.servers : options.servers.split(','),
+      servers: options.url_prefix
+        ? options.url_prefix + options.servers
+        : options.servers.split(','),
       namespace: options.namespace,
       name: options.name && decode(options.name).toString(),
       secret: options.secret && decode(options.secret).toString(),
@@ -91,20 +106,20 @@ class Context {
     return 'open'
   }
 
-  granted (op, lock) {
+  granted(op, lock) {
     if (lock === null) return 'none'
     this.locks.set(op, lock)
     return `granted ${encode(lock.keyBytes)} ${lock.token}`
   }
 
-  take (op) {
+  take(op) {
     const lock = this.locks.get(op)
     this.locks.delete(op)
     return lock
   }
 
   /** Emulates `await using`, which older Node versions cannot parse. */
-  async scope (lock, body) {
+  async scope(lock, body) {
     try {
       body()
     } catch (error) {
@@ -115,17 +130,25 @@ class Context {
   }
 
   /** Resolves to the lock once the body of `withLock` runs. */
-  enterScope (op, key, options) {
+  enterScope(op, key, options) {
     return new Promise((resolve, reject) => {
-      const scope = this.client.withLock(key, options, (lock) => new Promise((exit) => {
-        this.scopes.set(op, () => { exit(); return scope })
-        resolve(lock)
-      }))
+      const scope = this.client.withLock(
+        key,
+        options,
+        (lock) =>
+          new Promise((exit) => {
+            this.scopes.set(op, () => {
+              exit()
+              return scope
+            })
+            resolve(lock)
+          }),
+      )
       scope.catch(reject)
     })
   }
 
-  lockOptions (op, flags, options, signal) {
+  lockOptions(op, flags, options, signal) {
     return {
       leaseMs: options.lease && Number(options.lease),
       ...(options.wait && { waitMs: Number(options.wait) }),
@@ -144,7 +167,7 @@ class Context {
     }
   }
 
-  async call (verb, op, flags, options, signal) {
+  async call(verb, op, flags, options, signal) {
     const [first, second] = flags
     const lockOptions = this.lockOptions(op, flags, options, signal)
     switch (verb) {
@@ -155,11 +178,17 @@ class Context {
       case 'try':
         return this.granted(op, await this.client.tryAcquire(key(first), lockOptions))
       case 'acquire_all':
-        return this.granted(op, await this.client.acquireAll(first.split(',').map(key), lockOptions))
+        return this.granted(
+          op,
+          await this.client.acquireAll(first.split(',').map(key), lockOptions),
+        )
       case 'attach':
         return this.granted(op, await this.client.attach(key(first), second, lockOptions))
       case 'campaign':
-        return this.granted(op, await this.client.election(key(first)).campaign(key(second), lockOptions))
+        return this.granted(
+          op,
+          await this.client.election(key(first)).campaign(key(second), lockOptions),
+        )
       case 'enter_scope':
         return this.granted(op, await this.enterScope(op, key(first), lockOptions))
       case 'check':
@@ -176,7 +205,8 @@ class Context {
       case 'leader':
         return formatLeader(await this.client.election(key(first)).leader())
       case 'observe':
-        for await (const leader of this.client.election(key(first)).observe()) this.report(op, formatLeader(leader))
+        for await (const leader of this.client.election(key(first)).observe())
+          this.report(op, formatLeader(leader))
         return 'unreachable'
       case 'release': {
         // A release cannot be cancelled, so just stop waiting for it.
@@ -186,7 +216,9 @@ class Context {
         return `released ${await Promise.race([this.locks.get(first).release(), aborted])}`
       }
       case 'renew':
-        await this.locks.get(first).renew({ leaseMs: options.lease && Number(options.lease), signal })
+        await this.locks
+          .get(first)
+          .renew({ leaseMs: options.lease && Number(options.lease), signal })
         return 'renewed'
       case 'wait_lost':
         return `ended ${await this.locks.get(first).waitLost({ signal })}`
@@ -198,7 +230,9 @@ class Context {
         await (this.scopes.get(first)?.() ?? this.scope(this.take(first), () => {}))
         return 'exited'
       case 'fail_scope':
-        await this.scope(this.take(first), () => { throw new ScopeError('scope') })
+        await this.scope(this.take(first), () => {
+          throw new ScopeError('scope')
+        })
         return 'unreachable'
       case 'fence':
         this.fence.check(key(first), BigInt(second), { shared: lockOptions.shared })
@@ -211,13 +245,17 @@ class Context {
     }
   }
 
-  async execute (verb, op, words) {
+  async execute(verb, op, words) {
     if (verb === 'cancel') return this.aborts.get(op)?.abort()
     const flags = words.filter((word) => !word.includes('='))
-    const options = Object.fromEntries(words.filter((word) => word.includes('=')).map((word) => {
-      const at = word.indexOf('=')
-      return [word.slice(0, at), word.slice(at + 1)]
-    }))
+    const options = Object.fromEntries(
+      words
+        .filter((word) => word.includes('='))
+        .map((word) => {
+          const at = word.indexOf('=')
+          return [word.slice(0, at), word.slice(at + 1)]
+        }),
+    )
     const abort = new AbortController()
     this.aborts.set(op, abort)
     try {

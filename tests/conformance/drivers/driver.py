@@ -65,7 +65,9 @@ class Command:
     def lock_options(self) -> dict[str, Any]:
         durations = ("lease", "wait", "min_hold", "max_hold", "release_after_disconnect")
         options = {name: self.seconds(name) for name in durations}
-        given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+        given: dict[str, Any] = {
+            name: value for name, value in options.items() if value is not None
+        }
         if (deadline := self.seconds("deadline")) is not None:
             given["deadline"] = time.monotonic() + deadline
         if "keep_alive" in self.arguments:
@@ -98,7 +100,9 @@ class Context:
 
     def granted(self, op: str, lock: Any) -> None:
         self.locks[op] = lock
-        self.report(op, "none" if lock is None else f"granted {encode(lock.key_bytes)} {lock.token}")
+        self.report(
+            op, "none" if lock is None else f"granted {encode(lock.key_bytes)} {lock.token}"
+        )
 
     def on_lost(self, op: str) -> Callable[[str], None]:
         return lambda reason: self.report(op, f"lost {reason}")
@@ -116,7 +120,9 @@ class Context:
             case "acquire_all":
                 scope = self.client.lock_all(command.arguments[0].split(","), **options)
             case "campaign":
-                scope = self.client.election(command.key).campaign(decode(command.arguments[1]), **options)
+                scope = self.client.election(command.key).campaign(
+                    decode(command.arguments[1]), **options
+                )
             case _:
                 scope = self.client.lock(command.key, **options)
         self.scopes[command.op] = scope
@@ -132,13 +138,18 @@ class Context:
         elif command.verb == "detach":
             self.report(command.op, f"token {self.locks[command.arguments[0]].detach()}")
         elif command.verb == "token":
-            self.report(command.op, f"token {self.locks[command.arguments[0]].token_for(command.arguments[1])}")
+            self.report(
+                command.op,
+                f"token {self.locks[command.arguments[0]].token_for(command.arguments[1])}",
+            )
         elif command.verb in ("check", "fence"):
             try:
                 if command.verb == "check":
                     self.locks[command.arguments[0]].check()
                 else:
-                    self.fence.check(command.key, int(command.arguments[1]), shared="shared" in command.arguments)
+                    self.fence.check(
+                        command.key, int(command.arguments[1]), shared="shared" in command.arguments
+                    )
                 self.report(command.op, "passed")
             except Exception as error:
                 self.report(command.op, format_error(error))
@@ -173,7 +184,9 @@ def decode(encoded: str) -> str | bytes:
 
 
 def encode(raw: bytes) -> str:
-    escaped = (b"%%%02X" % byte if byte <= 0x20 or byte in (0x25, 0x7F) else bytes([byte]) for byte in raw)
+    escaped = (
+        b"%%%02X" % byte if byte <= 0x20 or byte in (0x25, 0x7F) else bytes([byte]) for byte in raw
+    )
     return b"".join(escaped).decode(errors="replace")
 
 
@@ -219,7 +232,9 @@ def sync_call(context: Context, command: Command) -> None:
             case "locked":
                 context.report(op, f"locked {format_bool(context.client.locked(command.key))}")
             case "force_release":
-                context.report(op, f"released {format_bool(context.client.force_release(command.key))}")
+                context.report(
+                    op, f"released {format_bool(context.client.force_release(command.key))}"
+                )
             case "leader":
                 context.report(op, format_leader(context.client.election(command.key).leader()))
             case "observe":
@@ -304,11 +319,17 @@ async def async_call(context: Context, command: Command) -> None:
             case "acquire" | "try" | "acquire_all" | "attach" | "campaign" | "enter_scope":
                 context.granted(op, await context.acquire(command, "__aenter__"))
             case "locked":
-                context.report(op, f"locked {format_bool(await context.client.locked(command.key))}")
+                context.report(
+                    op, f"locked {format_bool(await context.client.locked(command.key))}"
+                )
             case "force_release":
-                context.report(op, f"released {format_bool(await context.client.force_release(command.key))}")
+                context.report(
+                    op, f"released {format_bool(await context.client.force_release(command.key))}"
+                )
             case "leader":
-                context.report(op, format_leader(await context.client.election(command.key).leader()))
+                context.report(
+                    op, format_leader(await context.client.election(command.key).leader())
+                )
             case "observe":
                 async for leader in context.client.election(command.key).observe():
                     context.report(op, format_leader(leader))

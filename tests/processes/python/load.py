@@ -54,7 +54,11 @@ class Attempt:
         self._finish_release({"Err": f"{type(error).__name__}: {error}"})
 
     def _finish_release(self, outcome: dict) -> None:
-        self.row["release"] = {"invoked": self.release_invoked, "returned": time.monotonic_ns(), "outcome": outcome}
+        self.row["release"] = {
+            "invoked": self.release_invoked,
+            "returned": time.monotonic_ns(),
+            "outcome": outcome,
+        }
 
 
 def random_request() -> tuple[str | None, float | None]:
@@ -68,7 +72,11 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
         key = key or own_key
         attempt = Attempt(1_000_001, key, wait)
         try:
-            lock = client.try_acquire(key, lease=LEASE) if wait is None else client.acquire(key, lease=LEASE, wait=wait)
+            lock = (
+                client.try_acquire(key, lease=LEASE)
+                if wait is None
+                else client.acquire(key, lease=LEASE, wait=wait)
+            )
             attempt.completed(lock)
         except fairlock.Error as error:
             attempt.failed(error)
@@ -84,7 +92,9 @@ def run_thread(client: fairlock.Client, own_key: str, stop: threading.Event, his
         time.sleep(random.random() / 500)
 
 
-async def run_task(client: fairlock.AsyncClient, own_key: str, stop: threading.Event, history: list) -> None:
+async def run_task(
+    client: fairlock.AsyncClient, own_key: str, stop: threading.Event, history: list
+) -> None:
     while not stop.is_set():
         key, wait = random_request()
         key = key or own_key
@@ -114,7 +124,9 @@ async def run_tasks(
 ) -> None:
     async with fairlock.AsyncClient(servers, retry_for=retry_for) as client:
         await client.connect()
-        await asyncio.gather(*(run_task(client, f"own-task-{number}", stop, history) for number in range(TASKS)))
+        await asyncio.gather(
+            *(run_task(client, f"own-task-{number}", stop, history) for number in range(TASKS))
+        )
 
 
 def main() -> None:
@@ -125,7 +137,8 @@ def main() -> None:
     # A short wait would fail if it expired before the first connection was established.
     client.connect()
     threads = [
-        threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history)) for number in range(THREADS)
+        threading.Thread(target=run_thread, args=(client, f"own-thread-{number}", stop, history))
+        for number in range(THREADS)
     ]
     tasks = run_tasks(servers, retry_for, stop, history)
     threads.append(threading.Thread(target=asyncio.run, args=(tasks,)))
