@@ -5,6 +5,7 @@ use super::handshake::{PRIORITY, PeerHandshake};
 use super::membership::Membership;
 use super::timing::Timing;
 use fairlock_protocol::Millis;
+use fairlock_protocol::limits::DEFAULT_ADDRESS;
 
 /// How long waiters keep their positions after a restart. Clients reconnect every 3 s.
 pub(crate) const RESTART_GRACE: Millis = Millis(5000);
@@ -32,7 +33,7 @@ pub struct ClusterConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
-            membership: Membership::single("127.0.0.1:7420"),
+            membership: Membership::single(DEFAULT_ADDRESS),
             advertise: None,
             timing: Timing::default(),
             failover_grace: Millis(2000),
