@@ -197,11 +197,11 @@ class Run(Case):
     def test_environment_and_exit_code(self):
         code = "from os import environ as e; print(e['FAIRLOCK_KEY'], e['FAIRLOCK_TOKEN']); exit(7)"
         self.assertRegex(self.cli("run", "k", "--", sys.executable, "-c", code, code=7), r"^k \d+$")
-        self.assertEqual(self.inspect()["state"], "free")
+        self.assertFalse(self.inspect()["held"])
 
     def test_missing_command(self):
         self.cli("run", "k", "--", "no-such-command", code=127)
-        self.assertEqual(self.inspect()["state"], "free")
+        self.assertFalse(self.inspect()["held"])
 
     def test_renews_lease(self):
         code = "import time; time.sleep(4)"
@@ -210,10 +210,10 @@ class Run(Case):
     def test_background_process_delays_release(self):
         run, grandchild = self.start_tree(mode="exit")
         run.expect("holding the lock")
-        self.assertEqual(self.inspect()["state"], "held")
+        self.assertTrue(self.inspect()["held"])
         grandchild.close()
         run.finish()
-        self.assertEqual(self.inspect()["state"], "free")
+        self.assertFalse(self.inspect()["held"])
 
     def test_loss_stops_descendants(self):
         run, grandchild = self.start_tree("--lease", "3")
@@ -231,7 +231,7 @@ class Run(Case):
         run = self.start("run", "k", "--", sys.executable, "-c", code)
         run.expect("ready")
         run.finish(run.interrupt())
-        self.assertEqual(self.inspect()["state"], "free")
+        self.assertFalse(self.inspect()["held"])
 
     def test_interrupt_cancels_wait(self):
         self.cli("acquire", "--lease", "300", "k")

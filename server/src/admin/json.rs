@@ -1,7 +1,9 @@
-//! JSON response bodies. Keys and tokens are encoded as in the CLI's `--json` output, and durations
-//! are in seconds. Scripts depend on the field names.
+//! JSON response bodies. What the CLI's `--json` also prints has the same type or the same names,
+//! and durations are in seconds. Scripts depend on the field names.
 
-use crate::commands::{DeadlockWaitJson, KeyJson, cluster_mode, seconds, text};
+use crate::commands::{
+    DeadlockWaitJson, KeyJson, LockJson, QueueJson, WaiterJson, cluster_mode, seconds, text,
+};
 use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::RequestOutcome;
@@ -42,7 +44,7 @@ pub(super) struct StatusBody {
     totals: Totals,
     histograms: Histograms,
     longest_queues: Vec<QueueLength>,
-    oldest_locks: Vec<AdminLock>,
+    oldest_locks: Vec<LockJson>,
     /// Whether the two lists above are based on a scan of all keys.
     scan_complete: bool,
 }
@@ -113,31 +115,10 @@ struct QueueLength {
     waiters: u64,
 }
 
-/// A grant, with the totals of its key.
-#[derive(Serialize)]
-pub(super) struct AdminLock {
-    #[serde(flatten)]
-    key: KeyJson,
-    token: String,
-    mode: &'static str,
-    limit: Option<u32>,
-    weight: u32,
-    holders: u64,
-    held_weight: u64,
-    value: Option<String>,
-    held: f64,
-    remaining: f64,
-    waiters: u64,
-    state: &'static str,
-    user: Option<String>,
-    name: Option<String>,
-    address: String,
-}
-
 /// `/locks.json`
 #[derive(Serialize)]
 pub(super) struct LocksBody {
-    locks: Vec<AdminLock>,
+    locks: Vec<LockJson>,
     /// The `after` or `after_hex` parameter for the next page.
     next: Option<KeyJson>,
 }
@@ -146,30 +127,9 @@ pub(super) struct LocksBody {
 #[derive(Serialize)]
 pub(super) struct HoldersBody {
     count: u64,
-    holders: Vec<AdminLock>,
+    grants: Vec<LockJson>,
     /// The `after` parameter for the next page.
     next: Option<String>,
-}
-
-/// `/waiters.json`
-#[derive(Serialize)]
-pub(super) struct WaitersBody {
-    #[serde(flatten)]
-    key: KeyJson,
-    count: u64,
-    waiters: Vec<AdminWaiter>,
-}
-
-#[derive(Serialize)]
-struct AdminWaiter {
-    position: u64,
-    waited: f64,
-    mode: &'static str,
-    limit: Option<u32>,
-    weight: u32,
-    user: Option<String>,
-    name: Option<String>,
-    address: String,
 }
 
 /// `/incidents.json`
@@ -252,7 +212,7 @@ impl StatusBody {
                 handover: Buckets::from(&node.counters.delivery_times),
             },
             longest_queues: queues.collect(),
-            oldest_locks: top_keys.oldest.iter().map(AdminLock::from).collect(),
+            oldest_locks: top_keys.oldest.iter().map(LockJson::from).collect(),
             scan_complete: top_keys.complete,
         }
     }
@@ -330,9 +290,9 @@ impl From<&Histogram> for Buckets {
     }
 }
 
-impl From<&LockView> for AdminLock {
-    fn from(lock: &LockView) -> AdminLock {
-        AdminLock {
+impl From<&LockView> for LockJson {
+    fn from(lock: &LockView) -> LockJson {
+        LockJson {
             key: lock.key.as_slice().into(),
             token: lock.token.to_string(),
             mode: lock.mode.as_str(),
@@ -341,7 +301,7 @@ impl From<&LockView> for AdminLock {
             holders: lock.holders,
             held_weight: lock.held_weight,
             value: text(lock.value.as_deref()),
-            held: seconds(lock.held_for),
+            age: seconds(lock.held_for),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
             state: lock.state.as_str(),
@@ -355,7 +315,7 @@ impl From<&LockView> for AdminLock {
 impl From<LocksView> for LocksBody {
     fn from(page: LocksView) -> LocksBody {
         LocksBody {
-            locks: page.locks.iter().map(AdminLock::from).collect(),
+            locks: page.locks.iter().map(LockJson::from).collect(),
             next: page.next.as_deref().map(KeyJson::from),
         }
     }
@@ -365,25 +325,26 @@ impl From<HoldersView> for HoldersBody {
     fn from(page: HoldersView) -> HoldersBody {
         HoldersBody {
             count: page.count,
-            holders: page.holders.iter().map(AdminLock::from).collect(),
+            grants: page.holders.iter().map(LockJson::from).collect(),
             next: page.next.map(|token| token.to_string()),
         }
     }
 }
 
-impl WaitersBody {
-    pub(super) fn new(key: &[u8], queue: &QueueView) -> WaitersBody {
-        WaitersBody {
+impl QueueJson {
+    /// `/waiters.json`
+    pub(super) fn from_view(key: &[u8], queue: &QueueView) -> QueueJson {
+        QueueJson {
             key: key.into(),
             count: queue.length,
-            waiters: queue.waiters.iter().map(AdminWaiter::from).collect(),
+            waiters: queue.waiters.iter().map(WaiterJson::from).collect(),
         }
     }
 }
 
-impl From<&WaiterView> for AdminWaiter {
-    fn from(waiter: &WaiterView) -> AdminWaiter {
-        AdminWaiter {
+impl From<&WaiterView> for WaiterJson {
+    fn from(waiter: &WaiterView) -> WaiterJson {
+        WaiterJson {
             position: waiter.position,
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),

@@ -1,9 +1,10 @@
 //! Routes and handlers. Only GET and HEAD are supported.
 
 use super::auth::Auth;
-use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody, WaitersBody};
+use super::json::{HoldersBody, IncidentsBody, LocksBody, StatusBody};
 use super::metrics::{self, Format};
 use super::query::QueryParams;
+use crate::commands::QueueJson;
 use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
@@ -219,10 +220,11 @@ async fn holders(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<
     Ok(Json(page.into()))
 }
 
-async fn waiters(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<WaitersBody>> {
+async fn waiters(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<QueueJson>> {
     let query = QueryParams::parse(query.as_deref(), &["key", "limit"])?;
     let (key, limit) = (query.key()?, query.limit()?);
-    let list = move |view: &ServerView| Some(WaitersBody::new(&key, &view.waiters(&key, limit)?));
+    let list =
+        move |view: &ServerView| Some(QueueJson::from_view(&key, &view.waiters(&key, limit)?));
     app.lists.run(&app.view, list).await.map(Json)
 }
 

@@ -1,5 +1,6 @@
-//! The `--json` output. Field names are stable. Tokens are strings because they exceed 2^53, above
-//! which many JSON parsers lose precision.
+//! The `--json` output, whose types the admin API shares. Field names are stable, and follow the
+//! client API. Tokens are strings because they exceed 2^53, above which many JSON parsers lose
+//! precision.
 
 use fairlock::__internal::{DeadlockWait, escape_json};
 use fairlock::{HeldLock, Status, Waiter};
@@ -30,28 +31,25 @@ impl From<&[u8]> for KeyJson {
     }
 }
 
+/// A grant, with the totals of its key.
 #[derive(Serialize)]
-pub(super) struct LockJson {
+pub(crate) struct LockJson {
     #[serde(flatten)]
-    key: KeyJson,
-    token: String,
-    grant_state: &'static str,
-    age: f64,
-    remaining: f64,
-    waiters: u64,
-    user: Option<String>,
-    name: Option<String>,
-    address: String,
-    mode: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    limit: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    weight: Option<u32>,
-    holder_count: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    held_weight: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
+    pub(crate) key: KeyJson,
+    pub(crate) token: String,
+    pub(crate) state: &'static str,
+    pub(crate) age: f64,
+    pub(crate) remaining: f64,
+    pub(crate) waiters: u64,
+    pub(crate) user: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) address: String,
+    pub(crate) mode: &'static str,
+    pub(crate) limit: Option<u32>,
+    pub(crate) weight: u32,
+    pub(crate) holders: u64,
+    pub(crate) held_weight: u64,
+    pub(crate) value: Option<String>,
 }
 
 impl From<&HeldLock> for LockJson {
@@ -59,7 +57,7 @@ impl From<&HeldLock> for LockJson {
         LockJson {
             key: lock.key_bytes.as_slice().into(),
             token: lock.token.to_string(),
-            grant_state: lock.state.as_str(),
+            state: lock.state.as_str(),
             age: seconds(lock.age),
             remaining: seconds(lock.remaining),
             waiters: lock.waiters,
@@ -68,9 +66,9 @@ impl From<&HeldLock> for LockJson {
             address: lock.address.clone(),
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
-            weight: lock.mode.limit().map(|_| lock.mode.weight()),
-            holder_count: lock.holders,
-            held_weight: lock.mode.limit().map(|_| lock.held_weight),
+            weight: lock.mode.weight(),
+            holders: lock.holders,
+            held_weight: lock.held_weight,
             value: text(lock.value_bytes.as_deref()),
         }
     }
@@ -84,7 +82,7 @@ pub(super) struct LocksJson {
 
 #[derive(Serialize)]
 pub(super) struct InspectionJson {
-    pub(super) state: &'static str,
+    pub(super) held: bool,
     #[serde(flatten)]
     pub(super) details: KeyDetails,
 }
@@ -101,7 +99,7 @@ pub(super) enum KeyDetails {
     Held {
         #[serde(flatten)]
         latest: LockJson,
-        holders: Vec<LockJson>,
+        grants: Vec<LockJson>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         deadlock: Vec<DeadlockWaitJson>,
     },
@@ -149,25 +147,23 @@ impl From<&fairlock::Leader> for LeaderJson {
 }
 
 #[derive(Serialize)]
-pub(super) struct QueueJson {
+pub(crate) struct QueueJson {
     #[serde(flatten)]
-    pub(super) key: KeyJson,
-    pub(super) count: u64,
-    pub(super) waiters: Vec<WaiterJson>,
+    pub(crate) key: KeyJson,
+    pub(crate) count: u64,
+    pub(crate) waiters: Vec<WaiterJson>,
 }
 
 #[derive(Serialize)]
-pub(super) struct WaiterJson {
-    position: u64,
-    waited: f64,
-    mode: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    limit: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    weight: Option<u32>,
-    user: Option<String>,
-    name: Option<String>,
-    address: String,
+pub(crate) struct WaiterJson {
+    pub(crate) position: u64,
+    pub(crate) waited: f64,
+    pub(crate) mode: &'static str,
+    pub(crate) limit: Option<u32>,
+    pub(crate) weight: u32,
+    pub(crate) user: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) address: String,
 }
 
 impl From<&Waiter> for WaiterJson {
@@ -177,7 +173,7 @@ impl From<&Waiter> for WaiterJson {
             waited: seconds(waiter.waited),
             mode: waiter.mode.as_str(),
             limit: waiter.mode.limit().map(u32::from),
-            weight: waiter.mode.limit().map(|_| waiter.mode.weight()),
+            weight: waiter.mode.weight(),
             user: waiter.user.clone(),
             name: text(waiter.name.as_deref()),
             address: waiter.address.clone(),
@@ -316,7 +312,7 @@ mod tests {
         let encode = |held: &HeldLock| serde_json::to_string(&LockJson::from(held)).unwrap();
         assert_eq!(
             encode(&held),
-            r#"{"key":"café bar","token":"123695058124800001","grant_state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","holder_count":1}"#
+            r#"{"key":"café bar","token":"123695058124800001","state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","limit":null,"weight":1,"holders":1,"held_weight":1,"value":null}"#
         );
         held.key_bytes = vec![0xff, 0];
         assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));

@@ -26,17 +26,17 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
     if arguments.json {
         let inspection = match &state {
             KeyState::Free { waiters } => InspectionJson {
-                state: "free",
+                held: false,
                 details: KeyDetails::Free {
                     key: key.into(),
                     waiters: *waiters,
                 },
             },
             KeyState::Held(lock) => InspectionJson {
-                state: "held",
+                held: true,
                 details: KeyDetails::Held {
                     latest: lock.into(),
-                    holders: holders.iter().map(Into::into).collect(),
+                    grants: holders.iter().map(Into::into).collect(),
                     deadlock: lock.deadlock.iter().map(Into::into).collect(),
                 },
             },

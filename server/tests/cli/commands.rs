@@ -118,7 +118,7 @@ fn inspect_prints_text_and_json() {
     assert_eq!(server.run(&["inspect", "k"]).out, "k is free\n");
     assert_eq!(
         json(&server.run(&["inspect", "--json", "k"]).out),
-        serde_json::json!({"state": "free", "key": "k", "waiters": 0})
+        serde_json::json!({"held": false, "key": "k", "waiters": 0})
     );
     let token = server.acquire("k");
     let text = server.run(&["inspect", "k"]).out;
@@ -128,6 +128,7 @@ fn inspect_prints_text_and_json() {
     );
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
     for field in [
+        "held",
         "state",
         "key",
         "token",
@@ -150,7 +151,8 @@ fn released_lock_with_min_hold_is_not_shown_as_live() {
         0
     );
     let state = json(&server.run(&["inspect", "--json", "k"]).out);
-    assert_eq!(state["grant_state"], "released");
+    assert_eq!(state["held"], true);
+    assert_eq!(state["state"], "released");
     let text = server.run(&["inspect", "k"]).out;
     assert!(
         text.contains("released; min_hold keeps the key for 59m"),

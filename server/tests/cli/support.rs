@@ -52,7 +52,7 @@ impl Server {
         assert_eq!(outcome.code, 0, "{outcome:?}");
         let state: serde_json::Value = serde_json::from_str(&outcome.out).expect("JSON");
         let waiters = state["waiters"].as_u64().expect("a number of waiters");
-        (state["state"] == "held", waiters)
+        (state["held"] == true, waiters)
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -1,7 +1,7 @@
 //! The contents of `/metrics` and the JSON endpoints.
 
 use super::{AdminServer, hold, send_acquire};
-use fairlock_test_support::eventually;
+use fairlock_test_support::{eventually, fairlock, outcome};
 use serde_json::{Value, json};
 
 #[test]
@@ -192,7 +192,7 @@ fn longest_queues_and_oldest_locks() {
         (&oldest["token"], &oldest["name"]),
         (&json!(tokens[0]), &json!("holder one"))
     );
-    assert!(oldest["held"].as_f64().is_some_and(|held| held > 0.0));
+    assert!(oldest["age"].as_f64().is_some_and(|age| age > 0.0));
     assert!(
         oldest["remaining"]
             .as_f64()
@@ -376,12 +376,30 @@ fn modes_and_holders() {
         "permit"
     );
 
+    let printed = |command: &[&str]| -> Value {
+        let mut command = fairlock(command);
+        command.args(["--json", "--servers", &server.address]);
+        serde_json::from_str(&outcome(command).out).expect("JSON")
+    };
+    let without_times = |row: &Value| {
+        let mut row = row.as_object().expect("a row").clone();
+        for time in ["age", "remaining"] {
+            assert!(row.remove(time).is_some_and(|time| time.is_f64()));
+        }
+        row
+    };
+    assert_eq!(
+        without_times(&printed(&["locks"])["locks"][0]),
+        without_times(lock),
+        "the command prints the same fields"
+    );
+
     let page = server.json("/holders.json?key=k&limit=69");
     assert_eq!(page["count"], 70);
-    assert_eq!(page["holders"][68]["value"], "v 68");
+    assert_eq!(page["grants"][68]["value"], "v 68");
     let next = page["next"].as_str().expect("a token");
     let page = server.json(&format!("/holders.json?key=k&after={next}"));
-    assert_eq!(page["holders"][0]["value"], "v 69");
+    assert_eq!(page["grants"][0]["value"], "v 69");
     assert_eq!(page["next"], Value::Null);
 
     let scrape = server.scrape();
