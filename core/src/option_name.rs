@@ -1,4 +1,4 @@
-//! The names of client options in messages, which depend on the application's language.
+//! The names of options and settings in messages, which depend on the application's language.
 
 use std::sync::OnceLock;
 

@@ -1,6 +1,7 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
 use crate::types::{HeldLock, to_bytes};
+use fairlock::__internal::server::{SETTINGS, SettingKind};
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;
 use napi::bindgen_prelude::Uint8Array;
@@ -106,16 +107,16 @@ impl From<ErrorInfo> for JsError<&'static str> {
     }
 }
 
-/// Returns the JavaScript name of a client's or an acquire's option, for the core's messages.
+/// Returns the JavaScript name of an option or a server setting. Durations get a unit suffix:
+/// `max_lease` becomes `maxLeaseMs`.
 pub(crate) fn option_name(name: &str) -> String {
-    match name {
-        "max_hold" => "maxHoldMs".to_owned(),
-        _ => camel_case(name),
-    }
+    let setting = SETTINGS.iter().find(|setting| setting.name == name);
+    let is_duration = name == "max_hold" || setting.is_some_and(|s| s.kind == SettingKind::Seconds);
+    camel_case(name) + if is_duration { "Ms" } else { "" }
 }
 
 /// Converts an option name such as `max_hold` to `maxHold`.
-pub(crate) fn camel_case(name: &str) -> String {
+fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let mut camel = words.next().unwrap_or_default().to_owned();
     for word in words {

@@ -1,10 +1,11 @@
 //! The native half of `lib/server.js`. Starting and stopping block, so each runs on its own thread.
 
 use crate::convert::to_duration;
-use crate::error::{ErrorInfo, Result, camel_case};
+use crate::error::{ErrorInfo, Result, option_name};
 use crate::queue::{CallId, CompletionQueue};
 use fairlock::__internal::protocol::Millis;
-use fairlock::__internal::server::{SETTINGS, Setting, SettingKind};
+use fairlock::__internal::server::{SETTINGS, SettingKind};
+use fairlock::__internal::spell_options_with;
 use fairlock::ServerError;
 use fairlock::server::Settings;
 use napi::bindgen_prelude::Either3;
@@ -29,7 +30,7 @@ impl Server {
     #[napi(catch_unwind)]
     pub fn option_names() -> Vec<String> {
         let public = SETTINGS.iter().filter(|setting| !setting.hidden);
-        public.map(option_name).collect()
+        public.map(|setting| option_name(setting.name)).collect()
     }
 
     #[napi(catch_unwind)]
@@ -46,6 +47,7 @@ impl Server {
         queue: &CompletionQueue,
         options: HashMap<String, OptionValue>,
     ) -> Result<()> {
+        spell_options_with(option_name);
         let builder = fairlock::Server::builder().settings(to_settings(options)?);
         let completer = queue.register(id);
         let queue = queue.clone();
@@ -81,19 +83,10 @@ impl Server {
     }
 }
 
-/// Durations get a unit suffix: `max_lease` becomes `maxLeaseMs`.
-fn option_name(setting: &Setting) -> String {
-    let mut name = camel_case(setting.name);
-    if setting.kind == SettingKind::Seconds {
-        name += "Ms";
-    }
-    name
-}
-
 fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
     let mut settings = Settings::default();
     for setting in SETTINGS.iter() {
-        if let Some((name, value)) = options.remove_entry(&option_name(setting)) {
+        if let Some((name, value)) = options.remove_entry(&option_name(setting.name)) {
             let text = format_value(setting.kind, &name, value)?;
             settings
                 .set(setting.name, &text)

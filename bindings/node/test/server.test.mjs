@@ -52,6 +52,20 @@ test('tokens increase across restarts', async (t) => {
   }
 })
 
+test('setting errors use the JavaScript option names', async () => {
+  for (const [options, message] of [
+    [
+      { secret: 'a', secretFile: '/no/secret_file' },
+      /^setting `secretFile` is `\/no\/secret_file`/,
+    ],
+    [{ listen: '0.0.0.0:0' }, /set `secretFile`, `secret`, `usersFile` or `tlsClientCa`/],
+    [{ journalSync: 'batch' }, /^setting `journalSync` .* requires `dataDir`$/],
+    [{ failureTimeoutMs: 1 }, /^setting `failureTimeoutMs` /],
+  ]) {
+    await assert.rejects(Server.start(options), { code: 'ERR_OUT_OF_RANGE', message })
+  }
+})
+
 test('ServerOptions lists every setting', () => {
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   const body = /interface ServerOptions \{([^}]*)\}/.exec(types)[1]

@@ -1,6 +1,7 @@
 //! Server errors.
 
 use crate::net::tls::ConfigError;
+use crate::option_name::option;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -47,7 +48,12 @@ pub enum ServerError {
         source: io::Error,
     },
     /// Another server has locked the data directory.
-    #[error("data directory {} is in use by {}; each node needs its own `data_dir`", path.display(), holder_text(*holder))]
+    #[error(
+        "data directory {} is in use by {}; each node needs its own `{}`",
+        path.display(),
+        holder_text(*holder),
+        option("data_dir")
+    )]
     DataDirInUse {
         /// The path that could not be used.
         path: PathBuf,
@@ -131,7 +137,7 @@ impl From<ConfigError> for ServerError {
 
 /// An unknown, invalid or conflicting setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("setting `{name}` is `{value}`: {expected}")]
+#[error("setting `{}` is `{value}`: {expected}", option(name))]
 #[non_exhaustive]
 pub struct SettingError {
     /// The name of the setting.

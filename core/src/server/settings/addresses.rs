@@ -5,6 +5,7 @@
 
 use super::check::is_host_and_port;
 use super::{SettingError, Settings};
+use crate::option_name::option;
 use crate::protocol::limits;
 use crate::server::error::ServerError;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -117,10 +118,11 @@ impl Settings {
             || self.requires_client_certificates()
             || self.insecure;
         if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
-            return Err(self.invalid_listen(
-                "a non-loopback address requires authentication: set `secret_file`, `secret`, \
-                 `users_file` or `tls_client_ca`, or set `insecure` to give everyone full access",
-            ));
+            let [file, users, ca] = ["secret_file", "users_file", "tls_client_ca"].map(option);
+            return Err(self.invalid_listen(format!(
+                "a non-loopback address requires authentication: set `{file}`, `secret`, \
+                 `{users}` or `{ca}`, or set `insecure` to give everyone full access",
+            )));
         }
         Ok(())
     }
@@ -129,11 +131,12 @@ impl Settings {
         let protected =
             self.admin_secret.is_some() || self.admin_secret_file.is_some() || self.insecure;
         if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
-            return Err(self.invalid(
-                "admin",
-                "a non-loopback address requires authentication: set `admin_secret_file` or \
-                 `admin_secret`, or set `insecure` to let everyone see all keys and clients",
-            ));
+            let [file, secret] = ["admin_secret_file", "admin_secret"].map(option);
+            let expected = format!(
+                "a non-loopback address requires authentication: set `{file}` or `{secret}`, or \
+                 set `insecure` to let everyone see all keys and clients",
+            );
+            return Err(self.invalid("admin", expected));
         }
         Ok(())
     }

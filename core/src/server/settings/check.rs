@@ -2,6 +2,7 @@
 
 use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
+use crate::option_name::option;
 use crate::protocol::{Millis, limits};
 use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
 use std::ops::RangeInclusive;
@@ -22,10 +23,10 @@ impl Settings {
         // This comes first because later errors quote addresses.
         self.reject_credentials_in_addresses()?;
         if self.ephemeral && self.data_dir.is_some() {
-            return Err(self.invalid("ephemeral", "conflicts with `data_dir`"));
+            return Err(self.invalid("ephemeral", conflicts_with("data_dir")));
         }
         if self.journal_sync != JournalSync::None && self.data_dir.is_none() {
-            return Err(self.invalid("journal_sync", "requires `data_dir`"));
+            return Err(self.invalid("journal_sync", requires("data_dir")));
         }
         if let Some(advertise) = &self.advertise
             && (!is_host_and_port(advertise) || advertise.len() > limits::ADDRESS_BYTES)
@@ -79,8 +80,7 @@ impl Settings {
         ] {
             let Some(secret) = secret else { continue };
             if file.is_some() {
-                let expected = format!("conflicts with `{name}`");
-                return Err(self.invalid(&format!("{name}_file"), expected));
+                return Err(self.invalid(&format!("{name}_file"), conflicts_with(name)));
             }
             if !(1..=MAX_BYTES).contains(&secret.as_bytes().len()) {
                 let expected = format!("a secret must be between 1 and {MAX_BYTES} bytes long");
@@ -94,10 +94,10 @@ impl Settings {
     fn check_raft(&self) -> Result<(), SettingError> {
         let problem = match self.cluster_mode {
             ClusterMode::Priority => return Ok(()),
-            _ if self.ephemeral => "conflicts with `ephemeral`: a node must remember its votes",
-            _ if self.sync_standbys > 0 => "conflicts with `sync_standbys`",
-            _ if self.peers.is_none() => "requires `peers`",
-            _ if self.data_dir.is_none() => "requires `data_dir`",
+            _ if self.ephemeral => conflicts_with("ephemeral") + ": a node must remember its votes",
+            _ if self.sync_standbys > 0 => conflicts_with("sync_standbys"),
+            _ if self.peers.is_none() => requires("peers"),
+            _ if self.data_dir.is_none() => requires("data_dir"),
             ClusterMode::Raft => return self.check_raft_peers(),
         };
         Err(self.invalid("cluster_mode", problem))
@@ -108,8 +108,11 @@ impl Settings {
         match self.membership()? {
             Some(members) if members.peers().next().is_none() => Err(self.invalid(
                 "peers",
-                "a Raft node cannot form a cluster alone; list all members (three to survive a \
-                 failure), or use `cluster_mode = priority` for a single server",
+                format!(
+                    "a Raft node cannot form a cluster alone; list all members (three to survive a \
+                     failure), or use `{} = priority` for a single server",
+                    option("cluster_mode")
+                ),
             )),
             _ => Ok(()),
         }
@@ -149,10 +152,9 @@ impl Settings {
             ("tls_client_ca", self.requires_client_certificates()),
         ] {
             if enabled && !secret {
-                return Err(self.invalid(
-                    name,
-                    "does not authenticate peers; set `cluster_secret_file` or `cluster_secret`",
-                ));
+                let [file, secret] = ["cluster_secret_file", "cluster_secret"].map(option);
+                let expected = format!("does not authenticate peers; set `{file}` or `{secret}`");
+                return Err(self.invalid(name, expected));
             }
         }
         let max = members.peers().count();
@@ -172,10 +174,10 @@ impl Settings {
     /// Rejects cluster settings when `peers` is unset.
     fn check_single_node(&self) -> Result<(), SettingError> {
         if self.node.is_some() {
-            return Err(self.invalid("node", "requires `peers`"));
+            return Err(self.invalid("node", requires("peers")));
         }
         if self.sync_standbys > 0 {
-            return Err(self.invalid("sync_standbys", "requires `peers`"));
+            return Err(self.invalid("sync_standbys", requires("peers")));
         }
         Ok(())
     }
@@ -248,13 +250,14 @@ impl Settings {
     }
 
     fn check_tls(&self) -> Result<(), SettingError> {
+        let pair = format!("`{}` and `{}`", option("tls_cert"), option("tls_key"));
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             let name = if self.tls_cert.is_some() {
                 "tls_cert"
             } else {
                 "tls_key"
             };
-            return Err(self.invalid(name, "`tls_cert` and `tls_key` must be set together"));
+            return Err(self.invalid(name, format!("{pair} must be set together")));
         }
         for (name, given) in [
             ("tls_client_ca", self.tls_client_ca.is_some()),
@@ -262,11 +265,11 @@ impl Settings {
             ("tls_client_auth", self.verifies_client_certificates()),
         ] {
             if given && self.tls_cert.is_none() {
-                return Err(self.invalid(name, "requires `tls_cert` and `tls_key`"));
+                return Err(self.invalid(name, format!("requires {pair}")));
             }
         }
         if self.verifies_client_certificates() && self.tls_client_ca.is_none() {
-            return Err(self.invalid("tls_client_auth", "requires `tls_client_ca`"));
+            return Err(self.invalid("tls_client_auth", requires("tls_client_ca")));
         }
         Ok(())
     }
@@ -274,6 +277,14 @@ impl Settings {
     pub(super) fn invalid(&self, name: &str, expected: impl Into<String>) -> SettingError {
         SettingError::new(name, self.show(name).unwrap_or_default(), expected)
     }
+}
+
+fn requires(setting: &str) -> String {
+    format!("requires `{}`", option(setting))
+}
+
+fn conflicts_with(setting: &str) -> String {
+    format!("conflicts with `{}`", option(setting))
 }
 
 pub(super) fn is_host_and_port(text: &str) -> bool {
