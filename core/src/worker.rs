@@ -198,17 +198,22 @@ impl Worker {
     }
 }
 
-#[test]
-fn flush_timeouts_do_not_add_up() {
+#[cfg(test)]
+mod tests {
+    use super::*;
     use std::sync::mpsc::channel;
-    const FLUSH_COUNT: u32 = 100;
-    let (_unblock, blocked) = channel::<()>();
-    log(move || _ = blocked.recv());
-    let (done, flushed) = channel();
-    let start = Instant::now();
-    for done in (0..FLUSH_COUNT).map(|_| done.clone()) {
-        after_flush(move || _ = done.send(()));
+
+    #[test]
+    fn flush_timeouts_do_not_add_up() {
+        const FLUSH_COUNT: u32 = 100;
+        let (_unblock, blocked) = channel::<()>();
+        log(move || _ = blocked.recv());
+        let (done, flushed) = channel();
+        let start = Instant::now();
+        for done in (0..FLUSH_COUNT).map(|_| done.clone()) {
+            after_flush(move || _ = done.send(()));
+        }
+        flushed.iter().take(FLUSH_COUNT as usize).for_each(drop);
+        assert!(start.elapsed() < FLUSH_TIMEOUT * FLUSH_COUNT / 2);
     }
-    flushed.iter().take(FLUSH_COUNT as usize).for_each(drop);
-    assert!(start.elapsed() < FLUSH_TIMEOUT * FLUSH_COUNT / 2);
 }

@@ -265,10 +265,11 @@ pub(crate) struct LockOptions {
     pub(crate) timeout_code: u8,
     /// Keep the key held this long after the grant, even if it is released sooner
     #[arg(long, value_name = "DURATION", default_value = "0")]
-    #[arg(value_parser = values::time, allow_hyphen_values = true)]
+    #[arg(value_parser = values::duration, allow_hyphen_values = true)]
     pub(crate) min_hold: Duration,
     /// How long to retry while no server is reachable, limited by --wait [default: 3s]
-    #[arg(long, value_name = "DURATION", value_parser = values::time, allow_hyphen_values = true)]
+    #[arg(long, value_name = "DURATION")]
+    #[arg(value_parser = values::duration, allow_hyphen_values = true)]
     pub(crate) retry_for: Option<Duration>,
 }
 

@@ -90,12 +90,12 @@ pub(crate) fn token(text: &str) -> Result<Token, String> {
 }
 
 /// Parses a duration that may be zero.
-pub(crate) fn time(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
     Millis::parse_with_unit(text).map(Millis::duration)
 }
 
 pub(crate) fn lease(text: &str) -> Result<Duration, &'static str> {
-    match time(text)? {
+    match duration(text)? {
         Duration::ZERO => Err("must be at least 0.001 seconds"),
         lease => Ok(lease),
     }

@@ -4,7 +4,8 @@ use std::fmt;
 
 /// The reason why a server rejected a request. A rejected request has no effect.
 ///
-/// `docs/protocol.md` lists the codes. See also "Limits" and "Authorization" in `docs/semantics.md`.
+/// `docs/protocol.md` lists the codes. See also "Limits" and "Authorization" in
+/// `docs/semantics.md`.
 ///
 /// # Examples
 ///

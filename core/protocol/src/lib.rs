@@ -3,7 +3,8 @@
 //! This crate is an implementation detail of `fairlock`, which applications should use instead.
 //!
 //! Each message is one line of space-separated fields, as specified in `docs/protocol.md`. The
-//! crate performs no I/O. Parsing never allocates: a [`Request`] or [`Reply`] borrows from its line.
+//! crate performs no I/O. Parsing never allocates: a [`Request`] or [`Reply`] borrows from its
+//! line.
 //!
 //! # Examples
 //!

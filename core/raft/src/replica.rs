@@ -56,8 +56,8 @@ pub struct ReplicaChannels {
 /// Starts a replica on the current tokio runtime. It runs until its `inbound` channel is closed.
 ///
 /// # Errors
-/// The task fails if the storage does, if a recovery has replaced the cluster, or if this node's own
-/// recovery would replace a running one.
+/// The task fails if the storage does, if a recovery has replaced the cluster, or if this node's
+/// own recovery would replace a running one.
 pub fn spawn(
     config: ReplicaConfig,
     storage: Storage,

@@ -14,8 +14,9 @@ use std::sync::Arc;
 /// A leader election, created by [`Client::election`].
 ///
 /// The leader is the holder of an exclusive lock, and the other candidates wait in its queue. A
-/// leader can be deposed like any holder, so it must watch [`Lock::wait_lost`](crate::Lock::wait_lost)
-/// and fence its writes. See "Elections" under "Clients" in `docs/semantics.md`.
+/// leader can be deposed like any holder, so it must watch
+/// [`Lock::wait_lost`](crate::Lock::wait_lost) and fence its writes. See "Elections" under
+/// "Clients" in `docs/semantics.md`.
 ///
 /// ```
 /// # async fn schedule_jobs() {}
@@ -44,7 +45,8 @@ impl Election {
     /// The leadership is renewed automatically. Its lease (30 s by default, at least 1 s) bounds
     /// how long a crashed leader goes unreplaced; see also [`Acquire::release_after_disconnect`].
     /// Dropping the future withdraws the candidacy.
-    /// Without a wait limit, the campaign outlasts any outage, and logs a warning instead of failing.
+    /// Without a wait limit, the campaign outlasts any outage, and logs a warning instead of
+    /// failing.
     ///
     /// # Errors
     ///
@@ -115,8 +117,8 @@ pub struct Observer {
 impl Observer {
     /// Returns the current leader on the first call, and waits for a change on later ones.
     ///
-    /// `None` means that there is no leader. Leaders that come and go between two calls are skipped.
-    /// This method is cancel safe.
+    /// `None` means that there is no leader. Leaders that come and go between two calls are
+    /// skipped. This method is cancel safe.
     ///
     /// # Errors
     ///

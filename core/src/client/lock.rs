@@ -70,7 +70,8 @@ impl Lock {
         self.0.handle.namespace.relative(&self.0.key)
     }
 
-    /// Returns the fencing token of [`key`](Self::key). See [`Fence`](crate::Fence) for how to use it.
+    /// Returns the fencing token of [`key`](Self::key). See [`Fence`](crate::Fence) for how to use
+    /// it.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token

@@ -76,12 +76,8 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 if let Some(user) = &lock.user {
                     writeln!(out, "user     {}", text::escape(user.as_bytes()))?;
                 }
-                writeln!(
-                    out,
-                    "holder   {} at {}",
-                    text::name(lock.name.as_deref()),
-                    text::escape(lock.address.as_bytes())
-                )?;
+                let holder = describe_client(lock.name.as_deref(), &lock.address);
+                writeln!(out, "holder   {holder}")?;
                 if let Mode::Permit(permits) = lock.mode {
                     writeln!(out, "weight   {} of {}", permits.weight(), permits.limit())?;
                 }
@@ -96,13 +92,6 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
 }
 
 fn write_deadlock(out: &mut impl Write, waits: &[DeadlockWait]) -> io::Result<()> {
-    let client = |name: &Option<Vec<u8>>, address: &str| {
-        format!(
-            "{} at {}",
-            text::name(name.as_deref()),
-            text::escape(address.as_bytes())
-        )
-    };
     if !waits.is_empty() {
         writeln!(out, "\npossible deadlock")?;
     }
@@ -110,13 +99,21 @@ fn write_deadlock(out: &mut impl Write, waits: &[DeadlockWait]) -> io::Result<()
         writeln!(
             out,
             "  {} has waited {} for {}, blocked by {}",
-            client(&wait.name, &wait.address),
+            describe_client(wait.name.as_deref(), &wait.address),
             text::duration(wait.waited),
             text::key(&wait.key_bytes),
-            client(&wait.blocker_name, &wait.blocker_address)
+            describe_client(wait.blocker_name.as_deref(), &wait.blocker_address)
         )?;
     }
     Ok(())
+}
+
+fn describe_client(name: Option<&[u8]>, address: &str) -> String {
+    format!(
+        "{} at {}",
+        text::name(name),
+        text::escape(address.as_bytes())
+    )
 }
 
 /// Formats the mode with the number of holders or of permits in use, such as `shared(3)`.

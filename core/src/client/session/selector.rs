@@ -2,7 +2,8 @@
 //!
 //! Unrelated servers grant the same keys, so a client that mixes them gives a key two holders. The
 //! [`Selector`] compares what each connection reports, and the pool carries out its verdicts. A
-//! wrong refusal is an outage, so servers that are down or have no ID never count against a cluster.
+//! wrong refusal is an outage, so servers that are down or have no ID never count against a
+//! cluster.
 
 use super::time::{MILLISECOND, Micros};
 use crate::net::Address;

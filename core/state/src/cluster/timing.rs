@@ -5,17 +5,19 @@ use fairlock_protocol::Millis;
 /// Timeouts for failure detection, preemption and shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Timing {
-    /// The time between heartbeats. Default: 250 ms.
+    /// The time between heartbeats. Default: a quarter of `failure_timeout`.
     pub heartbeat_interval: Millis,
     /// How long a peer may be silent before it is considered failed. Default: 1 s.
     pub failure_timeout: Millis,
-    /// How long to wait for unreachable peers if no replica is synced. Default: 3 s.
+    /// How long to wait for unreachable peers if no replica is synced. Default: three times
+    /// `failure_timeout`.
     pub discovery_timeout: Millis,
-    /// How long a higher-priority node must be synced before it gets a handoff. Default: 2 s.
+    /// How long a higher-priority node must be synced before it gets a handoff. Default: twice
+    /// `failure_timeout`.
     pub preempt_delay: Millis,
-    /// The limit for that delay, which doubles with each failure. Default: 5 minutes.
+    /// The limit for `preempt_delay`, which doubles with each failure. Default: 5 minutes.
     pub preempt_delay_max: Millis,
-    /// The time without failures after which that delay is reset. Default: 10 minutes.
+    /// The time without failures after which `preempt_delay` is reset. Default: 10 minutes.
     pub backoff_reset_after: Millis,
     /// How long a stopping node waits for a successor, and then for its clients. Default: 2 s.
     pub drain_timeout: Millis,

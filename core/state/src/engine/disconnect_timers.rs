@@ -2,8 +2,8 @@
 //!
 //! They are local to the active node. A failover therefore cannot start one, and a client enables
 //! the option again on the next node. A handoff passes on only the running timers: any other client
-//! may be alive, and relying on its lease. A client has one timer however many grants it has, so its
-//! disconnect and its return take constant time.
+//! may be alive, and relying on its lease. A client has one timer however many grants it has, so
+//! its disconnect and its return take constant time.
 
 use super::collections::Slot;
 use crate::record::ClientIdentity;

@@ -1,6 +1,7 @@
 //! Requests that wait for the leader of a key to change.
 //!
-//! An observer names the leader that its client knows, so it needs no history and is not replicated.
+//! An observer names the leader that its client knows, so it needs no history and is not
+//! replicated.
 
 use super::collections::KeyQueue;
 use super::memory::{MemoryUsage, observer_bytes};

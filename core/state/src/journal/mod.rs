@@ -1,8 +1,8 @@
 //! The journal, which stores the log and the term in the data directory.
 //!
 //! [`recover`] rebuilds the lock table from the contents of the files and returns a [`Journal`].
-//! The journal turns log entries into [`DiskJob`]s for the driver, and reports which entries have been
-//! written and fsynced. [`format`](mod@format) describes the files. The guarantees are in the
+//! The journal turns log entries into [`DiskJob`]s for the driver, and reports which entries have
+//! been written and fsynced. [`format`](mod@format) describes the files. The guarantees are in the
 //! Durability section of `docs/semantics.md`.
 
 mod config;

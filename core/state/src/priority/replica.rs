@@ -74,14 +74,14 @@ enum SyncPhase {
 /// - An entry from another peer ends the round, so only the source's can complete a sync.
 /// - `round` changes with every restart, so answers to an earlier request are ignored. Entries and
 ///   chunks carry no round: the link is ordered, so they belong to the last `SyncStart`.
-/// - `state` belongs to the round, whereas `condition` outlives it. A synced standby therefore
+/// - `phase` belongs to the round, whereas `condition` outlives it. A synced standby therefore
 ///   stays eligible for a failover while it reconnects or loads a snapshot.
 pub(super) struct LocalReplica {
     id: NodeId,
     source: Option<NodeId>,
     /// The peer that relays this round's messages, if the source is unreachable.
     relay: Option<NodeId>,
-    state: SyncPhase,
+    phase: SyncPhase,
     /// Incomplete snapshots, which are too large to drop on this thread.
     abandoned: Vec<SyncPhase>,
     condition: Condition,
@@ -104,7 +104,7 @@ impl LocalReplica {
             id: config.membership.own_id(),
             source: None,
             relay: None,
-            state: SyncPhase::Requesting,
+            phase: SyncPhase::Requesting,
             abandoned: Vec::new(),
             condition: if recovered {
                 Condition::Recovered
@@ -134,7 +134,7 @@ impl LocalReplica {
     /// Returns the table's cluster ID. While a snapshot loads, clients are already redirected to
     /// its source, so the snapshot's ID applies.
     pub(super) fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
-        let incoming = match &self.state {
+        let incoming = match &self.phase {
             SyncPhase::Loading { loader, .. } => loader.cluster_id(),
             _ => None,
         };
@@ -170,13 +170,13 @@ impl LocalReplica {
 
     /// Starts a new round, abandoning any partial merge or snapshot.
     pub(super) fn restart(&mut self) {
-        self.reset_state();
+        self.reset_phase();
         self.round = self.round.wrapping_add(1);
         self.next_send = Time(0);
     }
 
-    fn reset_state(&mut self) {
-        let previous = std::mem::replace(&mut self.state, SyncPhase::Requesting);
+    fn reset_phase(&mut self) {
+        let previous = std::mem::replace(&mut self.phase, SyncPhase::Requesting);
         if matches!(previous, SyncPhase::Loading { .. }) {
             self.abandoned.push(previous);
         }
@@ -184,15 +184,15 @@ impl LocalReplica {
 
     /// Passes the incomplete snapshots on, to be dropped in the background.
     pub(super) fn discard_abandoned(&mut self, engine: &mut Engine) {
-        for state in self.abandoned.drain(..) {
-            engine.discard(state);
+        for phase in self.abandoned.drain(..) {
+            engine.discard(phase);
         }
     }
 
     pub(super) fn promote(&mut self) {
         self.source = None;
         self.confirmation = Confirmation::Settled;
-        self.reset_state();
+        self.reset_phase();
         self.condition = Condition::Synced;
     }
 
@@ -210,23 +210,23 @@ impl LocalReplica {
     /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
     pub(super) fn route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
         // Once replication has started, there is nothing to merge, and entries may be in flight.
-        if self.is_before_start() && self.relay != relay {
+        if self.awaits_sync_start() && self.relay != relay {
             self.relay = relay;
             self.restart();
         }
         self.source.map(|source| self.relay.unwrap_or(source))
     }
 
-    /// Handles the source's side of a merge.
+    /// Handles a merge message from the source.
     pub(super) fn handle_merge(&mut self, cx: &ClusterContext<'_>, message: MergeMessage) {
         let (now, current) = (cx.now.time, self.round);
-        match (message, &mut self.state) {
+        match (message, &mut self.phase) {
             (MergeMessage::Request { round, history }, SyncPhase::Requesting)
                 if round == current =>
             {
                 let recovered = self.condition == Condition::Recovered;
                 tracing::debug!(recovered, "merging into the active node");
-                self.state = SyncPhase::Merging(MergeSender::new(cx, history, recovered));
+                self.phase = SyncPhase::Merging(MergeSender::new(cx, history, recovered));
             }
             (MergeMessage::Ack { round, parts }, SyncPhase::Merging(sender))
                 if round == current =>
@@ -251,15 +251,15 @@ impl LocalReplica {
             {
                 self.confirmation = Confirmation::Settled;
                 tracing::debug!("the active node confirmed this node's grants through a relay");
-                self.state = SyncPhase::Merged;
+                self.phase = SyncPhase::Merged;
             }
             _ => {}
         }
     }
 
-    fn is_before_start(&self) -> bool {
+    fn awaits_sync_start(&self) -> bool {
         matches!(
-            self.state,
+            self.phase,
             SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged
         )
     }
@@ -282,14 +282,14 @@ impl LocalReplica {
         let (index, last, snapshot) = (cx.log.last().index, start.last.index, start.snapshot);
         tracing::debug!(active, index, last, snapshot, "replication started");
         // This also happens within a round, if this node falls out of the source's backlog.
-        self.reset_state();
+        self.reset_phase();
         if snapshot {
-            self.state = SyncPhase::Loading {
+            self.phase = SyncPhase::Loading {
                 loader: Box::default(),
                 position: start.last,
             };
         } else {
-            self.state = SyncPhase::CatchingUp {
+            self.phase = SyncPhase::CatchingUp {
                 target: start.last.index,
             };
             self.check_caught_up(cx);
@@ -297,7 +297,7 @@ impl LocalReplica {
     }
 
     pub(super) fn load_chunk(&mut self, cx: &mut ClusterContext<'_>, chunk: &[u8]) -> Applied {
-        let SyncPhase::Loading { loader, position } = &mut self.state else {
+        let SyncPhase::Loading { loader, position } = &mut self.phase else {
             return Ok(None);
         };
         let position = *position;
@@ -313,7 +313,7 @@ impl LocalReplica {
 
     /// Handles an entry from the source.
     pub(super) fn append(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
-        match &mut self.state {
+        match &mut self.phase {
             // Left over from an earlier round.
             SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged => Ok(None),
             // The source keeps serving during a snapshot. Its entries update the chunks that have
@@ -364,7 +364,7 @@ impl LocalReplica {
         let (now, round, position) = (cx.now.time, self.round, cx.log.last());
         let (from, to) = (self.id, self.source?);
         let merge = |message| Frame::Merge { from, to, message };
-        match &mut self.state {
+        match &mut self.phase {
             // The source takes the first acknowledgement to mean that this node is synced.
             SyncPhase::Merged | SyncPhase::Loading { .. } | SyncPhase::CatchingUp { .. } => None,
             SyncPhase::Streaming { acknowledged } if *acknowledged == Some(position) => None,
@@ -406,14 +406,14 @@ impl LocalReplica {
     }
 
     fn check_caught_up(&mut self, cx: &ClusterContext<'_>) {
-        if matches!(self.state, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
+        if matches!(self.phase, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
             self.start_streaming();
         }
     }
 
     fn start_streaming(&mut self) {
         tracing::debug!("replica is synced");
-        self.state = SyncPhase::Streaming { acknowledged: None };
+        self.phase = SyncPhase::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
         self.next_send = Time(0);
     }

@@ -55,9 +55,10 @@ enum EpochPhase {
 /// Commit progress. Batches are numbered from 1, across epochs.
 ///
 /// A reply that waits for batch `n` is held while `n > settled`. After that it is dropped if
-/// `abandoned` contains `n`, and sent otherwise. So `abandoned` must contain every uncommitted batch
-/// up to `settled` for which a reply is still queued, and no committed one. One range is enough:
-/// a commit between two ranges needs a flush, which also drops the replies of the earlier range.
+/// `abandoned` contains `n`, and sent otherwise. So `abandoned` must contain every uncommitted
+/// batch up to `settled` for which a reply is still queued, and no committed one. One range is
+/// enough: a commit between two ranges needs a flush, which also drops the replies of the earlier
+/// range.
 #[derive(Clone, Default)]
 pub(crate) struct Batches {
     /// The last batch that was committed or abandoned.

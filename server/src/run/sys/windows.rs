@@ -55,7 +55,7 @@ impl Watchdog {
 }
 
 pub(crate) struct ProcessTree {
-    object: win32job::Job,
+    job: win32job::Job,
     id: u32,
     exit_code: Arc<OnceLock<u8>>,
 }
@@ -68,24 +68,24 @@ impl ProcessTree {
         let mut limits = ExtendedLimitInfo::new();
         // A process may leave the job explicitly, as with `setsid` on Unix.
         limits.limit_kill_on_job_close().limit_breakaway_ok();
-        let object = win32job::Job::create_with_limit_info(&limits)?;
+        let job = win32job::Job::create_with_limit_info(&limits)?;
         // Suspended, so that it cannot start a process before it is in the job.
         let mut child = command.creation_flags(CREATE_SUSPENDED).spawn()?;
-        if let Err(error) = assign_and_resume(&object, &child) {
+        if let Err(error) = assign_and_resume(&job, &child) {
             let _ = child.kill();
             return Err(error);
         }
-        let job = ProcessTree {
-            object,
+        let tree = ProcessTree {
+            job,
             id: child.id(),
             exit_code: Arc::default(),
         };
-        let exit_code = job.exit_code.clone();
+        let exit_code = tree.exit_code.clone();
         thread::Builder::new().spawn(move || {
             let _ = exit_code.set(wait(child));
             let _ = exits.send(Instruction::Poll);
         })?;
-        Ok(job)
+        Ok(tree)
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -103,7 +103,7 @@ impl ProcessTree {
 
     pub(crate) fn is_empty(&self) -> bool {
         // The query fails if the list is too long.
-        self.object
+        self.job
             .query_process_id_list()
             .is_ok_and(|ids| ids.is_empty())
     }
@@ -117,19 +117,19 @@ impl ProcessTree {
     }
 
     pub(crate) fn kill(&self) {
-        // SAFETY: `self.object` keeps the handle open.
-        unsafe { TerminateJobObject(self.object.handle() as HANDLE, exit::LOST.into()) };
+        // SAFETY: `self.job` keeps the handle open.
+        unsafe { TerminateJobObject(self.job.handle() as HANDLE, exit::LOST.into()) };
     }
 
     pub(crate) fn detach(self) {
         let mut limits = ExtendedLimitInfo::new();
         limits.limit_breakaway_ok();
-        let _ = self.object.set_extended_limit_info(&limits);
+        let _ = self.job.set_extended_limit_info(&limits);
     }
 }
 
-fn assign_and_resume(object: &win32job::Job, child: &Child) -> io::Result<()> {
-    object.assign_process(child.as_raw_handle() as isize)?;
+fn assign_and_resume(job: &win32job::Job, child: &Child) -> io::Result<()> {
+    job.assign_process(child.as_raw_handle() as isize)?;
     // SAFETY: `child` keeps the handle open.
     match unsafe { NtResumeProcess(child.as_raw_handle()) } {
         0.. => Ok(()),

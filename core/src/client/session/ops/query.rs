@@ -150,6 +150,8 @@ impl QueryOp {
         exchange.send(&request, tag, slot, &mut cx.router, cx.now);
     }
 
+    /// Completes the call. A forced release instead passes it on to one release per holder, and
+    /// completes with `Stale` if there is none.
     fn finish(&self, outcome: CallOutcome, exchange: &mut Exchange, cx: &mut OpContext) {
         let (QueryKind::ForceRelease { key }, CallOutcome::Holders(holders)) =
             (&self.kind, &outcome)
@@ -293,7 +295,7 @@ impl Operation for QueryOp {
         match input {
             OpInput::Trigger(trigger) => {
                 // A target that never gets the request is preempted. Each such failover would
-                // extend the retries, and the role would move back and forth for ever.
+                // extend the retries, and the role would move back and forth forever.
                 if matches!(trigger, Trigger::ActiveUnreachable)
                     && matches!(
                         self.kind,
