@@ -22,7 +22,7 @@ const REPORTED_TERM_INTERVAL: Millis = Millis(1000);
 /// - There is at most one handoff. Once that has frozen the log, the term does not advance, because
 ///   the successor would miss the entry.
 /// - No term advance or handoff starts unless the leadership is undisputed, because the table may
-///   be outdated.
+///   be outdated. Nor does an advance complete during the check that follows a pause.
 /// - Heartbeats can be outdated, so a rival's alone does not depose the node: it probes first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Active {
@@ -449,8 +449,11 @@ impl Active {
 
     pub(super) fn handle_term_written(&mut self, cx: &mut ElectionContext, term: u32) {
         let expected = self.advancing_to.take_if(|next| *next == term).is_some();
-        // Discard a term that was overtaken during the write, or that a successor may also use.
-        if expected && term > cx.terms.used_anywhere() && !self.is_handing_off() {
+        // Discard a term that was overtaken during the write. A suspended node starts none either:
+        // its successor may use the same term, and after a pause, the term's first entry would make
+        // this node's replica look newer than that of its replacement (Clustering 15).
+        let suspended = self.node_state() == NodeState::Suspended;
+        if expected && term > cx.terms.used_anywhere() && !suspended {
             self.term = term;
             self.advanced_at = Some(cx.now);
             cx.terms.record_used(term);

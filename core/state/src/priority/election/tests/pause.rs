@@ -157,3 +157,36 @@ fn term_advance_does_not_hide_newer_replica() {
     s.until_serving(2);
     assert!(s.world.node_mut(2).log.contains(&newest));
 }
+
+/// The pause is too short for the write to time out, so it completes during the leadership check.
+#[test]
+fn term_write_during_the_check_does_not_hide_newer_replica() {
+    let mut s = Scenario::split(3);
+    let newest = s.election(1).replica().position;
+    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.node(Pause, 0);
+    s.node(Pause, 1);
+    s.run(600);
+    s.step(Step::Heal);
+    // Only node 2 can tell node 0 that it was replaced.
+    s.link(Reset, 0, 1);
+    s.link(Partition, 0, 1);
+    s.step(Step::Resume(0));
+    s.step(Step::FinishWrite(0));
+    s.until(|s| !s.is_active(0) || s.mode(0) == ServingMode::Serve);
+    assert!(!s.is_active(0), "{}", s.world);
+    s.until_serving(2);
+    assert!(s.world.node_mut(2).log.contains(&newest));
+}
+
+#[test]
+fn term_advance_is_repeated_after_the_check() {
+    let mut s = Scenario::converged(2);
+    s.inject(0, ElectionEvent::TermSeen(1000));
+    s.node(Pause, 0);
+    s.run(600);
+    s.step(Step::Resume(0));
+    s.step(Step::FinishWrite(0));
+    assert_eq!(s.until_serving(0), 0);
+    assert!(s.term(0) > 1000);
+}
