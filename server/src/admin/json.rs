@@ -127,7 +127,7 @@ pub(super) struct LocksBody {
 #[derive(Serialize)]
 pub(super) struct HoldersBody {
     count: u64,
-    grants: Vec<LockJson>,
+    holders: Vec<LockJson>,
     /// The `after` parameter for the next page.
     next: Option<String>,
 }
@@ -298,7 +298,7 @@ impl From<&LockView> for LockJson {
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
             weight: lock.mode.weight(),
-            holders: lock.holders,
+            holder_count: lock.holders,
             held_weight: lock.held_weight,
             value: text(lock.value.as_deref()),
             age: seconds(lock.held_for),
@@ -325,7 +325,7 @@ impl From<HoldersView> for HoldersBody {
     fn from(page: HoldersView) -> HoldersBody {
         HoldersBody {
             count: page.count,
-            grants: page.holders.iter().map(LockJson::from).collect(),
+            holders: page.holders.iter().map(LockJson::from).collect(),
             next: page.next.map(|token| token.to_string()),
         }
     }

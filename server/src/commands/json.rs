@@ -47,7 +47,7 @@ pub(crate) struct LockJson {
     pub(crate) mode: &'static str,
     pub(crate) limit: Option<u32>,
     pub(crate) weight: u32,
-    pub(crate) holders: u64,
+    pub(crate) holder_count: u64,
     pub(crate) held_weight: u64,
     pub(crate) value: Option<String>,
 }
@@ -67,7 +67,7 @@ impl From<&HeldLock> for LockJson {
             mode: lock.mode.as_str(),
             limit: lock.mode.limit().map(u32::from),
             weight: lock.mode.weight(),
-            holders: lock.holders,
+            holder_count: lock.holders,
             held_weight: lock.held_weight,
             value: text(lock.value_bytes.as_deref()),
         }
@@ -99,7 +99,7 @@ pub(super) enum KeyDetails {
     Held {
         #[serde(flatten)]
         latest: LockJson,
-        grants: Vec<LockJson>,
+        holders: Vec<LockJson>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         deadlock: Vec<DeadlockWaitJson>,
     },
@@ -312,7 +312,7 @@ mod tests {
         let encode = |held: &HeldLock| serde_json::to_string(&LockJson::from(held)).unwrap();
         assert_eq!(
             encode(&held),
-            r#"{"key":"café bar","token":"123695058124800001","state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","limit":null,"weight":1,"holders":1,"held_weight":1,"value":null}"#
+            r#"{"key":"café bar","token":"123695058124800001","state":"held","age":3.0,"remaining":1.5,"waiters":2,"user":null,"name":null,"address":"127.0.0.1:5","mode":"exclusive","limit":null,"weight":1,"holder_count":1,"held_weight":1,"value":null}"#
         );
         held.key_bytes = vec![0xff, 0];
         assert!(encode(&held).starts_with(r#"{"key":null,"key_hex":"ff00","token":"#));

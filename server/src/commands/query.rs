@@ -36,7 +36,7 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 held: true,
                 details: KeyDetails::Held {
                     latest: lock.into(),
-                    grants: holders.iter().map(Into::into).collect(),
+                    holders: holders.iter().map(Into::into).collect(),
                     deadlock: lock.deadlock.iter().map(Into::into).collect(),
                 },
             },

@@ -26,7 +26,7 @@ fn semaphore_lists_holders_and_weights() {
     assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
     for (index, token) in tokens.iter().enumerate() {
         assert_eq!(
-            inspect(&server, "k")["grants"][index]["token"],
+            inspect(&server, "k")["holders"][index]["token"],
             token.trim()
         );
         assert!(server.run(&["inspect", "k"]).out.contains(token));

@@ -368,7 +368,7 @@ fn modes_and_holders() {
     assert_eq!(client.request("A k 600 0 limit=70\nO k - #1\nP"), "P");
     let lock = &server.json("/locks.json")["locks"][0];
     assert_eq!(
-        json!([lock["mode"], lock["limit"], lock["holders"]]),
+        json!([lock["mode"], lock["limit"], lock["holder_count"]]),
         json!(["permit", 70, 70])
     );
     assert_eq!(
@@ -396,10 +396,10 @@ fn modes_and_holders() {
 
     let page = server.json("/holders.json?key=k&limit=69");
     assert_eq!(page["count"], 70);
-    assert_eq!(page["grants"][68]["value"], "v 68");
+    assert_eq!(page["holders"][68]["value"], "v 68");
     let next = page["next"].as_str().expect("a token");
     let page = server.json(&format!("/holders.json?key=k&after={next}"));
-    assert_eq!(page["grants"][0]["value"], "v 69");
+    assert_eq!(page["holders"][0]["value"], "v 69");
     assert_eq!(page["next"], Value::Null);
 
     let scrape = server.scrape();
