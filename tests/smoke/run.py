@@ -209,7 +209,10 @@ class Run(Case):
 
     def test_background_process_delays_release(self):
         run, grandchild = self.start_tree(mode="exit")
-        run.expect("holding the lock")
+        if run.expect("holding the lock|no subreapers")[0] == "no subreapers":
+            # Only an emulator may lack them.
+            self.assertIn("QEMU_LD_PREFIX", os.environ)
+            return
         self.assertTrue(self.inspect()["held"])
         grandchild.close()
         run.finish()

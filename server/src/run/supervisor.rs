@@ -287,6 +287,12 @@ impl Supervisor {
         match Watchdog::start(command, &environment, options, report) {
             Ok(watchdog) => {
                 self.watchdog = Some(watchdog);
+                if super::sys::lacks_subreaper() {
+                    self.reporter.report(
+                        "this system has no subreapers; a background process whose parent exits \
+                         will run without the lock",
+                    );
+                }
                 None
             }
             Err(error) => {

@@ -14,3 +14,11 @@ pub(crate) use unix::watchdog_main;
 pub(super) use unix::{FORWARDED_SIGNALS, Watchdog, job::ProcessTree};
 #[cfg(windows)]
 pub(super) use windows::{FORWARDED_SIGNALS, ProcessTree, Watchdog};
+
+/// Returns whether Linux has failed to make this process a subreaper, as in QEMU's user mode.
+pub(super) fn lacks_subreaper() -> bool {
+    #[cfg(target_os = "linux")]
+    return nix::sys::prctl::get_child_subreaper() != Ok(true);
+    #[cfg(not(target_os = "linux"))]
+    false
+}

@@ -14,7 +14,7 @@ mod imp {
                 "/proc is not mounted for this PID namespace",
             ));
         }
-        // QEMU's user mode may not support this. Orphans then leave the job.
+        // QEMU's user mode may not support this. Orphans then leave the job, and `run` warns.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
         Ok(())
