@@ -3,7 +3,6 @@
 use crate::codec::Named;
 use crate::escape::{self, EscapeError, FieldBytes};
 use crate::limits;
-use std::borrow::Cow;
 use std::sync::Arc;
 
 /// A value that is borrowed from a line or from a [`Value`].
@@ -18,12 +17,6 @@ impl<'a> ValueRef<'a> {
     /// Fails unless `field` is the canonical encoding of 1 to [`limits::VALUE_BYTES`] bytes.
     pub fn parse(field: &'a [u8]) -> Result<Self, EscapeError> {
         FieldBytes::parse(field, limits::VALUE_BYTES).map(ValueRef)
-    }
-
-    /// Returns the wire form.
-    #[must_use]
-    pub fn encoded(self) -> Cow<'a, [u8]> {
-        self.0.escaped()
     }
 
     /// Returns the unescaped bytes.

@@ -406,7 +406,7 @@ impl Harness {
         }
         assert_eq!(stats.dedup_entries, model.dedup.len() as u64);
         assert_eq!(stats.memory_used, model.memory_used());
-        assert_eq!(stats.term, model.term);
+        assert_eq!(self.engine.term(), model.term);
         self.engine.check_invariants();
     }
 

@@ -291,7 +291,7 @@ impl Engine {
                 }
                 if request.retained.is_some() || self.table.is_contested(slot) {
                     // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
-                    self.report_end(now, slot, EndCause::Superseded);
+                    self.report_end(slot, EndCause::Superseded);
                     self.finish(now, slot, EndedBy::Node);
                     return self.execute_acquire(now, acquire);
                 }
@@ -480,7 +480,7 @@ impl Engine {
         // A release after expiry proves delivery too, so a later cancel must not free the key.
         let retained = self.table.request(grant.slot).retained;
         if retained != Some(EndReason::Released) {
-            self.report_release(now, connection, grant.slot, false);
+            self.report_release(connection, grant.slot, false);
             self.end_grant(now, grant, EndReason::Released);
         }
         retained.is_none()
@@ -497,17 +497,17 @@ impl Engine {
         let Some(grant) = self.active_grant(key, token) else {
             return false;
         };
-        self.report_release(now, connection, grant.slot, true);
+        self.report_release(connection, grant.slot, true);
         self.finish(now, grant.slot, EndedBy::Client);
         true
     }
 
-    fn report_release(&mut self, now: Time, connection: ConnectionId, slot: Slot, force: bool) {
+    fn report_release(&mut self, connection: ConnectionId, slot: Slot, force: bool) {
         if let Some(by) = self.connections.owner(connection)
             && !by.is_same_client(self.table.owner(slot))
         {
             let by = by.clone();
-            self.report_end(now, slot, EndCause::Released { by, force });
+            self.report_end(slot, EndCause::Released { by, force });
         }
     }
 
@@ -584,7 +584,7 @@ impl Engine {
         let token = grant.token;
         if !grant.owner.is_same_client(self.table.owner(old.slot)) {
             let by = grant.owner.clone();
-            self.report_end(now, old.slot, EndCause::Attached { by });
+            self.report_end(old.slot, EndCause::Attached { by });
         }
         // The queue is not served in between. The tombstone keeps a merge from restoring `old`.
         self.remove_request(now, old.slot, EndedBy::Client);
@@ -696,7 +696,7 @@ impl Engine {
     }
 
     /// Reports a request that is about to end, if it is a grant.
-    fn report_end(&mut self, now: Time, slot: Slot, cause: EndCause) {
+    fn report_end(&mut self, slot: Slot, cause: EndCause) {
         let request = self.table.request(slot);
         // A retained grant has ended already, but a forced release also cuts its `min_hold` short.
         let forced = matches!(cause, EndCause::Released { force: true, .. });
@@ -707,7 +707,6 @@ impl Engine {
                 key: self.table.key(slot).clone(),
                 token,
                 holder: self.table.owner(slot).clone(),
-                held_for: now.since(self.table.since(slot)),
                 cause,
             });
         }
@@ -968,13 +967,12 @@ impl Engine {
             RequestState::Holding(_) if request.retained.is_some() => {}
             RequestState::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
                 self.counters.undelivered += 1;
-                self.report_end(now, slot, EndCause::Undelivered);
+                self.report_end(slot, EndCause::Undelivered);
             }
             RequestState::Holding(token) => {
                 return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
             }
             RequestState::Waiting(_) => {
-                self.counters.timed_out += u64::from(self.connections.of_waiter(slot).is_some());
                 self.complete(slot, WaitOutcome::TimedOut);
             }
         }
@@ -984,7 +982,7 @@ impl Engine {
     /// Ends a grant without a tombstone, because its client may still renew it on another node.
     fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
         self.counters.expired += 1;
-        self.report_end(now, grant.slot, cause);
+        self.report_end(grant.slot, cause);
         // The client never received this grant, so `min_hold` does not apply (Minimum hold time 4).
         if self.revocations.contains_key(&grant.slot) {
             self.finish(now, grant.slot, EndedBy::Node);
@@ -1570,7 +1568,7 @@ impl Engine {
             // If both sides granted the same attempt, the client may have either token, so both
             // grants stay.
             if own.attempt < attempt || own.token().is_none() {
-                self.report_end(now, slot, EndCause::Superseded);
+                self.report_end(slot, EndCause::Superseded);
                 self.remove_request(now, slot, EndedBy::Node);
             }
         }
@@ -1596,7 +1594,7 @@ impl Engine {
         match (request.retained, foreign.retained) {
             (Some(EndReason::Released), _) | (_, Some(EndReason::Expired)) => {}
             (_, Some(EndReason::Released)) => {
-                self.report_end(now, own.slot, EndCause::ReleasedInMerge);
+                self.report_end(own.slot, EndCause::ReleasedInMerge);
                 self.retain_grant(now, own, EndReason::Released);
             }
             (None, None) if foreign.tag.is_none_or(|tag| tag.attempt <= request.attempt) => {
@@ -1659,7 +1657,7 @@ impl Engine {
         let released: Vec<_> = released.collect();
         for &(grant, frees_key) in &released {
             let lock = self.table.request(grant.slot).lock;
-            self.report_end(now, grant.slot, EndCause::ReleasedInMerge);
+            self.report_end(grant.slot, EndCause::ReleasedInMerge);
             if frees_key {
                 self.remove_request(now, grant.slot, EndedBy::Client);
             } else {
@@ -1733,7 +1731,6 @@ impl Engine {
             dedup_entries: self.table.dedup_len() as u64,
             memory_used: self.memory_used(),
             max_memory: self.config.max_memory,
-            term: self.term(),
             ..self.counters
         }
     }

@@ -3,7 +3,7 @@
 use super::connections::ConnectionId;
 use super::table::GrantId;
 use crate::record::Owner;
-use fairlock_protocol::{ErrorCode, Key, Millis, Mode, Tag, Token};
+use fairlock_protocol::{ErrorCode, Key, Mode, Tag, Token};
 use std::sync::Arc;
 
 /// The immediate result of an acquire.
@@ -58,8 +58,6 @@ pub struct EndedGrant {
     pub token: Token,
     /// The owner of the grant.
     pub holder: Arc<Owner>,
-    /// The time since the grant.
-    pub held_for: Millis,
     /// What ended it.
     pub cause: EndCause,
 }

@@ -51,8 +51,6 @@ pub struct EngineStats {
     pub memory_used: u64,
     /// The node's `max_memory`.
     pub max_memory: u64,
-    /// The current term.
-    pub term: u32,
     /// Total grants.
     pub granted: u64,
     /// Total grants to waiters.
@@ -65,8 +63,6 @@ pub struct EngineStats {
     pub disconnected: u64,
     /// Total grants that were revoked because their reply was not delivered.
     pub undelivered: u64,
-    /// Total waiters that timed out.
-    pub timed_out: u64,
     /// Total attempts that arrived after a later attempt.
     pub stale_retries_dropped: u64,
     /// Total deduplication entries that were evicted because the cache was full.

@@ -490,6 +490,7 @@ impl Node {
     }
 
     /// Returns how the node treats lock requests.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn serving_state(&self) -> ServingState {
         self.store.state()
     }
@@ -500,11 +501,13 @@ impl Node {
     }
 
     /// Returns the log.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn log(&self) -> &Log {
         &self.store.log
     }
 
     /// Returns the journal.
+    #[cfg(any(test, feature = "test-util"))]
     pub fn journal(&self) -> &Journal {
         &self.store.journal
     }

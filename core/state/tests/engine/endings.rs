@@ -23,10 +23,7 @@ fn expiry_and_revocation_are_reported_once() {
         (ended.key.as_ref(), ended.token),
         (key("k"), retained.token)
     );
-    assert_eq!(
-        (ended.cause, ended.held_for),
-        (EndCause::Expired, Millis(LEASE))
-    );
+    assert_eq!(ended.cause, EndCause::Expired);
     assert_eq!(ended.holder.user, user(1));
     f.advance(LEASE);
     assert_eq!(f.ended(), []);

@@ -171,12 +171,10 @@ fn counters_and_histograms() {
         connections: 2,
         memory_used: 1359,
         max_memory: 4 << 30,
-        term: 1,
         granted: 3,
         granted_to_waiters: 1,
         released: 1,
         expired: 1,
-        timed_out: 1,
         ..EngineStats::default()
     };
     assert_eq!(f.engine.stats(), expected);
