@@ -58,11 +58,28 @@ pub(crate) struct QueryOp {
     retry_for: Micros,
     /// When a handoff was first redirected to a node that cannot be reached.
     unreachable_since: Option<Micros>,
-    // The rows received for the current attempt.
-    waiters: Vec<Waiter>,
-    locks: Vec<HeldLock>,
-    members: Vec<Member>,
-    deadlock: Vec<DeadlockWait>,
+    rows: QueryRows,
+}
+
+/// The rows received for the current attempt.
+enum QueryRows {
+    None,
+    Deadlock(Vec<DeadlockWait>),
+    Waiters(Vec<Waiter>),
+    Locks(Vec<HeldLock>),
+    Members(Vec<Member>),
+}
+
+impl QueryRows {
+    fn empty(opcode: Opcode) -> QueryRows {
+        match opcode {
+            Opcode::Inspect => QueryRows::Deadlock(Vec::new()),
+            Opcode::Waiters => QueryRows::Waiters(Vec::new()),
+            Opcode::Holders | Opcode::List => QueryRows::Locks(Vec::new()),
+            Opcode::Members => QueryRows::Members(Vec::new()),
+            _ => QueryRows::None,
+        }
+    }
 }
 
 impl QueryOp {
@@ -85,19 +102,13 @@ impl QueryOp {
             retry: Retry::new(retry, &cx.router.pool),
             retry_for: retry.retry_for,
             unreachable_since: None,
-            waiters: Vec::new(),
-            locks: Vec::new(),
-            members: Vec::new(),
-            deadlock: Vec::new(),
+            rows: QueryRows::empty(opcode),
         };
         cx.start(exchange, query);
     }
 
     fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut OpContext) {
-        self.waiters.clear();
-        self.locks.clear();
-        self.members.clear();
-        self.deadlock.clear();
+        self.rows = QueryRows::empty(exchange.opcode());
         let tag = cx.router.pool.next_tag();
         let encoded_prefix;
         let request = match &self.kind {
@@ -181,17 +192,21 @@ impl QueryOp {
     }
 
     fn add_row(&mut self, row: &Reply<'_>) {
-        match row {
-            Reply::WaiterRow {
-                position,
-                waited,
-                mode,
-                user,
-                name,
-                address,
-                ..
-            } if self.waiters.len() < self.row_limit() => {
-                self.waiters.push(Waiter {
+        let limit = self.row_limit();
+        match (&mut self.rows, row) {
+            (
+                QueryRows::Waiters(rows),
+                Reply::WaiterRow {
+                    position,
+                    waited,
+                    mode,
+                    user,
+                    name,
+                    address,
+                    ..
+                },
+            ) if rows.len() < limit => {
+                rows.push(Waiter {
                     position: *position,
                     mode: *mode,
                     waited: waited.duration(),
@@ -200,15 +215,18 @@ impl QueryOp {
                     address: (*address).to_owned(),
                 });
             }
-            &Reply::DeadlockRow {
-                key,
-                waited,
-                name,
-                address,
-                blocker_name,
-                blocker_address,
-                ..
-            } if self.deadlock.len() < MAX_DEADLOCK_ROWS => self.deadlock.push(DeadlockWait {
+            (
+                QueryRows::Deadlock(rows),
+                &Reply::DeadlockRow {
+                    key,
+                    waited,
+                    name,
+                    address,
+                    blocker_name,
+                    blocker_address,
+                    ..
+                },
+            ) if rows.len() < MAX_DEADLOCK_ROWS => rows.push(DeadlockWait {
                 key_bytes: key.decode(),
                 waited: waited.duration(),
                 name: name.decode(),
@@ -216,51 +234,63 @@ impl QueryOp {
                 blocker_name: blocker_name.decode(),
                 blocker_address: blocker_address.to_owned(),
             }),
-            &Reply::MemberRow {
-                address,
-                id,
-                role,
-                health,
-                lag,
-                ..
-            } if self.members.len() < MAX_MEMBER_ROWS => self.members.push(Member {
+            (
+                QueryRows::Members(rows),
+                &Reply::MemberRow {
+                    address,
+                    id,
+                    role,
+                    health,
+                    lag,
+                    ..
+                },
+            ) if rows.len() < MAX_MEMBER_ROWS => rows.push(Member {
                 address: address.to_owned(),
                 id,
                 role,
                 health,
                 lag,
             }),
-            Reply::LockRow { holder, .. } | Reply::HolderRow { holder, .. }
-                if self.locks.len() < self.row_limit() =>
-            {
-                self.locks.push(held_lock(holder))
-            }
+            (
+                QueryRows::Locks(rows),
+                Reply::LockRow { holder, .. } | Reply::HolderRow { holder, .. },
+            ) if rows.len() < limit => rows.push(held_lock(holder)),
             _ => {}
         }
     }
 
     fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<CallOutcome> {
-        Some(match reply {
-            Reply::Free { waiters, .. } => CallOutcome::Key(KeyState::Free { waiters: *waiters }),
-            Reply::Held { holder, .. } => CallOutcome::Key(KeyState::Held(HeldLock {
-                deadlock: std::mem::take(&mut self.deadlock),
-                ..held_lock(holder)
-            })),
-            Reply::Waiters { count, .. } => CallOutcome::Waiters(Waiters {
-                count: *count,
-                first: std::mem::take(&mut self.waiters),
-            }),
-            Reply::Holders { count, .. } => CallOutcome::Holders(Holders {
-                count: *count,
-                first: std::mem::take(&mut self.locks),
-            }),
-            Reply::Observed { leader, .. } => CallOutcome::Leader(leader.map(|leader| Leader {
-                value_bytes: leader.value.map(ValueRef::decode).unwrap_or_default(),
-                token: leader.token,
-                name: leader.name.decode(),
-            })),
-            Reply::Listed { .. } => {
-                let locks = std::mem::take(&mut self.locks);
+        Some(match (reply, &mut self.rows) {
+            (Reply::Free { waiters, .. }, _) => {
+                CallOutcome::Key(KeyState::Free { waiters: *waiters })
+            }
+            (Reply::Held { holder, .. }, QueryRows::Deadlock(rows)) => {
+                CallOutcome::Key(KeyState::Held(HeldLock {
+                    deadlock: std::mem::take(rows),
+                    ..held_lock(holder)
+                }))
+            }
+            (Reply::Waiters { count, .. }, QueryRows::Waiters(rows)) => {
+                CallOutcome::Waiters(Waiters {
+                    count: *count,
+                    first: std::mem::take(rows),
+                })
+            }
+            (Reply::Holders { count, .. }, QueryRows::Locks(rows)) => {
+                CallOutcome::Holders(Holders {
+                    count: *count,
+                    first: std::mem::take(rows),
+                })
+            }
+            (Reply::Observed { leader, .. }, _) => {
+                CallOutcome::Leader(leader.map(|leader| Leader {
+                    value_bytes: leader.value.map(ValueRef::decode).unwrap_or_default(),
+                    token: leader.token,
+                    name: leader.name.decode(),
+                }))
+            }
+            (Reply::Listed { .. }, QueryRows::Locks(rows)) => {
+                let locks = std::mem::take(rows);
                 let full = locks.len() == self.row_limit();
                 let next = locks
                     .last()
@@ -268,8 +298,10 @@ impl QueryOp {
                     .map(|last| last.key_bytes.clone());
                 CallOutcome::Locks(LockPage { locks, next })
             }
-            Reply::Members { .. } => CallOutcome::Members(std::mem::take(&mut self.members)),
-            Reply::Status(status) => CallOutcome::Status(Status {
+            (Reply::Members { .. }, QueryRows::Members(rows)) => {
+                CallOutcome::Members(std::mem::take(rows))
+            }
+            (Reply::Status(status), _) => CallOutcome::Status(Status {
                 cluster_id: status.cluster.map(|id| id.to_string()),
                 version: status.server.to_owned(),
                 role: status.role,
