@@ -887,13 +887,13 @@ impl Cluster {
             Effect::Follow(active) => self.replica.follow(now, active),
             Effect::StepDown { to } => {
                 self.demote(cx);
-                self.replica.step_down();
+                self.replica.step_down(now);
                 self.replica.follow(now, to);
             }
             Effect::Retire { to } => {
                 self.demote(cx);
                 // The successor may have taken over by failover instead, without the last entries.
-                self.replica.require_confirmation();
+                self.replica.require_confirmation(now);
                 self.replica.follow(now, to);
             }
             Effect::Freeze => {

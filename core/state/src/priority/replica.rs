@@ -196,15 +196,14 @@ impl LocalReplica {
         self.condition = Condition::Synced;
     }
 
-    pub(super) fn step_down(&mut self) {
+    pub(super) fn step_down(&mut self, now: Time) {
         self.condition = Condition::Stale;
-        self.require_confirmation();
+        self.require_confirmation(now);
     }
 
     /// Withholds redirects until a source has this node's grants, however long that takes.
-    pub(super) fn require_confirmation(&mut self) {
-        // Following the successor sets the deadline.
-        self.confirmation = Confirmation::Required(Time(0));
+    pub(super) fn require_confirmation(&mut self, now: Time) {
+        self.confirmation = Confirmation::Required(now.after(self.failure_timeout));
     }
 
     /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
