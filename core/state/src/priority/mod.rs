@@ -976,7 +976,12 @@ impl Cluster {
                 log_rate_limited!(now, warn, peer = self.address(peer), "handoff failed")
             }
             Notice::TermWriteFailed(term) => {
-                log_rate_limited!(now, error, term, "cannot persist term, not taking over")
+                log_rate_limited!(
+                    now,
+                    error,
+                    term,
+                    "cannot persist term, not starting a new one"
+                )
             }
             Notice::TermsExhausted => {
                 log_rate_limited!(now, error, "terms exhausted")
