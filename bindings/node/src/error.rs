@@ -94,7 +94,15 @@ impl From<Error> for ErrorInfo {
 impl From<ServerError> for ErrorInfo {
     fn from(error: ServerError) -> Self {
         match error {
-            ServerError::Setting(_) => Self::range_error(error.to_string()),
+            ServerError::Setting(mut error) => {
+                // The server shows a duration in seconds, but the caller passed milliseconds.
+                if is_duration_setting(&error.name)
+                    && let Ok(seconds) = error.value.parse::<f64>()
+                {
+                    error.value = format!("{}ms", (seconds * 1000.0).round());
+                }
+                Self::range_error(error.to_string())
+            }
             _ => Self::server_error(error.to_string()),
         }
     }
@@ -110,9 +118,13 @@ impl From<ErrorInfo> for JsError<&'static str> {
 /// Returns the JavaScript name of an option or a server setting. Durations get a unit suffix:
 /// `max_lease` becomes `maxLeaseMs`.
 pub(crate) fn option_name(name: &str) -> String {
-    let setting = SETTINGS.iter().find(|setting| setting.name == name);
-    let is_duration = name == "max_hold" || setting.is_some_and(|s| s.kind == SettingKind::Seconds);
+    let is_duration = name == "max_hold" || is_duration_setting(name);
     camel_case(name) + if is_duration { "Ms" } else { "" }
+}
+
+fn is_duration_setting(name: &str) -> bool {
+    let setting = SETTINGS.iter().find(|setting| setting.name == name);
+    setting.is_some_and(|setting| setting.kind == SettingKind::Seconds)
 }
 
 /// Converts an option name such as `max_hold` to `maxHold`.

@@ -315,6 +315,13 @@ test('invalid server options are rejected', async () => {
   }
 })
 
+test('a server duration that is out of range is shown in milliseconds', async () => {
+  await assert.rejects(Server.start({ failureTimeoutMs: 10 }), {
+    name: 'RangeError',
+    message: /`failureTimeoutMs` is `10ms`/,
+  })
+})
+
 test('invalid fence arguments throw', () => {
   const fence = new Fence()
   for (const key of badKeys.TypeError)
