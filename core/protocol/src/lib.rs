@@ -57,7 +57,7 @@ pub use key::{EchoedKey, Key, KeyRef, NameRef, Prefix, SecretRef, is_user_name};
 pub use member::{MemberChange, MemberHealth, MemberRole, is_member_address};
 pub use mode::{Mode, Permits};
 pub use opcode::Opcode;
-pub use reply::{AddressList, HelloReply, Holder, Leader, Reply, StatusReply};
+pub use reply::{AddressList, HelloReply, Holder, LeaderRef, Reply, StatusReply};
 pub use request::{Hello, ParseError, Request};
 pub use role::Role;
 pub use time::{Millis, Wait};

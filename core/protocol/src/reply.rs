@@ -149,7 +149,7 @@ pub enum Reply<'a> {
         /// The election's key.
         key: KeyRef<'a>,
         /// The leader, if there is one.
-        leader: Option<Leader<'a>>,
+        leader: Option<LeaderRef<'a>>,
         /// The request's tag.
         tag: Tag,
     },
@@ -273,7 +273,7 @@ pub struct Holder<'a> {
 
 /// The exclusive holder of a key, as observers see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leader<'a> {
+pub struct LeaderRef<'a> {
     /// The fencing token of the grant.
     pub token: Token,
     /// The client's name.
@@ -483,7 +483,7 @@ impl<'a> Reply<'a> {
                 key: key(fields)?,
                 leader: match fields.next()? {
                     b"-" => None,
-                    token => Some(Leader {
+                    token => Some(LeaderRef {
                         token: Token::parse(token)?,
                         name: NameRef::parse(fields.next()?).ok()?,
                         value: value(fields)?,
@@ -642,7 +642,7 @@ impl<'a> Reply<'a> {
             Reply::Observed { key, leader, tag } => {
                 let line = LineWriter::new(out, b'O').field(key);
                 match leader {
-                    Some(Leader { token, name, value }) => line
+                    Some(LeaderRef { token, name, value }) => line
                         .field(token)
                         .field(name.encoded())
                         .optional(value.map(ValueRef::field))

@@ -31,12 +31,12 @@ pub struct ReplicaConfig {
 }
 
 /// A byte stream.
-pub trait Transport: AsyncRead + AsyncWrite + Send {}
+pub trait PeerTransport: AsyncRead + AsyncWrite + Send {}
 
-impl<T: AsyncRead + AsyncWrite + Send> Transport for T {}
+impl<T: AsyncRead + AsyncWrite + Send> PeerTransport for T {}
 
 /// An authenticated connection to or from a peer.
-pub type Stream = Pin<Box<dyn Transport>>;
+pub type Stream = Pin<Box<dyn PeerTransport>>;
 
 /// A connection whose handshake is in progress.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;

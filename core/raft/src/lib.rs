@@ -29,7 +29,7 @@ mod tests;
 mod types;
 mod wire;
 
-pub use api::{Connecting, History, Host, Payload, ReplicaConfig, Stream, Transport, Update};
+pub use api::{Connecting, History, Host, Payload, PeerTransport, ReplicaConfig, Stream, Update};
 pub use replica::{ReplicaChannels, spawn};
 pub use storage::Storage;
 pub use survivor::Survivor;

@@ -6,8 +6,8 @@ use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
 use crate::storage::{RecoveredMachine, write_snapshot};
 use crate::types::{
-    Entry, LogCommand, LogId, Membership, Snapshot, SnapshotData, SnapshotMeta, Types, entry_size,
-    lock,
+    Entry, LogCommand, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
+    entry_size, lock,
 };
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -66,7 +66,8 @@ impl AppliedState {
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
-                self.applied.last_membership = Membership::new(Some(entry.log_id), membership);
+                self.applied.last_membership =
+                    StoredMembership::new(Some(entry.log_id), membership);
             }
             EntryPayload::Normal(LogCommand::Begin) => self.epoch = index,
             EntryPayload::Normal(LogCommand::Append { epoch, data }) => {
@@ -222,7 +223,7 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Compaction;
 
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let applied = lock(&self.state).applied.clone();
         Ok((applied.last_log_id, applied.last_membership))
     }

@@ -77,8 +77,8 @@ pub(crate) enum RaftCall {
     },
     /// Installs the `count` chunks that preceded it on this connection.
     SnapshotEnd {
-        vote: wire::Vote,
-        meta: wire::SnapshotMeta,
+        vote: wire::WireVote,
+        meta: wire::WireSnapshotMeta,
         epoch: u64,
         count: usize,
     },
@@ -440,7 +440,8 @@ impl RaftNetworkV2<Types> for PeerClient {
                 epoch,
                 count,
             };
-            self.send::<wire::Vote>(self.encode(end), write_time).await
+            self.send::<wire::WireVote>(self.encode(end), write_time)
+                .await
         };
         tokio::select! {
             vote = send => Ok(SnapshotResponse::new(vote?.into())),

@@ -420,7 +420,7 @@ impl RaftNode {
                     .raft
                     .install_full_snapshot(vote.into(), snapshot)
                     .await?;
-                encode(&wire::Vote::from(response.vote))
+                encode(&wire::WireVote::from(response.vote))
             }
             RaftCall::SnapshotChunk { .. } | RaftCall::SnapshotEnd { .. } => {
                 return Err("snapshot chunks are missing or out of order".into());

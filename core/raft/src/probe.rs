@@ -9,7 +9,7 @@
 
 use crate::network::{PeerConnection, PeerMessage};
 use crate::node::{RaftNode, WARNING_INTERVAL};
-use crate::types::{ClusterIdentity, Membership, decode, encode, lock};
+use crate::types::{ClusterIdentity, StoredMembership, decode, encode, lock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -92,7 +92,7 @@ impl Probes {
         (time.elapsed() < self.validity).then_some(report)
     }
 
-    pub(crate) fn reaches_majority(&self, membership: &Membership) -> bool {
+    pub(crate) fn reaches_majority(&self, membership: &StoredMembership) -> bool {
         let is_reached = |id: &&u64| {
             let reached_at = self.peers.get(id).and_then(|peer| peer.reached_at);
             **id == self.id || reached_at.is_some_and(|time| time.elapsed() < self.validity)
@@ -105,7 +105,7 @@ impl Probes {
 
     /// Returns whether this node was removed after `membership`, the last one that it received.
     /// The leader stops replicating to a member before it can learn that from the log.
-    pub(crate) fn is_removed(&self, membership: &Membership) -> bool {
+    pub(crate) fn is_removed(&self, membership: &StoredMembership) -> bool {
         self.excluded_by > version(membership)
     }
 
@@ -132,7 +132,7 @@ impl Probes {
     }
 }
 
-fn version(membership: &Membership) -> Option<Version> {
+fn version(membership: &StoredMembership) -> Option<Version> {
     membership.log_id().map(|id| (id.leader_id.term, id.index))
 }
 

@@ -24,13 +24,13 @@ pub(crate) enum Write {
         address: String,
     },
     Cluster(ClusterIdentity),
-    Vote(wire::Vote),
+    Vote(wire::WireVote),
     /// An entry, and the [`wall_clock`] when this node first wrote it.
-    Entry(wire::Entry, Option<Duration>),
+    Entry(wire::WireEntry, Option<Duration>),
     /// Deletes the entries from this index on.
     Truncate(u64),
     /// Deletes the entries up to this one.
-    Purge(wire::LogId),
+    Purge(wire::WireLogId),
 }
 
 impl Write {
@@ -44,7 +44,7 @@ impl Write {
 pub(crate) enum SnapshotRecord {
     Chunk(Bytes),
     End {
-        meta: wire::SnapshotMeta,
+        meta: wire::WireSnapshotMeta,
         epoch: u64,
         written: Option<Duration>,
     },

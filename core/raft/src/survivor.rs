@@ -7,7 +7,8 @@ use crate::machine::replay;
 use crate::network::Network;
 use crate::storage::{LogContents, RecoveredMachine, Storage, Write, write_snapshot};
 use crate::types::{
-    ClusterIdentity, LogId, Membership, RaftMember, Snapshot, SnapshotData, SnapshotMeta, Vote,
+    ClusterIdentity, LogId, RaftMember, Snapshot, SnapshotData, SnapshotMeta, StoredMembership,
+    Vote,
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -92,7 +93,7 @@ impl Storage {
         let last = LogId::new(LeaderId { term, node_id }, 1);
         let meta = SnapshotMeta {
             last_log_id: Some(last),
-            last_membership: Membership::new(Some(last), members.map_err(io::Error::other)?),
+            last_membership: StoredMembership::new(Some(last), members.map_err(io::Error::other)?),
         };
         let snapshot = SnapshotData { epoch: 0, chunks };
         write_snapshot(&self.files, &Snapshot { meta, snapshot })?;

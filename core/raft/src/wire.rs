@@ -3,7 +3,9 @@
 //! Openraft's own types are never serialized, so upgrading it cannot change a format. The encoding
 //! is postcard: the order of fields and variants is part of the format.
 
-use crate::types::{self, LogCommand, RaftMember, Types};
+use crate::types::{
+    Entry, LogCommand, LogId, RaftMember, SnapshotMeta, StoredMembership, Types, Vote,
+};
 use openraft::EntryPayload;
 use openraft::raft::{
     self, AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
@@ -13,14 +15,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct LogId {
+pub(crate) struct WireLogId {
     term: u64,
     leader: u64,
     index: u64,
 }
 
-impl From<types::LogId> for LogId {
-    fn from(id: types::LogId) -> Self {
+impl From<LogId> for WireLogId {
+    fn from(id: LogId) -> Self {
         Self {
             term: id.leader_id.term,
             leader: id.leader_id.node_id,
@@ -29,23 +31,23 @@ impl From<types::LogId> for LogId {
     }
 }
 
-impl From<LogId> for types::LogId {
-    fn from(id: LogId) -> Self {
+impl From<WireLogId> for LogId {
+    fn from(id: WireLogId) -> Self {
         let (term, node_id) = (id.term, id.leader);
         Self::new(LeaderId { term, node_id }, id.index)
     }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Vote {
+pub(crate) struct WireVote {
     term: u64,
     candidate: u64,
     /// Whether a majority has granted it.
     committed: bool,
 }
 
-impl From<types::Vote> for Vote {
-    fn from(vote: types::Vote) -> Self {
+impl From<Vote> for WireVote {
+    fn from(vote: Vote) -> Self {
         Self {
             term: vote.leader_id.term,
             candidate: vote.leader_id.node_id,
@@ -54,8 +56,8 @@ impl From<types::Vote> for Vote {
     }
 }
 
-impl From<Vote> for types::Vote {
-    fn from(vote: Vote) -> Self {
+impl From<WireVote> for Vote {
+    fn from(vote: WireVote) -> Self {
         let (term, node_id) = (vote.term, vote.candidate);
         Self {
             leader_id: LeaderId { term, node_id },
@@ -66,16 +68,16 @@ impl From<Vote> for types::Vote {
 
 /// Serialized as the sets of voters, of which a joint configuration has two, and all members.
 #[derive(Clone)]
-pub(crate) struct Membership(openraft::Membership<u64, RaftMember>);
+pub(crate) struct WireMembership(openraft::Membership<u64, RaftMember>);
 
-impl Serialize for Membership {
+impl Serialize for WireMembership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let voters: &Vec<BTreeSet<u64>> = self.0.get_joint_config();
         (voters, BTreeMap::from_iter(self.0.nodes())).serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Membership {
+impl<'de> Deserialize<'de> for WireMembership {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (voters, members): (_, BTreeMap<u64, RaftMember>) =
             Deserialize::deserialize(deserializer)?;
@@ -85,36 +87,36 @@ impl<'de> Deserialize<'de> for Membership {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum Payload {
+pub(crate) enum WirePayload {
     Blank,
     Command(LogCommand),
-    Membership(Membership),
+    Membership(WireMembership),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Entry {
-    id: LogId,
-    payload: Payload,
+pub(crate) struct WireEntry {
+    id: WireLogId,
+    payload: WirePayload,
 }
 
-impl From<types::Entry> for Entry {
-    fn from(entry: types::Entry) -> Self {
+impl From<Entry> for WireEntry {
+    fn from(entry: Entry) -> Self {
         let payload = match entry.payload {
-            EntryPayload::Blank => Payload::Blank,
-            EntryPayload::Normal(command) => Payload::Command(command),
-            EntryPayload::Membership(members) => Payload::Membership(Membership(members)),
+            EntryPayload::Blank => WirePayload::Blank,
+            EntryPayload::Normal(command) => WirePayload::Command(command),
+            EntryPayload::Membership(members) => WirePayload::Membership(WireMembership(members)),
         };
         let id = entry.log_id.into();
         Self { id, payload }
     }
 }
 
-impl From<Entry> for types::Entry {
-    fn from(entry: Entry) -> Self {
+impl From<WireEntry> for Entry {
+    fn from(entry: WireEntry) -> Self {
         let payload = match entry.payload {
-            Payload::Blank => EntryPayload::Blank,
-            Payload::Command(command) => EntryPayload::Normal(command),
-            Payload::Membership(Membership(members)) => EntryPayload::Membership(members),
+            WirePayload::Blank => EntryPayload::Blank,
+            WirePayload::Command(command) => EntryPayload::Normal(command),
+            WirePayload::Membership(WireMembership(members)) => EntryPayload::Membership(members),
         };
         let log_id = entry.id.into();
         Self { log_id, payload }
@@ -122,38 +124,38 @@ impl From<Entry> for types::Entry {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct SnapshotMeta {
-    last: Option<LogId>,
-    membership_id: Option<LogId>,
-    membership: Membership,
+pub(crate) struct WireSnapshotMeta {
+    last: Option<WireLogId>,
+    membership_id: Option<WireLogId>,
+    membership: WireMembership,
 }
 
-impl From<types::SnapshotMeta> for SnapshotMeta {
-    fn from(meta: types::SnapshotMeta) -> Self {
+impl From<SnapshotMeta> for WireSnapshotMeta {
+    fn from(meta: SnapshotMeta) -> Self {
         Self {
             last: meta.last_log_id.map(Into::into),
             membership_id: meta.last_membership.log_id().map(Into::into),
-            membership: Membership(meta.last_membership.membership().clone()),
+            membership: WireMembership(meta.last_membership.membership().clone()),
         }
     }
 }
 
-impl From<SnapshotMeta> for types::SnapshotMeta {
-    fn from(meta: SnapshotMeta) -> Self {
+impl From<WireSnapshotMeta> for SnapshotMeta {
+    fn from(meta: WireSnapshotMeta) -> Self {
         let membership_id = meta.membership_id.map(Into::into);
         Self {
             last_log_id: meta.last.map(Into::into),
-            last_membership: types::Membership::new(membership_id, meta.membership.0),
+            last_membership: StoredMembership::new(membership_id, meta.membership.0),
         }
     }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct AppendRequest {
-    vote: Vote,
-    previous: Option<LogId>,
-    committed: Option<LogId>,
-    entries: Vec<Entry>,
+    vote: WireVote,
+    previous: Option<WireLogId>,
+    committed: Option<WireLogId>,
+    entries: Vec<WireEntry>,
 }
 
 impl From<AppendEntriesRequest<Types>> for AppendRequest {
@@ -181,9 +183,9 @@ impl From<AppendRequest> for AppendEntriesRequest<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    PartialSuccess(Option<LogId>),
+    PartialSuccess(Option<WireLogId>),
     Conflict,
-    HigherVote(Vote),
+    HigherVote(WireVote),
 }
 
 impl From<AppendEntriesResponse<Types>> for AppendResponse {
@@ -212,8 +214,8 @@ impl From<AppendResponse> for AppendEntriesResponse<Types> {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct VoteRequest {
-    vote: Vote,
-    last: Option<LogId>,
+    vote: WireVote,
+    last: Option<WireLogId>,
     /// Whether the leader asked for this election.
     is_transfer: bool,
 }
@@ -240,8 +242,8 @@ impl From<VoteRequest> for raft::VoteRequest<Types> {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct VoteResponse {
-    vote: Vote,
-    last: Option<LogId>,
+    vote: WireVote,
+    last: Option<WireLogId>,
     granted: bool,
 }
 
@@ -267,8 +269,8 @@ impl From<VoteResponse> for raft::VoteResponse<Types> {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TransferRequest {
-    vote: Vote,
-    last: Option<LogId>,
+    vote: WireVote,
+    last: Option<WireLogId>,
     successor: u64,
 }
 
@@ -292,12 +294,12 @@ impl From<TransferRequest> for TransferLeaderRequest<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum TransferError {
     VoteChanged {
-        expected: Vote,
-        actual: Vote,
+        expected: WireVote,
+        actual: WireVote,
     },
     LogNotFlushed {
-        expected: Option<LogId>,
-        actual: Option<LogId>,
+        expected: Option<WireLogId>,
+        actual: Option<WireLogId>,
     },
 }
 

@@ -1,7 +1,7 @@
 //! The builder for acquiring a lock.
 
 use super::call::{Call, CallFuture, CancelHandle, Convert};
-use super::callback::{self, OnLost};
+use super::callback::{self, LostCallback};
 use super::handle::Handle;
 use super::lock::Lock;
 use super::session::{AcquireOptions, CallOutcome, Command};
@@ -40,7 +40,7 @@ pub struct Acquire<T = Lock> {
     min_hold: Duration,
     release_after_disconnect: Option<Duration>,
     max_hold: Option<Duration>,
-    on_lost: Option<OnLost>,
+    on_lost: Option<LostCallback>,
     convert: Convert<T>,
     /// Disposes of the result of a cancelled call.
     discard: fn(T),

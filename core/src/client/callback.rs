@@ -8,9 +8,9 @@ use crate::error::LostReason;
 use crate::worker::{self, COMPLETIONS, LOSSES};
 use std::sync::Arc;
 
-pub(super) type OnLost = Box<dyn FnOnce(LostReason) + Send>;
+pub(super) type LostCallback = Box<dyn FnOnce(LostReason) + Send>;
 
-pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> OnLost {
+pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> LostCallback {
     let mut callback = DropGuard(Some(callback));
     Box::new(move |reason| {
         if let Some(callback) = callback.0.take() {

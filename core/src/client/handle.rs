@@ -1,6 +1,6 @@
 //! The callers' side of a running session.
 
-use super::callback::OnLost;
+use super::callback::LostCallback;
 use super::config::{ClientConfig, SecretSource};
 use super::log::LogRecord;
 use super::namespace::Namespace;
@@ -111,7 +111,7 @@ impl Handle {
         status.unwrap_or_default()
     }
 
-    pub(super) fn on_lost(&self, lock: LockId, on_lost: OnLost) {
+    pub(super) fn on_lost(&self, lock: LockId, on_lost: LostCallback) {
         self.shared.with(|state, now| {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
                 state.defer(move || on_lost(reason));

@@ -3,13 +3,13 @@
 //! It is behind a mutex rather than a channel, because `Lock::is_held` and `Drop` need synchronous
 //! access. Only the driver reads from sockets, but callers may write.
 
-use super::callback::{self, OnLost};
+use super::callback::{self, LostCallback};
 use super::config::{ClientConfig, SecretSource, read_secret};
 use super::log::{LogLevel, LogRecord, OnLog};
 use super::maps;
 use super::namespace::Namespace;
 use super::session::{
-    CallId, CallOutcome, ClientEvent, Command, ConnectionId, LockId, Micros, Session,
+    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session,
 };
 use crate::error::Error;
 use crate::net::{ConnectionError, Dialer, Transport};
@@ -102,11 +102,11 @@ pub(super) struct ClientState {
     reload_timeout: Duration,
     namespace: Namespace,
     on_log: OnLog,
-    dials: BTreeMap<ConnectionId, PendingDial>,
-    transports: BTreeMap<ConnectionId, Box<dyn Transport>>,
+    dials: BTreeMap<PoolConnectionId, PendingDial>,
+    transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
     /// The loss callbacks of each held lock.
-    watchers: FxHashMap<LockId, Vec<OnLost>>,
+    watchers: FxHashMap<LockId, Vec<LostCallback>>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
     /// Like `deferred`, for log records.
@@ -173,7 +173,7 @@ impl ClientState {
     }
 
     /// Returns a lock's listeners, or `None` if it is no longer held.
-    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<OnLost>> {
+    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
         self.watchers.get_mut(&lock)
     }
 
@@ -214,7 +214,7 @@ impl ClientState {
         }
     }
 
-    fn write(&mut self) -> Result<(), (ConnectionId, io::Error)> {
+    fn write(&mut self) -> Result<(), (PoolConnectionId, io::Error)> {
         let mut cx = Context::from_waker(&self.driver);
         for (&connection, transport) in &mut self.transports {
             if let Some(buffer) = self.session.send_buffer(connection)

@@ -33,14 +33,14 @@ impl ServerStream for TlsStream<Socket> {
 }
 
 /// A dial or an incoming TLS handshake. Dropping it closes the socket.
-pub(super) type Connecting = Pin<Box<dyn Future<Output = ConnectOutcome> + Send>>;
+pub(super) type PendingConnection = Pin<Box<dyn Future<Output = ConnectOutcome> + Send>>;
 
-/// The result of [`Connecting`].
+/// The result of [`PendingConnection`].
 pub(super) enum ConnectOutcome {
     Connected(Pin<Box<dyn ServerStream>>),
     DialFailed(DialError),
     /// An incoming handshake failed. The future delivers the error to the client.
-    TlsFailed(Connecting),
+    TlsFailed(PendingConnection),
     Closed,
 }
 

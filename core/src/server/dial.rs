@@ -1,6 +1,6 @@
 //! Connects to peers and classifies the failures for the election.
 
-use super::connection::{ConnectOutcome, Connecting};
+use super::connection::{ConnectOutcome, PendingConnection};
 use crate::net::{Address, ConnectionError, Dialer};
 use crate::sys;
 use fairlock_protocol::{Reply, limits};
@@ -50,7 +50,7 @@ pub(super) async fn is_running(dialer: &Dialer, address: &str, timeout: Duration
     tokio::time::timeout(timeout, ping).await == Ok(Some(true))
 }
 
-pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> Connecting {
+pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> PendingConnection {
     Box::pin(async move {
         let address = match Address::parse(&address) {
             Ok(address) => address,

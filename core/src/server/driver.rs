@@ -6,7 +6,7 @@
 
 use super::busy_poll::BusyPoller;
 use super::command::DriverCommand;
-use super::connection::{ConnectOutcome, Connecting, OpenConnection, ReadStatus};
+use super::connection::{ConnectOutcome, OpenConnection, PendingConnection, ReadStatus};
 use super::disk::JournalDisk;
 use super::error::ServerError;
 use super::listener::Listener;
@@ -58,7 +58,7 @@ pub(super) struct Resources {
 pub(super) struct Driver {
     resources: Resources,
     connections: BTreeMap<SocketId, OpenConnection>,
-    connecting: BTreeMap<SocketId, (Connecting, ReadyHandle)>,
+    connecting: BTreeMap<SocketId, (PendingConnection, ReadyHandle)>,
     /// The incoming TLS handshakes in `connecting`. The lowest ID is the oldest.
     handshakes: BTreeSet<SocketId>,
     ready_handshakes: VecDeque<SocketId>,

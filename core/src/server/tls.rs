@@ -1,7 +1,7 @@
 //! The server's TLS configuration and incoming handshakes.
 
 use super::clock;
-use super::connection::{ConnectOutcome, Connecting};
+use super::connection::{ConnectOutcome, PendingConnection};
 use super::settings::Settings;
 use crate::net::tls::{
     Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
@@ -60,7 +60,11 @@ pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, Config
 }
 
 /// Performs the handshake on an accepted socket.
-pub(super) fn accept(acceptor: Arc<Acceptor>, socket: Socket, address: SocketAddr) -> Connecting {
+pub(super) fn accept(
+    acceptor: Arc<Acceptor>,
+    socket: Socket,
+    address: SocketAddr,
+) -> PendingConnection {
     Box::pin(async move {
         let result = timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, socket, address)).await;
         result.unwrap_or_else(|_| {
@@ -91,14 +95,14 @@ async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> 
     }
 }
 
-fn failed(address: SocketAddr, reason: &str, close: Connecting) -> ConnectOutcome {
+fn failed(address: SocketAddr, reason: &str, close: PendingConnection) -> ConnectOutcome {
     log_rate_limited!(clock::time(), warn, %address, reason, "TLS handshake failed");
     ConnectOutcome::TlsFailed(close)
 }
 
 /// Sends `reply` and discards input for a while. Closing with unread input would reset the
 /// connection, and the client could lose the reply or the TLS alert.
-fn linger(mut socket: Socket, reply: &'static [u8]) -> Connecting {
+fn linger(mut socket: Socket, reply: &'static [u8]) -> PendingConnection {
     Box::pin(async move {
         let close = async {
             socket.write_all(reply).await?;

@@ -11,7 +11,7 @@ use fairlock_state::Node;
 use fairlock_state::engine::{ListCursor, TopKeysScan};
 use fairlock_state::incidents::{Incident, IncidentFilter};
 use fairlock_state::secret::Secret;
-use fairlock_state::view::{LockView, Status, WaiterView};
+use fairlock_state::view::{LockView, NodeStatus, WaiterView};
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -144,7 +144,7 @@ impl ServerView {
     }
 
     /// Returns the status and counters. The node's address defaults to the listen address.
-    pub fn status(&self) -> Option<Status> {
+    pub fn status(&self) -> Option<NodeStatus> {
         let mut status = self.query(Node::status)?;
         let address = status.node.get_or_insert(self.address.to_string());
         if status.role == Role::Active {

@@ -43,7 +43,7 @@ const ARENA_BYTES: usize = 16 << 10;
 
 /// A grant that has not been sent to the client yet.
 #[derive(Clone, Copy)]
-pub(crate) struct Delivery {
+pub(crate) struct UnsentGrant {
     pub(crate) grant: GrantId,
     /// The time of the grant, if it went to a waiter.
     pub(crate) dequeued_at: Option<Time>,
@@ -58,7 +58,7 @@ enum ReplyKind {
     Result,
     /// A reply that starts a lease. It can still become an error or a redirect. A renewal or an
     /// attach has no delivery, and is left to expire if its reply is not sent.
-    Lease(Option<Delivery>),
+    Lease(Option<UnsentGrant>),
     /// The size of records that the connection has caused. Its line is empty.
     Charge(usize),
 }
@@ -138,7 +138,7 @@ impl GatedReply {
     }
 
     /// Counts a lease, whose outcome is known only now, and returns its delivery.
-    fn confirm(&self, counters: &mut Counters) -> Option<Delivery> {
+    fn confirm(&self, counters: &mut Counters) -> Option<UnsentGrant> {
         let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
@@ -278,7 +278,7 @@ impl CommitGate {
         store: &mut Store,
         socket: SocketId,
         reply: &Reply<'_>,
-        delivery: Option<Delivery>,
+        delivery: Option<UnsentGrant>,
     ) {
         // `Subject::of_lease` relies on this, but runs only if the lease fails.
         debug_assert!(matches!(
@@ -360,7 +360,7 @@ impl CommitGate {
         now: Time,
         store: &mut Store,
         counters: &mut Counters,
-        mut send: impl FnMut(SocketId, &[u8], Option<Delivery>),
+        mut send: impl FnMut(SocketId, &[u8], Option<UnsentGrant>),
     ) -> BTreeSet<SocketId> {
         // A standby that misses the deadline no longer counts until it has caught up, so it delays
         // the grants once and not each of them (Clustering 5).

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// A point-in-time copy of a node's status and counters.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Status {
+pub struct NodeStatus {
     /// The current role.
     pub role: Role,
     /// The advertised address, if there is one.

@@ -8,7 +8,7 @@ use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueVi
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::RequestOutcome;
 use fairlock::__internal::state::record::Owner;
-use fairlock::__internal::state::view::{DeadlockView, LockView, NodeView, Status, WaiterView};
+use fairlock::__internal::state::view::{DeadlockView, LockView, NodeStatus, NodeView, WaiterView};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -165,7 +165,7 @@ struct AdminClient {
 
 impl StatusBody {
     pub(super) fn new(
-        node: &Status,
+        node: &NodeStatus,
         top_keys: &TopKeys,
         uptime: Duration,
         since_split_brain: Option<Duration>,
@@ -219,7 +219,7 @@ impl StatusBody {
 }
 
 impl Totals {
-    fn new(node: &Status) -> Totals {
+    fn new(node: &NodeStatus) -> Totals {
         let mut requests: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for (operation, outcome, count) in node.counters.requests() {
             let outcomes = requests.entry(operation).or_default();

@@ -6,7 +6,7 @@ use fairlock::__internal::protocol::Role;
 use fairlock::__internal::server::{ReloadStatus, ServerView, TopKeys};
 use fairlock::__internal::state::engine::Histogram;
 use fairlock::__internal::state::metrics::Limit;
-use fairlock::__internal::state::view::Status;
+use fairlock::__internal::state::view::NodeStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
@@ -102,7 +102,7 @@ fn to_classic_format(text: &str) -> String {
 /// The values for one scrape.
 #[derive(Debug)]
 struct Metrics {
-    node: Status,
+    node: NodeStatus,
     top_keys: TopKeys,
     timeout_streak: Duration,
     uptime: Duration,

@@ -8,7 +8,7 @@ use crate::plan::{one_in, pick};
 use crate::time::{Clock, Micros, NEVER};
 use crate::workload::Workload;
 use fairlock::__internal::net::{Address, ConnectionError};
-use fairlock::__internal::session::{ClientEvent, ConnectionId, Session, SessionConfig};
+use fairlock::__internal::session::{ClientEvent, PoolConnectionId, Session, SessionConfig};
 use fairlock::{DEFAULT_CONNECT_TIMEOUT, FollowRedirects};
 use fairlock_protocol::ClientId;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(crate) struct Client {
     clock: Clock,
     session: Session,
     workload: Workload,
-    connections: BTreeMap<Socket, ConnectionId>,
+    connections: BTreeMap<Socket, PoolConnectionId>,
     paused_until: Micros,
     next_step: Micros,
 }

@@ -9,8 +9,8 @@ use crate::network::{Header, NodeIdentity, PeerMessage, RaftCall};
 use crate::probe::{Probe, ProbeReport};
 use crate::storage::{SnapshotRecord, Write, write_snapshot};
 use crate::types::{
-    ClusterIdentity, Entry, LogCommand, LogId, Membership, RaftMember, Snapshot, SnapshotData,
-    SnapshotMeta, Vote,
+    ClusterIdentity, Entry, LogCommand, LogId, RaftMember, Snapshot, SnapshotData, SnapshotMeta,
+    StoredMembership, Vote,
 };
 use crate::wire;
 use bytes::Bytes;
@@ -57,7 +57,7 @@ fn members() -> openraft::Membership<u64, RaftMember> {
 fn meta() -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: Some(log_id(9)),
-        last_membership: Membership::new(Some(log_id(1)), members()),
+        last_membership: StoredMembership::new(Some(log_id(1)), members()),
     }
 }
 
@@ -78,7 +78,7 @@ fn commands() -> [LogCommand; 2] {
 
 fn entries() -> Vec<Entry> {
     let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())];
-    assert_eq!(support::variant_count::<wire::Payload>(), 3);
+    assert_eq!(support::variant_count::<wire::WirePayload>(), 3);
     let payloads = (payloads.into_iter()).chain(commands().map(EntryPayload::Normal));
     let entry = |(log_id, payload)| Entry { log_id, payload };
     (10..).map(log_id).zip(payloads).map(entry).collect()
@@ -147,7 +147,7 @@ fn messages_and_records_are_unchanged() {
     use wire::{AppendResponse, TransferError};
     let mut samples = Samples::default();
     let (vote, last, data) = (vote(), Some(log_id(13)), Bytes::from("chunk"));
-    let (wire_vote, wire_last) = (|| wire::Vote::from(vote), || last.map(wire::LogId::from));
+    let (wire_vote, wire_last) = (|| wire::WireVote::from(vote), || last.map(wire::WireLogId::from));
     samples.add_enum("Command", commands());
     samples.add_enum("Write", writes());
     samples.add_enum("SnapshotRecord", [

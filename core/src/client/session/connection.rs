@@ -3,7 +3,7 @@
 use super::liveness::Liveness;
 use super::selector::{ClusterReport, DialProgress, ServerReport};
 use super::time::{Micros, SECOND};
-use super::types::{ConnectionId, Slot};
+use super::types::{PoolConnectionId, PoolSlot};
 use crate::net::{Address, ConnectionError};
 use crate::protocol::{ErrorCode, Request, Role, Tag};
 use bytes::BytesMut;
@@ -67,7 +67,7 @@ pub(super) struct Greeting {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transmission {
     pub(super) tag: Tag,
-    pub(super) connection: ConnectionId,
+    pub(super) connection: PoolConnectionId,
     /// The position among the requests on that connection, from 1.
     pub(super) sequence: u64,
     pub(super) sent_at: Micros,
@@ -99,7 +99,7 @@ pub(super) struct SocketState {
 
 pub(super) struct Connection {
     /// Identifies the current or most recent attempt.
-    pub(super) id: ConnectionId,
+    pub(super) id: PoolConnectionId,
     pub(super) address: Address,
     /// Whether the address was configured, as opposed to discovered from a server.
     pub(super) is_seed: bool,
@@ -123,9 +123,9 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(slot: Slot, address: Address, is_seed: bool) -> Connection {
+    pub(super) fn new(slot: PoolSlot, address: Address, is_seed: bool) -> Connection {
         Connection {
-            id: ConnectionId {
+            id: PoolConnectionId {
                 slot,
                 generation: 0,
             },

@@ -4,7 +4,7 @@ use super::connection::{AttemptError, Transmission};
 use super::pool::{Pool, Reachability, Transition};
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros};
-use super::types::{CallId, KeyHash, OperationId, Slot};
+use super::types::{CallId, KeyHash, OperationId, PoolSlot};
 use crate::error::Error;
 use crate::protocol::{Key, Opcode, Request, Tag, Wait};
 
@@ -20,7 +20,7 @@ pub(super) enum RouteState {
     /// Waiting for any connection.
     AwaitingAny,
     /// Waiting for this connection to the active node.
-    AwaitingActive(Slot),
+    AwaitingActive(PoolSlot),
     /// Waiting for a reply or for the next retransmission.
     Sent,
     /// Waiting to be resent.
@@ -51,7 +51,7 @@ pub(super) enum Trigger {
 /// A delivery policy's response to a [`Trigger`].
 #[must_use]
 pub(super) enum Delivery {
-    Send(Slot),
+    Send(PoolSlot),
     Wait,
     Fail(Error),
 }
@@ -72,7 +72,7 @@ pub(super) struct Exchange {
     opcode: Opcode,
     urgent: bool,
     /// The slot of the latest transmission. A retry prefers another one.
-    last_slot: Option<Slot>,
+    last_slot: Option<PoolSlot>,
     /// A tag that stays registered between transmissions.
     reserved_tag: Option<Tag>,
     /// The latest transmission, until it is answered or abandoned.
@@ -165,7 +165,7 @@ impl Exchange {
         &mut self,
         request: &Request<'_>,
         tag: Tag,
-        slot: Slot,
+        slot: PoolSlot,
         router: &mut Router,
         now: Micros,
     ) {
@@ -207,7 +207,7 @@ impl Exchange {
     }
 
     /// Returns whether `tag` and `slot` match the current transmission.
-    pub(super) fn is_current(&self, tag: Tag, slot: Slot) -> bool {
+    pub(super) fn is_current(&self, tag: Tag, slot: PoolSlot) -> bool {
         self.current
             .is_some_and(|sent| sent.tag == tag && sent.connection.slot == slot)
     }
@@ -216,7 +216,7 @@ impl Exchange {
     pub(super) fn take_answered(
         &mut self,
         tag: Tag,
-        slot: Slot,
+        slot: PoolSlot,
         router: &mut Router,
     ) -> Option<Transmission> {
         let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
@@ -309,7 +309,7 @@ impl Exchange {
     /// Follows a redirect of the current transmission, received on `slot`.
     pub(super) fn handle_redirect(
         &mut self,
-        slot: Slot,
+        slot: PoolSlot,
         address: &str,
         pool: &mut Pool,
         now: Micros,

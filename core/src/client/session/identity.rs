@@ -3,7 +3,7 @@
 use super::types::SessionConfig;
 use crate::protocol::{ClientId, Hello, NameRef, Request, SecretRef, Token};
 
-pub(super) struct ClientIdentity {
+pub(super) struct HelloIdentity {
     id: ClientId,
     encoded_name: Vec<u8>,
     encoded_secret: Option<Vec<u8>>,
@@ -11,11 +11,11 @@ pub(super) struct ClientIdentity {
     highest_token: Option<Token>,
 }
 
-impl ClientIdentity {
-    pub(super) fn new(config: &SessionConfig) -> ClientIdentity {
+impl HelloIdentity {
+    pub(super) fn new(config: &SessionConfig) -> HelloIdentity {
         let mut encoded_name = Vec::new();
         NameRef::encode(&config.name, &mut encoded_name);
-        ClientIdentity {
+        HelloIdentity {
             id: config.id,
             encoded_name,
             encoded_secret: config.secret.as_deref().map(encode_secret),

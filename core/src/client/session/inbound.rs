@@ -3,22 +3,22 @@
 use super::connection::{AttemptError, ConnectionState, Transmission};
 use super::errors;
 use super::exchange::{Exchange, Trigger};
-use super::identity::ClientIdentity;
+use super::identity::HelloIdentity;
 use super::operation::{OpContext, OpInput};
 use super::ops::release::ReleaseOp;
 use super::ops::renew::RenewOp;
 use super::pool::Pool;
 use super::recovery;
 use super::time::Micros;
-use super::types::{ConnectionId, Slot};
+use super::types::{PoolConnectionId, PoolSlot};
 use crate::option_name::option;
 use crate::protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
 pub(super) fn receive(
-    id: ConnectionId,
+    id: PoolConnectionId,
     bytes: &[u8],
-    identity: &mut ClientIdentity,
+    identity: &mut HelloIdentity,
     cx: &mut OpContext,
 ) -> Result<(), AttemptError> {
     let Some(connection) = cx.router.pool.get_mut(id) else {
@@ -59,7 +59,7 @@ pub(super) fn receive(
 
 /// A reply and the connection that it arrived on.
 struct InboundReply<'a> {
-    slot: Slot,
+    slot: PoolSlot,
     line: &'a [u8],
     reply: Reply<'a>,
 }
@@ -81,11 +81,7 @@ impl InboundReply<'_> {
         Ok(())
     }
 
-    fn handle(
-        &self,
-        identity: &mut ClientIdentity,
-        cx: &mut OpContext,
-    ) -> Result<(), AttemptError> {
+    fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
         let (opcode, key, tag) = match self.reply {
             Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
                 (Opcode::Acquire, key, tag)

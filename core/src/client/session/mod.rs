@@ -48,8 +48,8 @@ mod types;
 
 pub use time::Micros;
 pub use types::{
-    AcquireOptions, CallId, CallOutcome, ClientEvent, Command, ConnectionId, LockId, LockStatus,
-    SessionConfig,
+    AcquireOptions, CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus,
+    PoolConnectionId, SessionConfig,
 };
 
 use super::log::LogLevel;
@@ -59,7 +59,7 @@ use crate::protocol::{ErrorCode, Opcode, Wait};
 use bytes::BytesMut;
 use connection::{AttemptError, ConnectionState};
 use exchange::Trigger;
-use identity::ClientIdentity;
+use identity::HelloIdentity;
 use operation::{OpContext, OpInput};
 use ops::acquire::{AcquireOp, Purpose};
 use ops::attach::AttachOp;
@@ -92,7 +92,7 @@ enum ClientLifecycle {
 
 /// The state of one client. Inputs that refer to a closed connection are ignored.
 pub struct Session {
-    identity: ClientIdentity,
+    identity: HelloIdentity,
     retry: RetryConfig,
     lifecycle: ClientLifecycle,
     cx: OpContext,
@@ -102,7 +102,7 @@ impl Session {
     /// Creates a session and starts connecting to the configured servers.
     pub fn new(config: SessionConfig, now: Micros) -> Session {
         Session {
-            identity: ClientIdentity::new(&config),
+            identity: HelloIdentity::new(&config),
             retry: RetryConfig {
                 retry_for: from_duration(config.retry_for),
                 forever: false,
@@ -189,7 +189,7 @@ impl Session {
     }
 
     /// Reports that the socket requested by [`ClientEvent::Connect`] is ready.
-    pub fn handle_connected(&mut self, connection: ConnectionId, now: Micros) {
+    pub fn handle_connected(&mut self, connection: PoolConnectionId, now: Micros) {
         if let Some(connection) = self.cx.router.pool.get_mut(connection)
             && connection.state == ConnectionState::Connecting
         {
@@ -203,7 +203,7 @@ impl Session {
     }
 
     /// Handles received bytes, which may end in the middle of a line.
-    pub fn handle_bytes(&mut self, connection: ConnectionId, bytes: &[u8], now: Micros) {
+    pub fn handle_bytes(&mut self, connection: PoolConnectionId, bytes: &[u8], now: Micros) {
         self.cx.now = now;
         if let Err(failure) = inbound::receive(connection, bytes, &mut self.identity, &mut self.cx)
         {
@@ -216,7 +216,7 @@ impl Session {
     /// Reports that a connection attempt failed or a connection broke.
     pub fn handle_disconnected(
         &mut self,
-        connection: ConnectionId,
+        connection: PoolConnectionId,
         error: ConnectionError,
         now: Micros,
     ) {
@@ -285,7 +285,7 @@ impl Session {
     }
 
     /// Returns the unsent bytes of an open connection. The driver removes what it has written.
-    pub fn send_buffer(&mut self, connection: ConnectionId) -> Option<&mut BytesMut> {
+    pub fn send_buffer(&mut self, connection: PoolConnectionId) -> Option<&mut BytesMut> {
         Some(&mut self.cx.router.pool.get_mut(connection)?.stream.send_buffer)
     }
 
@@ -416,7 +416,12 @@ impl Session {
         }
     }
 
-    fn fail_connection(&mut self, connection: ConnectionId, failure: AttemptError, now: Micros) {
+    fn fail_connection(
+        &mut self,
+        connection: PoolConnectionId,
+        failure: AttemptError,
+        now: Micros,
+    ) {
         let cx = self.context(now);
         if cx.router.pool.is_open(connection) {
             let transition = cx.router.pool.fail(connection.slot, failure, now);

@@ -8,7 +8,7 @@ use super::connection::{
 };
 use super::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use super::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
-use super::types::{ClientEvent, ConnectionId, SessionConfig, Slot};
+use super::types::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::client::log::{LogLevel, LogRecord};
 use crate::client::types::FollowRedirects;
 use crate::error::Error;
@@ -28,10 +28,10 @@ const MAX_DISCOVERED: usize = 16;
 /// A change of a connection's state that operations must react to.
 #[derive(Clone, Copy)]
 pub(super) enum Transition {
-    Established(Slot),
-    ConnectFailed(Slot),
+    Established(PoolSlot),
+    ConnectFailed(PoolSlot),
     Lost {
-        connection: ConnectionId,
+        connection: PoolConnectionId,
         served_sequence: u64,
         /// Whether the node may now start the timer of `release_after_disconnect`.
         used_disconnect_timer: bool,
@@ -42,7 +42,7 @@ pub(super) enum Transition {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reachability {
     Connected,
-    Connecting(Slot),
+    Connecting(PoolSlot),
     Unreachable,
     /// The address is invalid or excluded by [`FollowRedirects::Listed`].
     Forbidden,
@@ -137,14 +137,14 @@ impl Pool {
         &self.peers
     }
 
-    pub(super) fn is_open(&self, id: ConnectionId) -> bool {
+    pub(super) fn is_open(&self, id: PoolConnectionId) -> bool {
         self.connections
             .get(id.slot)
             .is_some_and(|c| c.id == id && !c.is_down())
     }
 
     /// Returns the connection unless the socket `id` has been closed.
-    pub(super) fn get_mut(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+    pub(super) fn get_mut(&mut self, id: PoolConnectionId) -> Option<&mut Connection> {
         self.is_open(id).then(|| &mut self[id.slot])
     }
 
@@ -205,7 +205,7 @@ impl Pool {
     }
 
     /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
-    pub(super) fn is_active(&self, slot: Slot) -> bool {
+    pub(super) fn is_active(&self, slot: PoolSlot) -> bool {
         match self.active() {
             Some(address) => self[slot].leads_to(address),
             None => self[slot].role == Some(Role::Active),
@@ -213,12 +213,12 @@ impl Pool {
     }
 
     /// Returns whether `slot` is a healthy connection to the active node.
-    pub(super) fn is_serving(&self, slot: Slot) -> bool {
+    pub(super) fn is_serving(&self, slot: PoolSlot) -> bool {
         self[slot].is_healthy() && self.is_active(slot)
     }
 
     /// Returns whether `slot` leads to the node announced by the last failover notification.
-    pub(super) fn is_failover_target(&self, slot: Slot) -> bool {
+    pub(super) fn is_failover_target(&self, slot: PoolSlot) -> bool {
         self.active.as_ref().is_some_and(|active| active.announced) && self.is_active(slot)
     }
 
@@ -238,14 +238,14 @@ impl Pool {
     }
 
     /// Returns the earliest connection deadline and its slot.
-    pub(super) fn next_deadline(&self) -> Option<(Micros, Slot)> {
+    pub(super) fn next_deadline(&self) -> Option<(Micros, PoolSlot)> {
         self.iter()
             .filter_map(|c| Some((c.deadline(self.connect_timeout)?, c.id.slot)))
             .min()
     }
 
     /// Handles the expired deadline of `slot`.
-    pub(super) fn handle_timeout(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
+    pub(super) fn handle_timeout(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
         let liveness = &self[slot].stream.liveness;
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
@@ -269,7 +269,7 @@ impl Pool {
         Some(self.fail(slot, AttemptError::Other(message), now))
     }
 
-    fn ping_or_close(&mut self, slot: Slot, now: Micros) -> Option<Transition> {
+    fn ping_or_close(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
         if self[slot].stream.liveness.is_idle() && self.is_seed_healthy() && !self.is_needed(slot) {
             return Some(self.close(slot, false));
         }
@@ -280,7 +280,7 @@ impl Pool {
 
     /// Records a hello, which a server repeats if its cluster ID changes. The caller must then
     /// [apply the verdicts](Self::apply_verdict).
-    pub(super) fn handle_hello(&mut self, slot: Slot, hello: &HelloReply<'_>, now: Micros) {
+    pub(super) fn handle_hello(&mut self, slot: PoolSlot, hello: &HelloReply<'_>, now: Micros) {
         // Servers that were down a while ago may have started too, and should have their vote.
         if hello.cluster.is_some()
             && self.selector.current().is_none()
@@ -348,7 +348,7 @@ impl Pool {
         Some(self.establish(slot, now))
     }
 
-    fn refuse(&mut self, slot: Slot, verdict: ClusterVerdict, now: Micros) -> Transition {
+    fn refuse(&mut self, slot: PoolSlot, verdict: ClusterVerdict, now: Micros) -> Transition {
         let greeting = self[slot].greeting.take();
         let cluster = greeting.as_ref().and_then(|hello| hello.cluster.as_ref());
         let id = cluster.expect("a server without an ID is not refused").id;
@@ -370,7 +370,7 @@ impl Pool {
         transition
     }
 
-    fn establish(&mut self, slot: Slot, now: Micros) -> Transition {
+    fn establish(&mut self, slot: PoolSlot, now: Micros) -> Transition {
         let hello = self[slot]
             .greeting
             .clone()
@@ -418,7 +418,7 @@ impl Pool {
 
     /// Prefers other nodes to the one at `slot`, which may be cut off from its cluster. This lasts
     /// until it serves a request or is reported to be active.
-    pub(super) fn suspect(&mut self, slot: Slot, now: Micros) {
+    pub(super) fn suspect(&mut self, slot: PoolSlot, now: Micros) {
         if self.can_fail_over() {
             self.set_suspect(slot, true);
             self.connect_to_peers(now);
@@ -427,7 +427,7 @@ impl Pool {
     }
 
     /// Marks all connections to the node at `slot`.
-    pub(super) fn set_suspect(&mut self, slot: Slot, suspect: bool) {
+    pub(super) fn set_suspect(&mut self, slot: PoolSlot, suspect: bool) {
         if self[slot].stream.suspect != suspect {
             let node = self[slot].node.clone();
             for connection in &mut self.connections {
@@ -472,7 +472,7 @@ impl Pool {
         Some(transition)
     }
 
-    pub(super) fn handle_pong(&mut self, slot: Slot, tag: Option<Tag>) {
+    pub(super) fn handle_pong(&mut self, slot: PoolSlot, tag: Option<Tag>) {
         if let Some(ping) = self[slot].stream.ping.take_if(|ping| Some(ping.tag) == tag) {
             self.record_reply(ping, true);
         }
@@ -498,7 +498,7 @@ impl Pool {
     /// Handles a redirect (`M`) received on `from`.
     pub(super) fn handle_redirect(
         &mut self,
-        from: Slot,
+        from: PoolSlot,
         address: &str,
         now: Micros,
     ) -> Reachability {
@@ -587,7 +587,7 @@ impl Pool {
         }
     }
 
-    fn add_discovered(&mut self, address: &Address) -> Option<Slot> {
+    fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
         let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
             self.connections
                 .get(*slot)
@@ -630,7 +630,7 @@ impl Pool {
     ///
     /// A standby announces a failover immediately. Without one, the client would only notice a
     /// paused active node through a ping timeout.
-    fn has_standby_connection(&self, except: Option<Slot>) -> bool {
+    fn has_standby_connection(&self, except: Option<PoolSlot>) -> bool {
         self.iter()
             .filter(|c| Some(c.id.slot) != except)
             .any(|c| match c.state {
@@ -643,7 +643,7 @@ impl Pool {
     }
 
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
-    fn is_needed(&self, slot: Slot) -> bool {
+    fn is_needed(&self, slot: PoolSlot) -> bool {
         let connection = &self[slot];
         if connection.is_seed
             || self
@@ -669,7 +669,7 @@ impl Pool {
         }
     }
 
-    fn connect(&mut self, slot: Slot, now: Micros) {
+    fn connect(&mut self, slot: PoolSlot, now: Micros) {
         self.last_generation += 1;
         let connection = &mut self.connections[slot];
         connection.start_attempt(self.last_generation, now);
@@ -698,7 +698,7 @@ impl Pool {
     }
 
     /// Resets the open connection in `slot` and schedules its reconnect.
-    pub(super) fn fail(&mut self, slot: Slot, error: AttemptError, now: Micros) -> Transition {
+    pub(super) fn fail(&mut self, slot: PoolSlot, error: AttemptError, now: Micros) -> Transition {
         let was_up = self[slot].is_up();
         let address = self[slot].address.clone();
         let reconnect_at = if was_up {
@@ -747,7 +747,7 @@ impl Pool {
         }
     }
 
-    fn backoff(&self, slot: Slot) -> Micros {
+    fn backoff(&self, slot: PoolSlot) -> Micros {
         if self[slot].is_seed || !self.is_seed_healthy() || self.is_active(slot) {
             return RECONNECT_INTERVAL;
         }
@@ -761,7 +761,7 @@ impl Pool {
     }
 
     /// Closes the socket in `slot` and discards its buffers.
-    fn close(&mut self, slot: Slot, reset: bool) -> Transition {
+    fn close(&mut self, slot: PoolSlot, reset: bool) -> Transition {
         debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
         let connection = self[slot].id;
         self.events
@@ -803,16 +803,16 @@ fn max_jitter(interval: Micros) -> Micros {
     interval / 10
 }
 
-impl Index<Slot> for Pool {
+impl Index<PoolSlot> for Pool {
     type Output = Connection;
 
-    fn index(&self, slot: Slot) -> &Connection {
+    fn index(&self, slot: PoolSlot) -> &Connection {
         &self.connections[slot]
     }
 }
 
-impl IndexMut<Slot> for Pool {
-    fn index_mut(&mut self, slot: Slot) -> &mut Connection {
+impl IndexMut<PoolSlot> for Pool {
+    fn index_mut(&mut self, slot: PoolSlot) -> &mut Connection {
         &mut self.connections[slot]
     }
 }

@@ -6,7 +6,7 @@
 use super::connection::Connection;
 use super::router::{Route, Router};
 use super::time::{Micros, SECOND};
-use super::types::Slot;
+use super::types::PoolSlot;
 use crate::net::Address;
 use crate::protocol::{Key, Tag, Token};
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ pub(super) enum Replay {
 struct ReplayEntry {
     request: Replay,
     confirmed_at: Micros,
-    slot: Slot,
+    slot: PoolSlot,
     node: Option<Address>,
 }
 
@@ -67,7 +67,7 @@ impl ReplayLog {
         }
     }
 
-    pub(super) fn on_connection_lost(&mut self, slot: Slot, now: Micros) {
+    pub(super) fn on_connection_lost(&mut self, slot: PoolSlot, now: Micros) {
         self.mark_pending(now, |entry| entry.slot == slot);
     }
 

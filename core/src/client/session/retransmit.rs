@@ -6,7 +6,7 @@ use super::exchange::{Delivery, Exchange, RouteState, Trigger};
 use super::pool::Pool;
 use super::router::{Route, Router};
 use super::time::{MILLISECOND, Micros, SECOND, earliest};
-use super::types::Slot;
+use super::types::PoolSlot;
 use crate::error::Error;
 
 const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
@@ -103,7 +103,7 @@ impl Retransmit {
     }
 
     /// Counts a transmission on `slot`.
-    pub(super) fn send_on(&mut self, slot: Slot) -> Delivery {
+    pub(super) fn send_on(&mut self, slot: PoolSlot) -> Delivery {
         self.send_count = self.send_count.saturating_add(1);
         Delivery::Send(slot)
     }

@@ -2,7 +2,7 @@
 
 use super::connection::Connection;
 use super::pool::Pool;
-use super::types::{KeyHash, OperationId, Slot};
+use super::types::{KeyHash, OperationId, PoolSlot};
 use crate::client::maps;
 use crate::protocol::{Role, Tag};
 use rustc_hash::FxHashMap;
@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 /// Where a request should go.
 #[derive(Clone, Copy)]
 pub(super) enum Route {
-    Ready(Slot),
+    Ready(PoolSlot),
     /// The connection to the active node is not established yet.
-    Connecting(Slot),
+    Connecting(PoolSlot),
     /// No connection is established.
     Unavailable,
 }
@@ -21,11 +21,11 @@ pub(super) enum Route {
 pub(super) struct Router {
     pub(super) pool: Pool,
     /// The round-robin position.
-    last_slot: Slot,
+    last_slot: PoolSlot,
     /// The connection of each unanswered request, by key and then in call order. Later requests
     /// for the key use the same connection, so that they cannot overtake it. Keys whose hashes
     /// collide share a connection in the same way.
-    pins: BTreeMap<(KeyHash, OperationId), Slot>,
+    pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
     /// The operation that each tag number belongs to.
     tags: FxHashMap<u64, OperationId>,
 }
@@ -45,7 +45,7 @@ impl Router {
         &mut self,
         key: Option<KeyHash>,
         id: OperationId,
-        previous: Option<Slot>,
+        previous: Option<PoolSlot>,
     ) -> Route {
         match key.and_then(|key| self.pinned_slot(key, id)) {
             // A new request follows even to a standby, which redirects requests in order.
@@ -60,7 +60,7 @@ impl Router {
 
     /// Chooses among the connections that most likely lead to the active node: `prefer` if it is
     /// one of them, or else the next in turn. Returns `avoid` only if it is the sole candidate.
-    fn choose(&mut self, prefer: Option<Slot>, avoid: Option<Slot>) -> Route {
+    fn choose(&mut self, prefer: Option<PoolSlot>, avoid: Option<PoolSlot>) -> Route {
         let pool = &self.pool;
         let next = |eligible: &dyn Fn(&Connection) -> bool| {
             pool.iter()
@@ -103,7 +103,7 @@ impl Router {
 
     /// Returns the connection of the preceding request for `key` or, if there is none, of a later
     /// one at the active node. An acquire that restarts thus follows the release of its own grant.
-    fn pinned_slot(&self, key: KeyHash, id: OperationId) -> Option<Slot> {
+    fn pinned_slot(&self, key: KeyHash, id: OperationId) -> Option<PoolSlot> {
         let (last, slot) = self.pin_before(key, OperationId(u64::MAX))?;
         if last < id {
             return Some(slot);
@@ -115,12 +115,16 @@ impl Router {
     }
 
     /// Returns the last unanswered request for `key` that precedes `id`, and its connection.
-    pub(super) fn pin_before(&self, key: KeyHash, id: OperationId) -> Option<(OperationId, Slot)> {
+    pub(super) fn pin_before(
+        &self,
+        key: KeyHash,
+        id: OperationId,
+    ) -> Option<(OperationId, PoolSlot)> {
         let ((pinned, id), slot) = self.pins.range(..(key, id)).next_back()?;
         (*pinned == key).then_some((*id, *slot))
     }
 
-    pub(super) fn pin(&mut self, key: KeyHash, id: OperationId, slot: Slot) {
+    pub(super) fn pin(&mut self, key: KeyHash, id: OperationId, slot: PoolSlot) {
         self.pins.insert((key, id), slot);
     }
 

@@ -2,7 +2,7 @@
 
 use super::exchange::{Exchange, RouteState};
 use super::time::{Micros, Timers};
-use super::types::{ConnectionId, OperationId};
+use super::types::{OperationId, PoolConnectionId};
 use crate::client::maps;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
@@ -99,7 +99,7 @@ impl<T: ?Sized> Scheduler<T> {
     }
 
     /// Returns the operations with unanswered transmissions on `connection`, in call order.
-    pub(super) fn in_flight_on(&self, connection: ConnectionId) -> Vec<OperationId> {
+    pub(super) fn in_flight_on(&self, connection: PoolConnectionId) -> Vec<OperationId> {
         let mut ids = self.ids();
         ids.retain(|id| {
             let mut unanswered = self.tasks[id].exchange.unanswered();

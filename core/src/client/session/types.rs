@@ -32,12 +32,12 @@ pub struct SessionConfig {
 }
 
 /// The index of a connection in the pool. It stays the same across reconnects.
-pub(super) type Slot = usize;
+pub(super) type PoolSlot = usize;
 
 /// Identifies one connection attempt and the resulting socket. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ConnectionId {
-    pub(super) slot: Slot,
+pub struct PoolConnectionId {
+    pub(super) slot: PoolSlot,
     pub(super) generation: u64,
 }
 
@@ -244,14 +244,14 @@ pub enum ClientEvent {
     /// If the name resolves to several IP addresses, start at index `rotation` modulo their number.
     /// A paused server still accepts connections, so attempts must not all start at the same one.
     Connect {
-        connection: ConnectionId,
+        connection: PoolConnectionId,
         address: Address,
         rotation: usize,
     },
     /// Close the socket or abort the attempt. With `reset`, discard unsent data (TCP RST).
     /// Emitted once for every `Connect`, even after `handle_disconnected`.
     Close {
-        connection: ConnectionId,
+        connection: PoolConnectionId,
         reset: bool,
     },
     /// A call has finished. Emitted exactly once per call, even if it was cancelled.

@@ -22,7 +22,7 @@ const MAX_CYCLES_PER_USER: usize = 16;
 
 /// One wait of a possible deadlock. The blocker is the waiter of the next one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DeadlockWait<'a> {
+pub struct DeadlockRow<'a> {
     /// The requested key.
     pub key: KeyRef<'a>,
     /// The time in the queue when the cycle was last confirmed.
@@ -43,9 +43,9 @@ pub struct Deadlock<'a> {
 
 impl<'a> Deadlock<'a> {
     /// Returns the waits in the order of the cycle.
-    pub fn waits(self) -> impl Iterator<Item = DeadlockWait<'a>> {
+    pub fn waits(self) -> impl Iterator<Item = DeadlockRow<'a>> {
         let table = self.table;
-        self.edges.iter().map(move |edge| DeadlockWait {
+        self.edges.iter().map(move |edge| DeadlockRow {
             key: table.key(edge.waiter.0).as_ref(),
             waited: self.confirmed.since(table.since(edge.waiter.0)),
             waiter: table.owner(edge.waiter.0),

@@ -44,7 +44,7 @@ mod wheel;
 
 pub use config::EngineConfig;
 pub use connections::ConnectionId;
-pub use deadlocks::{Deadlock, DeadlockWait};
+pub use deadlocks::{Deadlock, DeadlockRow};
 pub use disconnect_timers::ClosedBy;
 pub use garbage::Garbage;
 pub(crate) use memory::MemoryUsage;

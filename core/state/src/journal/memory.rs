@@ -54,14 +54,14 @@ type Names = BTreeMap<FileId, u64>;
 
 /// An atomic change to a directory.
 #[derive(Clone, Copy, Debug)]
-struct Link {
+struct DirectoryChange {
     name: FileId,
     /// `None` removes the name.
     inode: Option<u64>,
     renamed_from: Option<FileId>,
 }
 
-impl Link {
+impl DirectoryChange {
     fn apply(self, names: &mut Names) {
         names.remove(&self.renamed_from.unwrap_or(self.name));
         names.extend(self.inode.map(|inode| (self.name, inode)));
@@ -78,7 +78,7 @@ pub struct MemoryDisk {
     next_inode: u64,
     names: Names,
     synced_names: Names,
-    unsynced_links: Vec<Link>,
+    unsynced_links: Vec<DirectoryChange>,
     jobs: BTreeMap<DiskQueue, VecDeque<FileOperation>>,
     fault: Option<Fault>,
 }
@@ -190,7 +190,7 @@ impl MemoryDisk {
             (FileOperation::Remove(file), _) => self.link(file, None, None),
             (FileOperation::Sync(file), _) => self.inode(file)?.sync(),
             (FileOperation::SyncDirectory(directory), _) => {
-                let in_directory = |link: &mut Link| link.name.directory() == directory;
+                let in_directory = |link: &mut DirectoryChange| link.name.directory() == directory;
                 for link in self.unsynced_links.extract_if(.., in_directory) {
                     link.apply(&mut self.synced_names);
                 }
@@ -219,7 +219,7 @@ impl MemoryDisk {
     }
 
     fn link(&mut self, name: FileId, inode: Option<u64>, renamed_from: Option<FileId>) {
-        let link = Link {
+        let link = DirectoryChange {
             name,
             inode,
             renamed_from,

@@ -1,6 +1,6 @@
 //! The log line for a possible deadlock.
 
-use crate::engine::{Deadlock, DeadlockWait};
+use crate::engine::{Deadlock, DeadlockRow};
 use crate::log_rate_limited;
 use crate::record::Owner;
 use crate::time::Time;
@@ -15,7 +15,7 @@ pub(super) fn log_deadlock(now: Time, deadlock: Deadlock<'_>) {
     log_rate_limited!(now, warn, clients, cycle, "possible deadlock");
 }
 
-fn describe(wait: DeadlockWait<'_>) -> String {
+fn describe(wait: DeadlockRow<'_>) -> String {
     let client = |owner: &Owner| {
         let name = String::from_utf8_lossy(owner.name().encoded());
         format!("{name} at {}", owner.address())

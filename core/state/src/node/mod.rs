@@ -27,7 +27,7 @@ use crate::session::members::{self, PendingChange};
 use crate::session::{DeferredQueue, SessionContext, Sessions, Sweeper};
 use crate::store::Store;
 use crate::time::{Now, Time};
-use crate::view::{DeadlockView, Status};
+use crate::view::{DeadlockView, NodeStatus};
 use blake2::{Blake2s256, Digest};
 use deadlock_log::log_deadlock;
 use expiry_delay::ExpiryDelay;
@@ -540,7 +540,7 @@ impl Node {
     }
 
     /// Returns a copy of the node's status and counters.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> NodeStatus {
         let Store {
             engine,
             log,
@@ -570,7 +570,7 @@ impl Node {
         let mut wait_times = engine.wait_times().clone();
         wait_times.record_many(0, stats.granted - stats.granted_to_waiters);
         let address = self.config.advertise.as_deref();
-        Status {
+        NodeStatus {
             role: self.role(),
             node: address.map(str::to_owned),
             active: self.store.active_address(address).map(str::to_owned),

@@ -4,7 +4,7 @@ use super::deferred::DeferredQueue;
 use super::members::PendingChange;
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
-use crate::commit::{CommitGate, Delivery};
+use crate::commit::{CommitGate, UnsentGrant};
 use crate::config::Config;
 use crate::engine::{
     ConnectionId, EndCause, EndedGrant, GrantId, RejectReason, WaitCompletion, WaitOutcome,
@@ -172,7 +172,7 @@ impl SessionContext<'_> {
         tag: Option<Tag>,
         dequeued_at: Option<Time>,
     ) {
-        let (token, delivery) = (grant.token, Some(Delivery { grant, dequeued_at }));
+        let (token, delivery) = (grant.token, Some(UnsentGrant { grant, dequeued_at }));
         let reply = Reply::Granted { key, token, tag };
         self.gate.push_lease(self.store, socket, &reply, delivery);
     }

@@ -1,7 +1,7 @@
 //! Replies between the commit gate and the socket.
 
 use crate::buffer;
-use crate::commit::Delivery;
+use crate::commit::UnsentGrant;
 use crate::engine::{GrantId, Histogram};
 use crate::time::Time;
 use bytes::{Bytes, BytesMut};
@@ -25,11 +25,11 @@ pub(super) struct OutputBuffer {
     /// The number of bytes sent since the connection opened.
     sent: u64,
     /// Unsent grants, each with the stream offset at which its line ends.
-    grants: VecDeque<(u64, Delivery)>,
+    grants: VecDeque<(u64, UnsentGrant)>,
 }
 
 impl OutputBuffer {
-    pub(super) fn push(&mut self, line: &[u8], delivery: Option<Delivery>) {
+    pub(super) fn push(&mut self, line: &[u8], delivery: Option<UnsentGrant>) {
         if self.unsent() == 0 && !line.is_empty() {
             self.queued.reserve(self.send_len.min(MAX_INITIAL_BYTES));
         }

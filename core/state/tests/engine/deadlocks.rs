@@ -41,7 +41,7 @@ fn search(f: &mut Fixture, duration: u64) -> (usize, usize) {
 
 /// Formats each deadlock as `waiter>key>blocker` for every wait, with the clients' numbers.
 fn report(f: &Fixture) -> Vec<String> {
-    let describe = |wait: DeadlockWait<'_>| {
+    let describe = |wait: DeadlockRow<'_>| {
         let [waiter, blocker] = [wait.waiter, wait.blocker].map(|owner| &owner.address()[5..]);
         let key = String::from_utf8(wait.key.decode()).unwrap();
         format!("{waiter}>{key}>{blocker}")

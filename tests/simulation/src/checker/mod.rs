@@ -23,7 +23,7 @@ use attaches::Attaches;
 use counter::Counters;
 use durability::Durability;
 use endings::Endings;
-use fairlock_protocol::{KeyRef, Leader, Millis, Mode, Opcode, Reply, Token, ValueRef};
+use fairlock_protocol::{KeyRef, LeaderRef, Millis, Mode, Opcode, Reply, Token, ValueRef};
 use fairlock_state::cluster::ServingState;
 use fairlock_state::engine::node_of;
 use fairlock_state::log::Position;
@@ -561,7 +561,7 @@ impl Checker {
         now: Micros,
         request: Pending,
         key: KeyRef<'_>,
-        leader: Option<Leader<'_>>,
+        leader: Option<LeaderRef<'_>>,
     ) {
         let token = leader.map(|leader| leader.token);
         if request.known == Some(token) {

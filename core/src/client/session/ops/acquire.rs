@@ -18,7 +18,7 @@ use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::{MILLISECOND, Micros, SECOND, earliest, micros};
 use crate::client::session::types::{
-    AcquireOptions, CallId, CallOutcome, LockId, OperationId, Slot,
+    AcquireOptions, CallId, CallOutcome, LockId, OperationId, PoolSlot,
 };
 use crate::error::Error;
 use crate::protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, Wait};
@@ -166,7 +166,7 @@ impl AcquireOp {
     }
 
     /// Sends an attempt with the remaining wait.
-    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut OpContext) {
+    fn send(&mut self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
         let wait = match self.wait_deadline() {
             None => self.options.wait,
             Some(deadline) if cx.now >= deadline => return self.time_out(exchange, cx),
@@ -196,7 +196,7 @@ impl AcquireOp {
     fn handle_grant(
         &mut self,
         token: Token,
-        slot: Slot,
+        slot: PoolSlot,
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {

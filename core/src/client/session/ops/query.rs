@@ -7,7 +7,7 @@ use crate::client::session::exchange::{Delivery, Exchange, Trigger};
 use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::retry::{Retry, RetryConfig};
 use crate::client::session::time::Micros;
-use crate::client::session::types::{CallId, CallOutcome, Slot};
+use crate::client::session::types::{CallId, CallOutcome, PoolSlot};
 use crate::client::types::{
     DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
 };
@@ -107,7 +107,7 @@ impl QueryOp {
         cx.start(exchange, query);
     }
 
-    fn send(&mut self, slot: Slot, exchange: &mut Exchange, cx: &mut OpContext) {
+    fn send(&mut self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
         self.rows = QueryRows::empty(exchange.opcode());
         let tag = cx.router.pool.next_tag();
         let encoded_prefix;

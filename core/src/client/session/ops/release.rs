@@ -10,7 +10,7 @@ use crate::client::session::operation::{OpContext, OpInput, Operation};
 use crate::client::session::replay::{REPLAY_WINDOW, Replay};
 use crate::client::session::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
 use crate::client::session::time::Micros;
-use crate::client::session::types::{CallId, CallOutcome, LockId, Slot};
+use crate::client::session::types::{CallId, CallOutcome, LockId, PoolSlot};
 use crate::error::{Error, LostReason};
 use crate::protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use std::mem;
@@ -264,7 +264,7 @@ impl ReleaseOp {
     }
 
     /// Handles the possibility that the answered release, or the grant, was not replicated.
-    fn prepare_for_failover(&self, ok: bool, slot: Slot, cx: &mut OpContext) {
+    fn prepare_for_failover(&self, ok: bool, slot: PoolSlot, cx: &mut OpContext) {
         if !cx.router.pool.can_fail_over() {
             return;
         }

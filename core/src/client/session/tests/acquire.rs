@@ -113,7 +113,7 @@ fn only_unavailable_is_retried() {
 
 /// Ends each attempt of a waiting call with `fail`, a second after answering the ping that follows
 /// it. Returns how long the call lasts, unless that exceeds a minute.
-fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, Slot, &str)) -> Option<Micros> {
+fn endure(mut h: Harness, mut fail: impl FnMut(&mut Harness, PoolSlot, &str)) -> Option<Micros> {
     let (call, began) = (h.acquire("k", Wait::Forever), h.now);
     while h.now < began + 60 * SECOND {
         h.advance(200 * MS);

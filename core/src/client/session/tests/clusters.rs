@@ -6,7 +6,7 @@ const ABC: [&str; 3] = ["a:1", "b:1", "c:1"];
 const PEERS: &str = "a:1,b:1,c:1";
 
 impl Harness {
-    fn hello(&mut self, slot: Slot, role: &str, peers: &str, id: u64) {
+    fn hello(&mut self, slot: PoolSlot, role: &str, peers: &str, id: u64) {
         if !self.sockets[&slot].connected {
             self.connect(slot);
         }

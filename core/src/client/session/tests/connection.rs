@@ -196,7 +196,7 @@ fn protocol_error_drops_connection() {
 fn reassembles_fragmented_replies() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
     let calls: Vec<CallId> = (0..4).map(|_| h.acquire("k", Wait::Forever)).collect();
-    let mut replies = BTreeMap::<Slot, String>::new();
+    let mut replies = BTreeMap::<PoolSlot, String>::new();
     for (index, line) in h.all_lines() {
         let reply = format!("A k 5{} {}\r\n", tag(&line).len(), tag(&line));
         replies.entry(index).or_default().push_str(&reply);

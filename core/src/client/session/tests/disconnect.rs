@@ -5,7 +5,7 @@ use super::*;
 const OPTION: &str = "release_after_disconnect=0.8";
 
 /// Sends an acquire with the option, and returns its call, slot and line.
-fn request(h: &mut Harness, lease_ms: u64) -> (CallId, Slot, String) {
+fn request(h: &mut Harness, lease_ms: u64) -> (CallId, PoolSlot, String) {
     let mut command = acquire("k", lease_ms, Wait::Forever);
     if let Command::Acquire { options, .. } = &mut command {
         options.release_after_disconnect = Some(Millis(800));
@@ -15,14 +15,14 @@ fn request(h: &mut Harness, lease_ms: u64) -> (CallId, Slot, String) {
     (call, slot, line)
 }
 
-fn hold(h: &mut Harness) -> (LockId, Slot) {
+fn hold(h: &mut Harness) -> (LockId, PoolSlot) {
     let (call, slot, line) = request(h, 30_000);
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     (h.grant(call).lock, slot)
 }
 
 #[track_caller]
-fn renewal(h: &mut Harness) -> (Slot, String) {
+fn renewal(h: &mut Harness) -> (PoolSlot, String) {
     let (slot, line) = h.all_lines().pop().expect("a renewal");
     assert!(
         line.starts_with("K k 100 ") && line.contains(OPTION),

@@ -539,7 +539,7 @@ fn seed_outage_ends_standby_backoff() {
     h.refuse(0);
     h.disconnect(1);
     h.refuse(1);
-    let tried: Vec<Slot> = h.dials.iter().map(|(_, index)| *index).collect();
+    let tried: Vec<PoolSlot> = h.dials.iter().map(|(_, index)| *index).collect();
     assert!(tried.contains(&2) && tried.contains(&3), "{tried:?}");
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Answers pings and returns all other requests.
-fn pong(h: &mut Harness) -> Vec<(Slot, String)> {
+fn pong(h: &mut Harness) -> Vec<(PoolSlot, String)> {
     let mut others = Vec::new();
     for (index, line) in h.all_lines() {
         if line.starts_with('P') {
@@ -16,7 +16,7 @@ fn pong(h: &mut Harness) -> Vec<(Slot, String)> {
 }
 
 /// Advances time while answering pings. Returns all other requests.
-fn idle(h: &mut Harness, time: Micros) -> Vec<(Slot, String)> {
+fn idle(h: &mut Harness, time: Micros) -> Vec<(PoolSlot, String)> {
     let mut lines = Vec::new();
     let until = h.now + time;
     while h.now < until {
@@ -81,7 +81,7 @@ fn delayed_grant_is_confirmed() {
 }
 
 /// Delays a grant and returns the renewal that confirms it.
-fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, Slot, String) {
+fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
     let call = h.submit(acquire("k", lease, wait));
     let (index, line) = h.all_lines().pop().expect("sent");
     h.advance(lease * MS / 4);

@@ -20,7 +20,7 @@ mod scope;
 mod sets;
 
 use super::time::{MILLISECOND as MS, SECOND};
-use super::types::Slot;
+use super::types::PoolSlot;
 use super::*;
 use crate::client::types::{FollowRedirects, KeyState};
 use crate::error::ErrorKind;
@@ -34,18 +34,18 @@ use std::time::Duration;
 struct Harness {
     session: Session,
     now: Micros,
-    sockets: BTreeMap<Slot, Socket>,
+    sockets: BTreeMap<PoolSlot, Socket>,
     results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
     lost: Vec<(LockId, LostReason)>,
     /// The time and slot of each connection attempt.
-    dials: Vec<(Micros, Slot)>,
+    dials: Vec<(Micros, PoolSlot)>,
     logs: Vec<crate::LogRecord>,
     resets: u32,
     finished: bool,
 }
 
 struct Socket {
-    id: ConnectionId,
+    id: PoolConnectionId,
     address: String,
     connected: bool,
     /// Requests that the test has not read yet.
@@ -157,7 +157,7 @@ impl Harness {
         self.now = until;
     }
 
-    fn refuse(&mut self, slot: Slot) {
+    fn refuse(&mut self, slot: PoolSlot) {
         let socket = &self.sockets[&slot];
         if !socket.connected {
             self.session
@@ -166,7 +166,7 @@ impl Harness {
         }
     }
 
-    fn disconnect(&mut self, slot: Slot) {
+    fn disconnect(&mut self, slot: PoolSlot) {
         let id = self.sockets[&slot].id;
         self.session
             .handle_disconnected(id, io_error("connection reset"), self.now);
@@ -174,7 +174,7 @@ impl Harness {
     }
 
     /// Opens the socket and returns the client's hello without answering it.
-    fn connect(&mut self, slot: Slot) -> String {
+    fn connect(&mut self, slot: PoolSlot) -> String {
         let socket = self.sockets.get_mut(&slot).expect("a connection attempt");
         socket.connected = true;
         self.session.handle_connected(socket.id, self.now);
@@ -183,7 +183,7 @@ impl Harness {
     }
 
     /// Completes the handshake and returns the client's hello.
-    fn accept_as(&mut self, slot: Slot, role: &str, active: &str, peers: &str) -> String {
+    fn accept_as(&mut self, slot: PoolSlot, role: &str, active: &str, peers: &str) -> String {
         let hello = self.connect(slot);
         let node = &self.sockets[&slot].address;
         let reply = format!("H 1 role={role} node={node} active={active} peers={peers} server=0");
@@ -191,7 +191,7 @@ impl Harness {
         hello
     }
 
-    fn accept(&mut self, slot: Slot) -> String {
+    fn accept(&mut self, slot: PoolSlot) -> String {
         let node = self.sockets[&slot].address.clone();
         self.accept_as(slot, "active", &node, &node)
     }
@@ -204,7 +204,7 @@ impl Harness {
         }
     }
 
-    fn reply(&mut self, slot: Slot, line: &str) {
+    fn reply(&mut self, slot: PoolSlot, line: &str) {
         let id = self.sockets[&slot].id;
         let bytes = format!("{line}\n");
         self.session.handle_bytes(id, bytes.as_bytes(), self.now);
@@ -213,13 +213,13 @@ impl Harness {
 
     /// Takes the only unread request on a connection.
     #[track_caller]
-    fn line(&mut self, slot: Slot) -> String {
+    fn line(&mut self, slot: PoolSlot) -> String {
         let mut lines = self.lines(slot);
         assert_eq!(lines.len(), 1, "requests on {slot}: {lines:?}");
         lines.remove(0)
     }
 
-    fn lines(&mut self, slot: Slot) -> Vec<String> {
+    fn lines(&mut self, slot: PoolSlot) -> Vec<String> {
         match self.sockets.get_mut(&slot) {
             Some(socket) => std::mem::take(&mut socket.lines),
             None => Vec::new(),
@@ -227,7 +227,7 @@ impl Harness {
     }
 
     /// Takes the unread requests of all connections.
-    fn all_lines(&mut self) -> Vec<(Slot, String)> {
+    fn all_lines(&mut self) -> Vec<(PoolSlot, String)> {
         let mut all = Vec::new();
         for (slot, socket) in &mut self.sockets {
             all.extend(socket.lines.drain(..).map(|line| (*slot, line)));
@@ -310,7 +310,7 @@ fn default_config(servers: &[&str]) -> SessionConfig {
     }
 }
 
-fn take_lines(session: &mut Session, connection: ConnectionId) -> Vec<String> {
+fn take_lines(session: &mut Session, connection: PoolConnectionId) -> Vec<String> {
     let bytes = session.send_buffer(connection).expect("open").split();
     let text = std::str::from_utf8(&bytes).expect("UTF-8");
     text.lines().map(str::to_owned).collect()

@@ -20,7 +20,7 @@ fn submit_all(h: &mut Harness) {
     h.acquire("k", Wait::No);
 }
 
-fn opcodes(h: &mut Harness, slot: Slot) -> String {
+fn opcodes(h: &mut Harness, slot: PoolSlot) -> String {
     h.lines(slot).iter().map(|line| &line[..1]).collect()
 }
 

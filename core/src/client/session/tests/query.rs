@@ -49,7 +49,7 @@ fn tagged(line: &str, request: &str) -> String {
     }
 }
 
-fn answer(h: &mut Harness, index: Slot, request: &str, row: &str, end: &str) {
+fn answer(h: &mut Harness, index: PoolSlot, request: &str, row: &str, end: &str) {
     if !row.is_empty() {
         h.reply(index, &tagged(row, request));
     }

@@ -30,7 +30,7 @@ impl Rng {
 /// A connection and the lines in transit on it.
 struct Path {
     client: usize,
-    id: ConnectionId,
+    id: PoolConnectionId,
     socket: SocketId,
     up: VecDeque<(Micros, String)>,
     down: VecDeque<(Micros, String)>,
@@ -51,7 +51,7 @@ struct Simulation {
     /// The deadline of each acquire with a limited wait.
     deadlines: BTreeMap<(usize, CallId), Micros>,
     locks: Vec<Vec<(LockId, Token, &'static str)>>,
-    connecting: Vec<(Micros, usize, ConnectionId)>,
+    connecting: Vec<(Micros, usize, PoolConnectionId)>,
     paths: Vec<Path>,
     last_socket: SocketId,
     lost: Vec<(usize, LockId)>,

@@ -35,7 +35,7 @@ struct Cluster {
     fail_fast: bool,
     balanced: usize,
     /// The node of each connection. Requests on other connections are dropped.
-    nodes: BTreeMap<ConnectionId, usize>,
+    nodes: BTreeMap<PoolConnectionId, usize>,
 }
 
 impl Cluster {
@@ -62,7 +62,7 @@ impl Cluster {
         }
     }
 
-    fn accept(&mut self, h: &mut Harness, slot: Slot) {
+    fn accept(&mut self, h: &mut Harness, slot: PoolSlot) {
         let socket = &h.sockets[&slot];
         let node = match NODES.iter().position(|node| *node == socket.address) {
             Some(node) if !self.blocked.contains(&node) => node,
@@ -238,7 +238,7 @@ fn waiter_survives_quick_failovers() {
 }
 
 /// Reconnects, and returns the slot and the tag of the verification.
-fn reconnect(h: &mut Harness) -> (Slot, String) {
+fn reconnect(h: &mut Harness) -> (PoolSlot, String) {
     h.disconnect(0);
     h.disconnect(1);
     h.accept_all();

@@ -20,7 +20,7 @@ impl Harness {
     }
 
     /// Accepts the next connection attempt and returns the request sent on it.
-    fn line_after_reconnect(&mut self) -> (Slot, String) {
+    fn line_after_reconnect(&mut self) -> (PoolSlot, String) {
         let from = self.now;
         self.advance(20 * MS);
         while self.sockets.is_empty() {

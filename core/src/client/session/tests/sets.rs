@@ -14,7 +14,7 @@ impl Harness {
 
     /// Takes the unread request that starts with `prefix`.
     #[track_caller]
-    fn request(&mut self, prefix: &str) -> (Slot, String) {
+    fn request(&mut self, prefix: &str) -> (PoolSlot, String) {
         let found = self.sockets.iter_mut().find_map(|(slot, socket)| {
             let index = socket
                 .lines

@@ -26,7 +26,9 @@ use crate::record::{EndReason, Grant, Owner, QueuedRequest, Record, RequestId, U
 use crate::time::Time;
 use clock::LogClock;
 use dedup::{DedupCache, DedupEntry};
-use fairlock_protocol::{ClusterId, GrantState, Key, KeyRef, Leader, Millis, Mode, Token, Value};
+use fairlock_protocol::{
+    ClusterId, GrantState, Key, KeyRef, LeaderRef, Millis, Mode, Token, Value,
+};
 pub(super) use hasher::SeededHasher;
 use holders::{HolderKey, HolderSet};
 use min_hold::MinHolds;
@@ -577,10 +579,10 @@ impl LockTable {
     }
 
     /// Returns the leader of a key (Observers 1).
-    pub fn leader(&self, key: KeyRef<'_>) -> Option<Leader<'_>> {
+    pub fn leader(&self, key: KeyRef<'_>) -> Option<LeaderRef<'_>> {
         let GrantId { token, slot } = self.grants_of(self.find_lock(key)?, None).next_back()?;
         let request = &self.requests[slot];
-        (request.mode() == Mode::Exclusive && request.retained.is_none()).then(|| Leader {
+        (request.mode() == Mode::Exclusive && request.retained.is_none()).then(|| LeaderRef {
             token,
             name: self.owner(slot).name(),
             value: self.values.get(&slot).map(Value::as_ref),
