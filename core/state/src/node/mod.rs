@@ -8,14 +8,13 @@ mod tests;
 
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
-use crate::cluster::{ClusterInput, ClusterOutput, LinkId, ServingState};
+use crate::cluster::{ClusterInput, ClusterOutput, LinkId};
 use crate::commit::CommitGate;
 use crate::config::Config;
 use crate::engine::{ConnectionId, Deadlock, Engine};
 use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Input, MAX_READ, Output, SocketId};
-use crate::journal::{DiskQueue, Journal, Recovered};
-use crate::log::Log;
+use crate::journal::{DiskQueue, Recovered};
 use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
 use crate::raft;
@@ -491,7 +490,7 @@ impl Node {
 
     /// Returns how the node treats lock requests.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn serving_state(&self) -> ServingState {
+    pub fn serving_state(&self) -> crate::cluster::ServingState {
         self.store.state()
     }
 
@@ -502,13 +501,13 @@ impl Node {
 
     /// Returns the log.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn log(&self) -> &Log {
+    pub fn log(&self) -> &crate::log::Log {
         &self.store.log
     }
 
     /// Returns the journal.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn journal(&self) -> &Journal {
+    pub fn journal(&self) -> &crate::journal::Journal {
         &self.store.journal
     }
 
