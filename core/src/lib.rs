@@ -43,9 +43,9 @@ pub mod __internal {
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::{at_exit, without_cancellation};
     pub use crate::text::{escape_json, escape_line, format_duration, is_printable};
-    pub use fairlock_protocol as protocol;
     #[cfg(feature = "server")]
-    pub use fairlock_state as state;
+    pub use fairlock_engine as engine;
+    pub use fairlock_protocol as protocol;
 
     pub mod net {
         pub use crate::net::*;

@@ -1,7 +1,7 @@
 //! The server's log on standard error.
 
-use fairlock::__internal::state::logging::RateLimiter;
-use fairlock::__internal::state::time::Time;
+use fairlock::__internal::engine::logging::RateLimiter;
+use fairlock::__internal::engine::time::Time;
 use fairlock::__internal::{escape_json, escape_line, lease_clock};
 use fairlock::server::{LogFormat, LogLevel};
 use std::collections::HashMap;

@@ -1,5 +1,5 @@
 //! Compares encodings with the stored data of each format version, for the `golden` tests of
-//! `fairlock-state` and `fairlock-raft`. See "Changing a format" in `docs/compatibility.md`.
+//! `fairlock-engine` and `fairlock-raft`. See "Changing a format" in `docs/compatibility.md`.
 
 #![allow(
     clippy::disallowed_methods,
@@ -7,7 +7,7 @@
     reason = "the golden data is in files"
 )]
 
-use fairlock_state::version::FORMATS;
+use fairlock_engine::version::FORMATS;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! The interface between a replica and the application, besides the messages of
-//! [`fairlock_state::raft`].
+//! [`fairlock_engine::raft`].
 
 use bytes::Bytes;
-use fairlock_state::raft::RaftEvent;
+use fairlock_engine::raft::RaftEvent;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;

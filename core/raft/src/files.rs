@@ -23,9 +23,9 @@
 
 use crate::disk::{File, RaftDisk};
 use crate::types::{decode, encode, lock};
-use fairlock_state::engine::Histogram;
-use fairlock_state::journal::format::{decode_frame, encode_frame};
-use fairlock_state::version;
+use fairlock_engine::journal::format::{decode_frame, encode_frame};
+use fairlock_engine::locks::Histogram;
+use fairlock_engine::version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -3,8 +3,8 @@
 use crate::network::NodeIdentity;
 use crate::node::RaftNode;
 use crate::types::{ClusterIdentity, RaftMember, lock};
-use fairlock_state::cluster::ChangeError;
-use fairlock_state::raft::{MemberStatus, MembershipChange, RaftStatus};
+use fairlock_engine::cluster::ChangeError;
+use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftStatus};
 use openraft::ChangeMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::{io, mem};

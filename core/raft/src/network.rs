@@ -16,7 +16,7 @@ use crate::types::{
 };
 use crate::wire;
 use bytes::Bytes;
-use fairlock_state::journal::format::{FrameError, decode_frame, encode_frame};
+use fairlock_engine::journal::format::{FrameError, decode_frame, encode_frame};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};

@@ -5,7 +5,7 @@
 //! after a burst of requests, and backs off exponentially when polls miss. Times are microseconds.
 
 use super::settings::BusyPoll;
-use fairlock_state::time::Time;
+use fairlock_engine::time::Time;
 
 /// How long `auto` polls after each request.
 const AUTO_WINDOW: u64 = 150;

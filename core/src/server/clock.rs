@@ -1,8 +1,8 @@
 //! Reads the clocks for the node.
 
 use crate::sys;
+use fairlock_engine::time::{Now, Time};
 use fairlock_protocol::limits::TIME_MAX_MS;
-use fairlock_state::time::{Now, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// 2026-01-01 UTC, in Unix seconds.
@@ -73,7 +73,7 @@ mod tests {
         let at = |seconds| wall_seconds(Duration::from_secs(seconds));
         assert_eq!(at(0), Some(0));
         assert_eq!(at(TERM_EPOCH + 5), Some(5));
-        assert!(at(YEAR_2090 - 1).unwrap() <= fairlock_state::engine::MAX_TERM);
+        assert!(at(YEAR_2090 - 1).unwrap() <= fairlock_engine::locks::MAX_TERM);
         assert_eq!(at(YEAR_2090), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Messages to the event loop from other tasks and threads.
 
-use fairlock_state::{Input, Node};
+use fairlock_engine::{Input, Node};
 use tokio::sync::mpsc;
 
 /// The senders bound the queue: a view waits for each answer, the node limits outstanding

@@ -4,7 +4,7 @@ use super::ready::ReadyHandle;
 use crate::net::Transport;
 use crate::sys::socket::Socket;
 use bytes::{Buf, Bytes};
-use fairlock_state::cluster::DialError;
+use fairlock_engine::cluster::DialError;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Poll, ready};

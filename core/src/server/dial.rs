@@ -3,8 +3,8 @@
 use super::connection::{ConnectOutcome, PendingConnection};
 use crate::net::{Address, ConnectionError, Dialer};
 use crate::sys;
+use fairlock_engine::cluster::{DialError, Membership};
 use fairlock_protocol::{Reply, limits};
-use fairlock_state::cluster::{DialError, Membership};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;

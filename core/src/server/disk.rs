@@ -4,12 +4,12 @@ use super::error::ServerError;
 use super::settings::ClusterMode;
 use crate::sys;
 use crate::sys::fork::CloseOnFork;
-use fairlock_state::journal::format::FormatError;
-use fairlock_state::journal::{
+use fairlock_engine::journal::format::FormatError;
+use fairlock_engine::journal::{
     DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
     JournalConfig, Recovered, RecoveryError, holds_no_state, recover,
 };
-use fairlock_state::time::Now;
+use fairlock_engine::time::Now;
 use fs4::{FileExt, TryLockError};
 use std::collections::BTreeMap;
 use std::fs::{self, File};

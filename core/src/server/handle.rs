@@ -10,7 +10,7 @@ use super::startup::{self, ServerChannels};
 use super::view::ServerView;
 use crate::client::runtime::block;
 use crate::sys::fork;
-use fairlock_state::secret::Secret;
+use fairlock_engine::secret::Secret;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Runs a lock server inside this process. Start with [`Server`].
 
-// The server's logic is `fairlock_state::Node`. This module supplies its sockets, clocks, files
+// The server's logic is `fairlock_engine::Node`. This module supplies its sockets, clocks, files
 // and threads: `handle` spawns the thread, `startup` opens the resources, and `driver` is the
 // event loop.
 
@@ -29,7 +29,7 @@ mod users;
 pub(crate) mod view;
 
 pub use error::{ServerError, SettingError};
-pub use fairlock_state::secret::Secret;
+pub use fairlock_engine::secret::Secret;
 pub use handle::{Server, ServerBuilder};
 pub use settings::{
     BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, Settings,

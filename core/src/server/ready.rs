@@ -1,7 +1,7 @@
 //! Records which event sources were woken, so that one task can serve many sockets without
 //! polling them all. `FuturesUnordered` uses the same technique.
 
-use fairlock_state::SocketId;
+use fairlock_engine::SocketId;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

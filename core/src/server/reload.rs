@@ -6,7 +6,7 @@ use super::clock;
 use super::command::{CommandSender, DriverCommand};
 use super::credentials::Credentials;
 use crate::net::tls::Acceptor;
-use fairlock_state::Input;
+use fairlock_engine::Input;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;

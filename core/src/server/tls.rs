@@ -8,7 +8,7 @@ use crate::net::tls::{
     describe_server_error,
 };
 use crate::sys::socket::Socket;
-use fairlock_state::log_rate_limited;
+use fairlock_engine::log_rate_limited;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Half-closed, slow, idle and excess connections.
 
 use crate::nodes::{server, server_with};
+use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
-use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::ByteSize;
 use fairlock_test_support::{RawClient, TIMEOUT, token, until, until_waiting};
 use std::io::Read;

@@ -1,8 +1,8 @@
 //! The requests, replies and error codes of `docs/protocol.md`.
 
 use crate::nodes::{server, server_with};
+use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
-use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::Secret;
 use fairlock_test_support::{RawClient, TIMEOUT, token};
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! Authentication, permissions and reloading of the users file.
 
 use crate::nodes::server_with;
+use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
-use fairlock::__internal::state::metrics::Limit;
 use fairlock::Server;
 use fairlock_test_support::{RawClient, TIMEOUT, TempDir, until};
 use std::io::Write;

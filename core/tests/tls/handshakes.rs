@@ -2,8 +2,8 @@
 
 use crate::support::{Fixture, refused, start};
 use fairlock::__internal::Block;
+use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
-use fairlock::__internal::state::metrics::Limit;
 use fairlock::server::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
 use fairlock_test_support::TIMEOUT;

@@ -4,11 +4,13 @@
 use crate::commands::{
     DeadlockWaitJson, KeyJson, LockJson, QueueJson, WaiterJson, cluster_mode, seconds, text,
 };
+use fairlock::__internal::engine::locks::Histogram;
+use fairlock::__internal::engine::metrics::RequestOutcome;
+use fairlock::__internal::engine::record::Owner;
+use fairlock::__internal::engine::view::{
+    DeadlockView, LockView, NodeStatus, NodeView, WaiterView,
+};
 use fairlock::__internal::server::{HoldersView, IncidentView, LocksView, QueueView, TopKeys};
-use fairlock::__internal::state::engine::Histogram;
-use fairlock::__internal::state::metrics::RequestOutcome;
-use fairlock::__internal::state::record::Owner;
-use fairlock::__internal::state::view::{DeadlockView, LockView, NodeStatus, NodeView, WaiterView};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

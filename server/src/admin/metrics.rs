@@ -2,11 +2,11 @@
 
 use crate::commands::cluster_mode;
 use crate::sys::stats::ProcessStats;
+use fairlock::__internal::engine::locks::Histogram;
+use fairlock::__internal::engine::metrics::Limit;
+use fairlock::__internal::engine::view::NodeStatus;
 use fairlock::__internal::protocol::Role;
 use fairlock::__internal::server::{ReloadStatus, ServerView, TopKeys};
-use fairlock::__internal::state::engine::Histogram;
-use fairlock::__internal::state::metrics::Limit;
-use fairlock::__internal::state::view::NodeStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};

@@ -3,15 +3,15 @@
 #[path = "engine_model.rs"]
 mod model;
 
-use fairlock_protocol::{
-    ClientId, Key, Millis, Mode, NameRef, Permits, Prefix, Tag, Token, Value, Wait,
-};
-use fairlock_state::engine::{
+use fairlock_engine::locks::{
     AcquireResult, ClosedBy, ConnectionId, Engine, EngineConfig, GrantId, GrantOptions, Leases,
     ListCursor, Term, WaitOutcome,
 };
-use fairlock_state::record::{self, Record};
-use fairlock_state::time::Time;
+use fairlock_engine::record::{self, Record};
+use fairlock_engine::time::Time;
+use fairlock_protocol::{
+    ClientId, Key, Millis, Mode, NameRef, Permits, Prefix, Tag, Token, Value, Wait,
+};
 use model::{Event, MAX_COUNTER, Model, Reply, Request};
 use std::collections::BTreeSet;
 

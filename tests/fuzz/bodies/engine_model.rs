@@ -1,9 +1,9 @@
 //! A reference model of the lock rules: one list of requests, searched linearly.
 
+use fairlock_engine::locks::{ClosedBy, ConnectionId, EngineConfig, GrantOptions, RejectReason};
+use fairlock_engine::record::EndReason;
+use fairlock_engine::time::Time;
 use fairlock_protocol::{ClientId, Key, Millis, Mode, Tag, Token, Value, Wait};
-use fairlock_state::engine::{ClosedBy, ConnectionId, EngineConfig, GrantOptions, RejectReason};
-use fairlock_state::record::EndReason;
-use fairlock_state::time::Time;
 use std::collections::BTreeSet;
 
 pub(crate) const MAX_COUNTER: u32 = (1 << 28) - 1;

@@ -2,9 +2,9 @@
 //!
 //! The input is a segment, optionally followed by a snapshot.
 
-use fairlock_state::engine::{Engine, EngineConfig};
-use fairlock_state::journal::{FileContents, FileId, JournalConfig, recover};
-use fairlock_state::time::{Now, Time};
+use fairlock_engine::journal::{FileContents, FileId, JournalConfig, recover};
+use fairlock_engine::locks::{Engine, EngineConfig};
+use fairlock_engine::time::{Now, Time};
 
 const FILE_MAGIC: &[u8] = b"fairlock journal";
 const FRAME_MARKER: &[u8] = &[0xFA, 0x1C, 0x10, 0xC5];

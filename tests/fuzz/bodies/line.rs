@@ -1,9 +1,9 @@
 //! Parser invariants, checked by the fuzzer and by the seed regression tests.
 
+use fairlock_engine::cluster::auth::{HandshakeStep, OutboundHandshake};
+use fairlock_engine::cluster::handshake::PeerHandshake;
+use fairlock_engine::secret::Secret;
 use fairlock_protocol::{Key, LineTooLong, Reply, Request, limits, split_line};
-use fairlock_state::cluster::auth::{HandshakeStep, OutboundHandshake};
-use fairlock_state::cluster::handshake::PeerHandshake;
-use fairlock_state::secret::Secret;
 
 /// Parses `data` as requests, as replies and as the answers to a peer handshake.
 pub(crate) fn check(data: &[u8]) {

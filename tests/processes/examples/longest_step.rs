@@ -7,18 +7,18 @@
 //! It drives nodes without I/O, in virtual time. A step is one input and all the output that follows
 //! it. The defaults are a million items and 36-byte keys. It fails if a step exceeds 50 ms.
 
-use fairlock_protocol::{Millis, Role};
-use fairlock_state::acl::{Credential, Permission, User};
-use fairlock_state::cluster::{DialError, Membership};
-use fairlock_state::engine::EngineStats;
-use fairlock_state::io::MAX_READ;
-use fairlock_state::journal::{
+use fairlock_engine::acl::{Credential, Permission, User};
+use fairlock_engine::cluster::{DialError, Membership};
+use fairlock_engine::io::MAX_READ;
+use fairlock_engine::journal::{
     self, DiskCompletion, DiskQueue, Durability, FileContents, JournalConfig,
 };
-use fairlock_state::raft::{RaftEvent, RaftRequest};
-use fairlock_state::secret::Secret;
-use fairlock_state::time::{Now, Time};
-use fairlock_state::{Config, Input, Node, Output, SocketId};
+use fairlock_engine::locks::EngineStats;
+use fairlock_engine::raft::{RaftEvent, RaftRequest};
+use fairlock_engine::secret::Secret;
+use fairlock_engine::time::{Now, Time};
+use fairlock_engine::{Config, Input, Node, Output, SocketId};
+use fairlock_protocol::{Millis, Role};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;

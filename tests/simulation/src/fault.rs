@@ -2,7 +2,7 @@
 
 use crate::network::{Host, Socket};
 use crate::time::Micros;
-use fairlock_state::journal;
+use fairlock_engine::journal;
 
 /// A change to the environment. The first field is a node's index unless stated otherwise. A fault
 /// that does not apply, such as starting a running node, is ignored.

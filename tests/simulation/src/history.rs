@@ -3,8 +3,8 @@
 use crate::fault::Crash;
 use crate::network::Socket;
 use crate::time::Micros;
+use fairlock_engine::log::Position;
 use fairlock_protocol::{Key, Mode, Token};
-use fairlock_state::log::Position;
 
 /// A fault or repair, at the moment when it takes effect.
 #[derive(Clone, Copy, Debug)]

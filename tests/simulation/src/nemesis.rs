@@ -7,7 +7,7 @@ use crate::network::Host;
 use crate::plan::{Profile, one_in, pick};
 use crate::time::{MS, Micros, SECOND};
 use crate::world::World;
-use fairlock_state::journal::Fault::{Full, ReadOnly, SyncFails};
+use fairlock_engine::journal::Fault::{Full, ReadOnly, SyncFails};
 use fastrand::Rng;
 use std::ops::Range;
 

@@ -2,9 +2,9 @@
 
 use crate::coverage::{Case, Coverage};
 use crate::time::{MS, Micros};
+use fairlock_engine::Config;
+use fairlock_engine::journal::{Durability, JournalConfig};
 use fairlock_protocol::Millis;
-use fairlock_state::Config;
-use fairlock_state::journal::{Durability, JournalConfig};
 use fastrand::Rng;
 use std::ops::Range;
 

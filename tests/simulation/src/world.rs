@@ -11,8 +11,8 @@ use crate::plan::Plan;
 use crate::server::Server;
 use crate::time::{MS, Micros, NEVER, SECOND};
 use crate::trace;
-use fairlock_state::Node;
-use fairlock_state::engine::LockTable;
+use fairlock_engine::Node;
+use fairlock_engine::locks::LockTable;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,11 @@
 //! Scripted scenarios that random seeds reach too rarely, or cannot judge precisely.
 
+use fairlock_engine::acl::{Credential, Permission, User};
+use fairlock_engine::config::Secret;
+use fairlock_engine::journal::{self, Durability};
+use fairlock_engine::locks::term_of;
 use fairlock_protocol::Token;
 use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Plan, SECOND, Violation, World};
-use fairlock_state::acl::{Credential, Permission, User};
-use fairlock_state::config::Secret;
-use fairlock_state::engine::term_of;
-use fairlock_state::journal::{self, Durability};
 
 type Result<T = ()> = std::result::Result<T, Violation>;
 

@@ -1,8 +1,8 @@
 use super::world::{Packet, World, empty_files};
 use crate::types::lock;
+use fairlock_engine::cluster::ChangeError;
+use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use fairlock_protocol::MemberHealth;
-use fairlock_state::cluster::ChangeError;
-use fairlock_state::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -296,7 +296,7 @@ async fn chosen_leader_is_not_preempted_until_another_leads() {
 
 #[tokio::test(start_paused = true)]
 async fn requested_handoff_reports_unready_and_failed_targets() {
-    use fairlock_state::cluster::HandoffError::{Failed, NotReady};
+    use fairlock_engine::cluster::HandoffError::{Failed, NotReady};
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch;
     world.kill(2).await;

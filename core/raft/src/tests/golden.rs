@@ -14,9 +14,9 @@ use crate::types::{
 };
 use crate::wire;
 use bytes::Bytes;
-use fairlock_state::engine::{Engine, EngineConfig, SnapshotCursor, SnapshotLoader};
-use fairlock_state::record::Record;
-use fairlock_state::time::Time;
+use fairlock_engine::locks::{Engine, EngineConfig, SnapshotCursor, SnapshotLoader};
+use fairlock_engine::record::Record;
+use fairlock_engine::time::Time;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::vote::leader_id_adv::LeaderId;

@@ -3,7 +3,7 @@
 use super::world::{TestHost, World, empty_files, restore};
 use crate::types::lock;
 use crate::{Host, Storage, Survivor};
-use fairlock_state::raft::MembershipChange;
+use fairlock_engine::raft::MembershipChange;
 use std::time::Duration;
 
 /// Replaces a stopped node's files with those of a new cluster, and returns its state.

@@ -14,11 +14,11 @@ use crate::server::disk::{
 };
 use crate::server::error::ServerError;
 use crate::sys::server::sync_directory;
+use fairlock_engine::journal::format::FormatError;
+use fairlock_engine::journal::{self, JournalConfig, RecoveryError};
+use fairlock_engine::locks::LockTable;
 use fairlock_protocol::{ClusterId, Token};
 use fairlock_raft::Survivor;
-use fairlock_state::engine::LockTable;
-use fairlock_state::journal::format::FormatError;
-use fairlock_state::journal::{self, JournalConfig, RecoveryError};
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};

@@ -1,7 +1,7 @@
 //! Ends the log's peer connections when a cluster secret is removed (Authorization 10).
 
 use crate::server::connection::ServerStream;
-use fairlock_state::secret::Secret;
+use fairlock_engine::secret::Secret;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -4,7 +4,7 @@ use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
 use crate::option_name::option;
 use crate::protocol::{Millis, limits};
-use fairlock_state::cluster::{ClusterConfig, Membership, MembershipError, Timing};
+use fairlock_engine::cluster::{ClusterConfig, Membership, MembershipError, Timing};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -17,10 +17,10 @@ pub use values::{
 };
 
 use super::error::SettingError;
-use fairlock_state::Config;
-use fairlock_state::cluster::{ClusterConfig, Timing};
-use fairlock_state::engine::EngineConfig;
-use fairlock_state::secret::Secret;
+use fairlock_engine::Config;
+use fairlock_engine::cluster::{ClusterConfig, Timing};
+use fairlock_engine::locks::EngineConfig;
+use fairlock_engine::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Parsing and formatting of setting values.
 
+use fairlock_engine::secret::Secret;
 use fairlock_protocol::Millis;
-use fairlock_state::secret::Secret;
 use std::path::PathBuf;
 use std::time::Duration;
 

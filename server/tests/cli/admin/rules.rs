@@ -123,7 +123,7 @@ fn all_limits_are_documented() {
     }
     assert_eq!(
         count,
-        fairlock::__internal::state::metrics::Limit::ALL.len()
+        fairlock::__internal::engine::metrics::Limit::ALL.len()
     );
 }
 

@@ -13,9 +13,9 @@ use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::plan::{LONG_LEASE, Plan};
 use crate::time::{Micros, NEVER, SECOND};
+use fairlock_engine::locks::{node_of, term_of};
+use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
-use fairlock_state::engine::{node_of, term_of};
-use fairlock_state::log::Position;
 use std::collections::BTreeMap;
 
 /// `discovery_timeout`, less the time to connect.

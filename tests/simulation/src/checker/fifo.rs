@@ -8,8 +8,8 @@ use super::replies::{Acquire, AcquireId, Pending};
 use crate::coverage::{Case, Coverage};
 use crate::history::Connection;
 use crate::time::{MS, Micros, NEVER};
+use fairlock_engine::locks::{node_of, term_of};
 use fairlock_protocol::{Key, Token, Wait};
-use fairlock_state::engine::{node_of, term_of};
 use std::collections::BTreeMap;
 
 /// `reconnect_grace`, less a margin for clock drift.

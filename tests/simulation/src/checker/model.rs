@@ -7,8 +7,8 @@ use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::plan::{MAX_NODES, Plan};
 use crate::time::{MS, Micros, NEVER, SECOND};
-use fairlock_state::journal::Durability;
-use fairlock_state::log::Position;
+use fairlock_engine::journal::Durability;
+use fairlock_engine::log::Position;
 
 /// After this long without faults, one node is active and all other running nodes are synced.
 const SETTLE_TIME: Micros = 4 * SECOND;

@@ -6,8 +6,8 @@
 use super::model::PerNode;
 use crate::history::FaultEvent;
 use crate::time::Micros;
+use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
-use fairlock_state::log::Position;
 use std::collections::BTreeMap;
 
 #[derive(Default)]

@@ -6,8 +6,8 @@ use super::replies::AcquireId;
 use crate::coverage::{Case, Coverage};
 use crate::history::FaultEvent;
 use crate::time::Micros;
+use fairlock_engine::locks::{node_of, term_of};
 use fairlock_protocol::Token;
-use fairlock_state::engine::{node_of, term_of};
 use std::collections::BTreeMap;
 
 /// The tokens that a new one must exceed.

@@ -3,9 +3,9 @@
 use crate::coverage::{Case, Coverage};
 use crate::time::Micros;
 use bytes::Bytes;
-use fairlock_state::engine::{LockTable, SnapshotCursor, SnapshotLoader};
-use fairlock_state::raft::RaftEvent;
-use fairlock_state::time::Time;
+use fairlock_engine::locks::{LockTable, SnapshotCursor, SnapshotLoader};
+use fairlock_engine::raft::RaftEvent;
+use fairlock_engine::time::Time;
 
 const CHUNK_BYTES: usize = 512;
 

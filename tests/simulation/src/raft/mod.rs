@@ -1,4 +1,4 @@
-//! A model of the replicated log behind `fairlock_state::raft::{RaftRequest, RaftEvent}`.
+//! A model of the replicated log behind `fairlock_engine::raft::{RaftRequest, RaftEvent}`.
 //!
 //! It replaces `fairlock-raft`, whose timers and threads a seed cannot reproduce. Replicas exchange
 //! no packets: they read each other's state if the network connects them. The model promises the
@@ -14,9 +14,9 @@ use crate::history::FaultEvent;
 use crate::network::{Host, Network};
 use crate::plan::{Plan, one_in};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
-use fairlock_state::cluster::HandoffError;
-use fairlock_state::engine::LockTable;
-use fairlock_state::raft::{RaftEvent, RaftRequest};
+use fairlock_engine::cluster::HandoffError;
+use fairlock_engine::locks::LockTable;
+use fairlock_engine::raft::{RaftEvent, RaftRequest};
 use fastrand::Rng;
 use log::{Log, LogCopy};
 use replica::{Phase, Progress, Replica, Thread, View, Write};

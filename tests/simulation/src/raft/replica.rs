@@ -4,9 +4,9 @@ use super::log::LogCopy;
 use crate::network::node_address;
 use crate::plan::{MAX_NODES, one_in};
 use crate::time::{Clock, MS, Micros, NEVER};
+use fairlock_engine::raft::{MemberStatus, RaftEvent, RaftStatus};
+use fairlock_engine::time::Time;
 use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
-use fairlock_state::raft::{MemberStatus, RaftEvent, RaftStatus};
-use fairlock_state::time::Time;
 use fastrand::Rng;
 use std::collections::VecDeque;
 

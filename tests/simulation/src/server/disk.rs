@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
-use fairlock_state::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
+use fairlock_engine::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
 
 #[derive(Default)]
 pub(super) struct Disk {

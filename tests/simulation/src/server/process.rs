@@ -6,10 +6,10 @@ use crate::coverage::Case;
 use crate::fault::Crash;
 use crate::history::{Connection, Traffic};
 use crate::network::{Host, Packet, Socket, resolve};
-use fairlock_state::cluster::DialError;
-use fairlock_state::journal::{DiskJob, FileId, FileOperation};
-use fairlock_state::time::Now;
-use fairlock_state::{Input, Node, Output, SocketId};
+use fairlock_engine::cluster::DialError;
+use fairlock_engine::journal::{DiskJob, FileId, FileOperation};
+use fairlock_engine::time::Now;
+use fairlock_engine::{Input, Node, Output, SocketId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

@@ -1,0 +1,192 @@
+//! Users and their permissions.
+
+use crate::locks::LockTable;
+use crate::record::UserId;
+use crate::secret::Secret;
+use blake2::{Blake2s256, Digest};
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Request};
+use std::num::NonZeroU64;
+
+/// An operation that a user may perform on its keys (`docs/semantics.md`, Authorization 3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Acquire locks, and renew the user's own grants.
+    Lock,
+    /// See a key's holders and waiters, and observe its leader.
+    Inspect,
+    /// List held keys.
+    List,
+    /// Release or renew any grant.
+    ReleaseOthers,
+}
+
+impl Permission {
+    /// All permissions, in declaration order.
+    pub const ALL: [Self; 4] = [Self::Lock, Self::Inspect, Self::List, Self::ReleaseOthers];
+
+    /// Returns the name in the users file.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Lock => "lock",
+            Self::Inspect => "inspect",
+            Self::List => "list",
+            Self::ReleaseOthers => "release_others",
+        }
+    }
+}
+
+/// A user's password, as stored in the users file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The password itself.
+    Password(Secret),
+    /// A password hash, which only the driver interprets.
+    Hash(Secret),
+}
+
+/// An entry of the users file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    id: UserId,
+    name: String,
+    credentials: Vec<Credential>,
+    permissions: [bool; Permission::ALL.len()],
+    key_prefixes: Option<Vec<Key>>,
+    max_memory: Option<u64>,
+    max_lease: Option<Millis>,
+}
+
+impl User {
+    /// Creates a user. If `key_prefixes` is `None`, the permissions apply to all keys.
+    pub fn new(
+        name: String,
+        credentials: Vec<Credential>,
+        permissions: &[Permission],
+        key_prefixes: Option<Vec<Key>>,
+    ) -> Self {
+        // With a hash as the ID, nodes agree on it regardless of the order of their users files.
+        let hash = u64::from_le_bytes(derive_id(name.as_bytes()));
+        Self {
+            id: UserId(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN)),
+            name,
+            credentials,
+            permissions: Permission::ALL.map(|permission| permissions.contains(&permission)),
+            key_prefixes,
+            max_memory: None,
+            max_lease: None,
+        }
+    }
+
+    /// Sets the user's own limits. The node's limits apply as well.
+    pub fn with_limits(self, max_memory: Option<u64>, max_lease: Option<Millis>) -> Self {
+        Self {
+            max_memory,
+            max_lease,
+            ..self
+        }
+    }
+
+    /// Returns the user's memory limit on a node that has the limit `node` (Limits 8).
+    pub(crate) fn max_memory(&self, node: u64) -> Option<u64> {
+        self.max_memory
+            .or((!self.is_unrestricted()).then_some(node / 2))
+    }
+
+    pub(crate) fn max_lease(&self) -> Option<Millis> {
+        self.max_lease
+    }
+
+    /// Returns the user's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn id(&self) -> UserId {
+        self.id
+    }
+
+    /// Returns the passwords, any of which authenticates the user.
+    pub fn credentials(&self) -> &[Credential] {
+        &self.credentials
+    }
+
+    pub(super) fn hashes(&self) -> impl Iterator<Item = &Secret> {
+        self.credentials
+            .iter()
+            .filter_map(|credential| match credential {
+                Credential::Hash(hash) => Some(hash),
+                Credential::Password(_) => None,
+            })
+    }
+
+    /// Maps a client ID into this user's namespace, so that sending another user's client ID gives
+    /// no access to that user's requests (Authorization 6).
+    pub(crate) fn scope(&self, client: ClientId) -> ClientId {
+        let input = [&self.id.0.get().to_le_bytes()[..], &client.0].concat();
+        ClientId(derive_id(&input))
+    }
+
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.key_prefixes.is_none() && !self.permissions.contains(&false)
+    }
+
+    pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
+        let key = key.bytes();
+        let matches = |prefix: &Key| key.starts_with(prefix.bytes());
+        let prefixes = self.key_prefixes.as_ref();
+        self.permissions[permission as usize] && prefixes.is_none_or(|all| all.iter().any(matches))
+    }
+
+    /// Checks that the user may send a request. The error is the message for the client.
+    pub(crate) fn authorize(
+        &self,
+        request: &Request<'_>,
+        table: &LockTable,
+    ) -> Result<(), &'static str> {
+        // `None` if the token does not hold the key.
+        let owns = |key, token| Some(table.grant_owner(key, token)?.user == Some(self.id));
+        let can_lock = |key| self.can(Permission::Lock, key);
+        let can_force = |key| self.can(Permission::ReleaseOthers, key);
+        let can_renew =
+            |key, token| can_force(key) || (can_lock(key) && owns(key, token) != Some(false));
+        let (allowed, message) = match *request {
+            Request::Acquire { key, .. } => (can_lock(key), "no permission to lock this key"),
+            // A retried release no longer owns the key, and must get `stale` rather than `denied`.
+            Request::Release { key, token, .. } => (
+                can_force(key) || owns(key, token).unwrap_or_else(|| can_lock(key)),
+                "no permission to release this lock",
+            ),
+            Request::Renew { key, token, .. } => {
+                (can_renew(key, token), "no permission to renew this lock")
+            }
+            Request::Attach { key, token, .. } => {
+                (can_renew(key, token), "no permission to attach this lock")
+            }
+            Request::Inspect { key, .. }
+            | Request::Waiters { key, .. }
+            | Request::Holders { key, .. }
+            | Request::Observe { key, .. } => (
+                self.can(Permission::Inspect, key),
+                "no permission to inspect this key",
+            ),
+            Request::List { .. } => (
+                self.permissions[Permission::List as usize],
+                "no permission to list keys",
+            ),
+            Request::Members { .. } => (
+                self.is_unrestricted(),
+                "handoffs and membership requests need every permission on every key",
+            ),
+            Request::Cancel { .. } | Request::Hello(_) | Request::Ping { .. } | Request::Status => {
+                return Ok(());
+            }
+        };
+        if allowed { Ok(()) } else { Err(message) }
+    }
+}
+
+/// Derived IDs are journaled and replicated, so changing this function changes both formats.
+fn derive_id<const N: usize>(input: &[u8]) -> [u8; N] {
+    let hash = Blake2s256::digest(input);
+    std::array::from_fn(|index| hash[index])
+}

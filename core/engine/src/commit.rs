@@ -1,0 +1,450 @@
+//! The commit gate, which holds each reply until the state that it reveals is safe.
+//!
+//! | Reply | Waits until its log index is |
+//! |---|---|
+//! | hello, ping, status | (does not wait) |
+//! | grant, renewal, attach | written, and fsynced and acknowledged by standbys where configured |
+//! | any other | written |
+//!
+//! The replies of one step are staged until the step's log entry has gone to the journal. Normally
+//! they all leave then, in order. Those that must wait longer move to a [`Lane`], and others can
+//! overtake them. A connection's replies to one opcode always stay in order, which is how clients
+//! match untagged replies.
+//!
+//! The cluster mode decides what is safe, and reports it as [`Watermarks`]. The table shows
+//! priority mode. In Raft mode, every result waits for its batch to commit, and that commit is
+//! *final*. No reply then overtakes another on its connection, because a client counts a lease from
+//! its last answered request, and the gate cannot restart the lease of a delayed grant.
+//!
+//! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
+//! include a *charge* for the records that the connection has caused. A charge waits like a grant.
+
+use crate::cluster::ServingState;
+use crate::locks::GrantId;
+use crate::log_rate_limited;
+use crate::metrics::{Counters, RequestOutcome};
+use crate::replication::Watermarks;
+use crate::reply::{Subject, is_table_result, request_opcode};
+use crate::socket::SocketId;
+use crate::store::Store;
+use crate::time::Time;
+use bytes::BytesMut;
+use fairlock_protocol::{ErrorCode, Millis, Opcode, Reply};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The number of replies for which an empty queue keeps its memory.
+const RETAINED_CAPACITY: usize = 2048;
+/// The same for the bytes of the staged replies.
+const RETAINED_BYTES: usize = 128 << 10;
+/// The number of delayed replies that leave a lane between two timeouts, which bounds a step.
+const RELEASES_PER_STEP: usize = 4096;
+/// The size of the allocations that delayed replies share.
+const ARENA_BYTES: usize = 16 << 10;
+
+/// A grant that has not been sent to the client yet.
+#[derive(Clone, Copy)]
+pub(crate) struct UnsentGrant {
+    pub(crate) grant: GrantId,
+    /// The time of the grant, if it went to a waiter.
+    pub(crate) dequeued_at: Option<Time>,
+}
+
+/// Selects the watermark that a reply waits for.
+#[derive(Clone, Copy)]
+enum ReplyKind {
+    /// A reply that does not come from the lock table.
+    Other,
+    /// The result of an operation on the lock table that starts no lease.
+    Result,
+    /// A reply that starts a lease. It can still become an error or a redirect. A renewal or an
+    /// attach has no delivery, and is left to expire if its reply is not sent.
+    Lease(Option<UnsentGrant>),
+    /// The size of records that the connection has caused. Its line is empty.
+    Charge(usize),
+}
+
+struct GatedReply {
+    socket: SocketId,
+    /// Selects the lane.
+    opcode: Option<Opcode>,
+    /// The log entry or Raft batch that has the latest change as of this reply.
+    index: u64,
+    /// The length of the encoded line.
+    len: usize,
+    kind: ReplyKind,
+}
+
+impl GatedReply {
+    /// Returns the bytes that count towards backpressure.
+    fn size(&self) -> usize {
+        match self.kind {
+            ReplyKind::Other | ReplyKind::Result | ReplyKind::Lease(_) => self.len,
+            ReplyKind::Charge(bytes) => bytes,
+        }
+    }
+
+    fn is_lease(&self) -> bool {
+        matches!(self.kind, ReplyKind::Lease(_))
+    }
+
+    fn is_result(&self) -> bool {
+        !matches!(self.kind, ReplyKind::Other)
+    }
+
+    fn is_ready(&self, watermarks: &Watermarks) -> bool {
+        match self.kind {
+            ReplyKind::Other => self.index <= watermarks.others,
+            ReplyKind::Result => self.index <= watermarks.results,
+            ReplyKind::Lease(_) | ReplyKind::Charge(_) => {
+                self.index <= watermarks.leases || self.index > watermarks.failed_after
+            }
+        }
+    }
+
+    /// Restarts the lease of a delayed grant. If a lease can no longer be confirmed, revokes it
+    /// where necessary and returns the reply that replaces `line`.
+    fn recheck_lease<'a>(
+        &self,
+        line: &'a [u8],
+        now: Time,
+        store: &'a mut Store,
+        delayed: bool,
+    ) -> Option<Reply<'a>> {
+        let ReplyKind::Lease(delivery) = self.kind else {
+            return None;
+        };
+        // Failures are rare, so the line is parsed again instead of storing every reply's key.
+        let subject = || Subject::of_lease(line);
+        let grant = delivery.map(|delivery| delivery.grant);
+        // The next active node may lack this change, so the client must repeat its request there.
+        if !store.engine.is_active() {
+            return Some(subject().redirect(store.cluster.redirect_address()));
+        }
+        if store.journal.rejects_grants() && self.index > store.journal.synced_index() {
+            // The client never receives this token, so it cannot release the grant (Durability 6).
+            if let Some(grant) = grant
+                && let Some(owner) = store.engine.table().owner_of(grant).cloned()
+            {
+                store.engine.revoke_undelivered(now, &owner, grant);
+            }
+            return Some(subject().journal_failure());
+        }
+        // Time at the gate does not count against the lease of a grant. A renewal or an attach has
+        // no `grant`, and is sent unchanged.
+        (delayed && !store.engine.restart_lease(now, grant?)).then(|| {
+            let text = "lease expired before the grant was replicated";
+            subject().error(ErrorCode::Unavailable, text)
+        })
+    }
+
+    /// Counts a lease, whose outcome is known only now, and returns its delivery.
+    fn confirm(&self, counters: &mut Counters) -> Option<UnsentGrant> {
+        let ReplyKind::Lease(delivery) = self.kind else {
+            return None;
+        };
+        counters.record_outcome(self.opcode, RequestOutcome::Ok);
+        delivery
+    }
+}
+
+/// The replies of the current step. Their lines are encoded one after the other.
+#[derive(Default)]
+struct ReplyStage {
+    replies: Vec<GatedReply>,
+    lines: Vec<u8>,
+    bytes: usize,
+}
+
+impl ReplyStage {
+    fn drain(&mut self, mut visit: impl FnMut(GatedReply, &[u8])) {
+        let mut lines = &self.lines[..];
+        for reply in self.replies.drain(..) {
+            let (line, rest) = lines.split_at(reply.len);
+            lines = rest;
+            visit(reply, line);
+        }
+        self.bytes = 0;
+        self.lines.clear();
+        self.lines.shrink_to(RETAINED_BYTES);
+        self.replies.shrink_to(RETAINED_CAPACITY);
+    }
+}
+
+/// A queue of delayed replies, with the time at which each was delayed.
+#[derive(Default)]
+struct Lane {
+    replies: VecDeque<(Time, GatedReply, BytesMut)>,
+    arena: BytesMut,
+    /// The total size of each connection's replies. No reply has size 0, so this also shows whether
+    /// a connection has any.
+    bytes: BTreeMap<SocketId, usize>,
+    /// The number of replies that have left since the last timeout.
+    released: usize,
+}
+
+impl Lane {
+    fn bytes(&self, socket: SocketId) -> usize {
+        self.bytes.get(&socket).copied().unwrap_or(0)
+    }
+
+    fn push(&mut self, now: Time, reply: GatedReply, line: &[u8]) {
+        if self.arena.capacity() < line.len() {
+            self.arena = BytesMut::with_capacity(ARENA_BYTES);
+        }
+        self.arena.extend_from_slice(line);
+        *self.bytes.entry(reply.socket).or_default() += reply.size();
+        self.replies.push_back((now, reply, self.arena.split()));
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.released >= RELEASES_PER_STEP && !self.replies.is_empty()
+    }
+
+    /// Removes the first reply if it is ready. The replies of a leadership that has ended are not
+    /// throttled, because the watermarks of the next one would not describe them.
+    fn pop(&mut self, watermarks: &Watermarks) -> Option<(GatedReply, BytesMut)> {
+        let (_, reply, _) = self.replies.front()?;
+        let throttled = self.is_throttled() && reply.index >= watermarks.ended_before;
+        if throttled || !reply.is_ready(watermarks) {
+            return None;
+        }
+        self.released += 1;
+        let (_, reply, line) = self.replies.pop_front()?;
+        match self.bytes(reply.socket) - reply.size() {
+            0 => self.bytes.remove(&reply.socket),
+            bytes => self.bytes.insert(reply.socket, bytes),
+        };
+        if self.replies.is_empty() {
+            self.replies.shrink_to(RETAINED_CAPACITY);
+        }
+        Some((reply, line))
+    }
+}
+
+/// The replies that have been decided but not yet passed to their connections.
+///
+/// Invariants:
+///
+/// - Every reply is either staged or in one lane. A flush empties the stage.
+/// - Replies leave a lane only from its front, and a staged reply never overtakes one of its own
+///   connection in its lane.
+/// - Unless commits are final, a lease is checked again when it leaves, because the node may have
+///   stepped down or its journal may have failed since the engine decided it.
+/// - If commits are final, `leases` is empty, so each connection's replies leave in order.
+/// - The replies of a closed connection leave like any others. Its session stays until then, and
+///   revokes the grants among them (Locks 9).
+#[derive(Default)]
+pub(crate) struct CommitGate {
+    sync_standbys: u32,
+    standby_timeout: Millis,
+    staged: ReplyStage,
+    awaited_index: u64,
+    /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
+    /// of ended grants. They have their own lane so that a slow fsync or standby delays no release.
+    leases: Lane,
+    /// All other delayed replies.
+    others: Lane,
+}
+
+impl CommitGate {
+    pub(crate) fn new(sync_standbys: u32, standby_timeout: Millis) -> Self {
+        Self {
+            sync_standbys,
+            standby_timeout,
+            ..Self::default()
+        }
+    }
+
+    /// Stages a reply that starts no lease.
+    pub(crate) fn push(
+        &mut self,
+        store: &Store,
+        counters: &mut Counters,
+        socket: SocketId,
+        reply: &Reply<'_>,
+    ) {
+        counters.record_reply(reply);
+        let kind = if is_table_result(reply) {
+            ReplyKind::Result
+        } else {
+            ReplyKind::Other
+        };
+        self.encode(socket, store.latest_index(), reply, kind);
+    }
+
+    /// Stages a grant, or a successful renewal or attach.
+    pub(crate) fn push_lease(
+        &mut self,
+        store: &mut Store,
+        socket: SocketId,
+        reply: &Reply<'_>,
+        delivery: Option<UnsentGrant>,
+    ) {
+        // `Subject::of_lease` relies on this, but runs only if the lease fails.
+        debug_assert!(matches!(
+            (reply, delivery),
+            (Reply::Granted { .. }, Some(_))
+                | (
+                    Reply::Renewed { ok: true, .. } | Reply::Attached { token: Some(_), .. },
+                    None
+                )
+        ));
+        let index = store.latest_index();
+        store.journal.request_sync(index);
+        self.encode(socket, index, reply, ReplyKind::Lease(delivery));
+    }
+
+    #[inline(always)]
+    fn encode(&mut self, socket: SocketId, index: u64, reply: &Reply<'_>, kind: ReplyKind) {
+        let start = self.staged.lines.len();
+        reply.encode(&mut self.staged.lines);
+        self.stage(GatedReply {
+            socket,
+            opcode: request_opcode(reply),
+            index,
+            len: self.staged.lines.len() - start,
+            kind,
+        });
+    }
+
+    /// Counts `bytes` towards [`Self::delayed_bytes`] until the latest record has been committed.
+    pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
+        let index = store.latest_index();
+        store.journal.request_sync(index);
+        self.stage(GatedReply {
+            socket,
+            // It waits in the lane of the grants.
+            opcode: Some(Opcode::Acquire),
+            index,
+            len: 0,
+            kind: ReplyKind::Charge(bytes),
+        });
+    }
+
+    /// Lets the next batch of delayed replies leave.
+    pub(crate) fn handle_timeout(&mut self) {
+        (self.leases.released, self.others.released) = (0, 0);
+    }
+
+    fn stage(&mut self, reply: GatedReply) {
+        // `Lane::bytes` would not show that the connection has a reply.
+        debug_assert!(reply.size() > 0);
+        if reply.is_result() {
+            self.awaited_index = reply.index;
+        }
+        self.staged.bytes += reply.size();
+        self.staged.replies.push(reply);
+    }
+
+    /// Returns the size of the replies staged since the last [`Self::flush`].
+    pub(crate) fn staged_bytes(&self) -> usize {
+        self.staged.bytes
+    }
+
+    /// Returns the size of the replies and charges for `socket` that the last [`Self::flush`] held
+    /// back.
+    pub(crate) fn delayed_bytes(&self, socket: SocketId) -> usize {
+        self.leases.bytes(socket) + self.others.bytes(socket)
+    }
+
+    /// Returns the index of the latest result. Raft proposes that batch even if it has no records,
+    /// because only a commit confirms that this node still leads (Raft mode 1).
+    pub(crate) fn awaited_index(&self) -> u64 {
+        self.awaited_index
+    }
+
+    /// Passes each reply that can leave to `send`, and an empty line for each charge. Returns the
+    /// connections to close, because the outcome of one of their requests is unknown.
+    pub(crate) fn flush(
+        &mut self,
+        now: Time,
+        store: &mut Store,
+        counters: &mut Counters,
+        mut send: impl FnMut(SocketId, &[u8], Option<UnsentGrant>),
+    ) -> BTreeSet<SocketId> {
+        // A standby that misses the deadline no longer counts until it has caught up, so it delays
+        // the grants once and not each of them (Clustering 5).
+        if let Some((deadline, index)) = self.standby_deadline(store)
+            && deadline <= now
+        {
+            store.cluster.mark_lagging(index, &store.log);
+        }
+        let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
+        debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
+        let (hold_delayed_leases, hold_staged_leases) = match store.state() {
+            // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
+            // another node may have taken over. In a handoff the successor inherits them, and a
+            // redirect would orphan the lock of a client without an ID.
+            ServingState::Frozen { after_pause } => (true, after_pause),
+            // After a step-down, leases become redirects. A client must not follow one before the
+            // active node has this node's grants (Clustering 18).
+            state => (state.is_merging(), state.is_merging()),
+        };
+        let mut abandoned = BTreeSet::new();
+        let mut emit = |reply: GatedReply, line: &[u8], delayed| {
+            // The next leader may still commit an abandoned batch, so neither a result nor an error
+            // would be true (Raft mode 5). The connection's later replies are dropped too, because
+            // they must not overtake the missing one.
+            if reply.is_result() && watermarks.abandoned.contains(&reply.index) {
+                abandoned.insert(reply.socket);
+            }
+            if abandoned.contains(&reply.socket) {
+                return;
+            }
+            if !watermarks.is_final
+                && let Some(failure) = reply.recheck_lease(line, now, store, delayed)
+            {
+                counters.record_reply(&failure);
+                let mut line = Vec::new();
+                failure.encode(&mut line);
+                return send(reply.socket, &line, None);
+            }
+            if reply.is_lease() && reply.index > watermarks.acknowledged {
+                log_rate_limited!(
+                    now,
+                    warn,
+                    sync_standbys = self.sync_standbys,
+                    "too few standbys acknowledged, granting anyway"
+                );
+            }
+            send(reply.socket, line, reply.confirm(counters));
+        };
+        // Delayed replies go first, so that staged ones need not queue behind those that can leave.
+        while !hold_delayed_leases && let Some((reply, line)) = self.leases.pop(&watermarks) {
+            emit(reply, &line, true);
+        }
+        while let Some((reply, line)) = self.others.pop(&watermarks) {
+            emit(reply, &line, true);
+        }
+        self.staged.drain(|reply, line| {
+            let lane = match reply.opcode {
+                _ if watermarks.is_final => Some(&mut self.others),
+                Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
+                Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
+                _ => Some(&mut self.others),
+            };
+            let ready = reply.is_ready(&watermarks) && !(hold_staged_leases && reply.is_lease());
+            match lane {
+                Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
+                _ => emit(reply, line, false),
+            }
+        });
+        abandoned
+    }
+
+    /// Returns when [`Self::flush`] must run even if nothing else happens.
+    pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
+        if self.leases.is_throttled() || self.others.is_throttled() {
+            // The remaining replies may be ready already, so no other event would release them.
+            return Some(Time::IMMEDIATELY);
+        }
+        self.standby_deadline(store).map(|(deadline, _)| deadline)
+    }
+
+    /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
+    fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
+        let (since, reply, _) = self.leases.replies.front()?;
+        let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
+        waiting.then(|| (since.after(self.standby_timeout), reply.index))
+    }
+}

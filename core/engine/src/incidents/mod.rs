@@ -1,0 +1,396 @@
+//! Incidents: the events that an operator looks for after something went wrong. Each node logs its
+//! own and keeps the latest in memory. See "Incidents" in `docs/operations.md`.
+//!
+//! A client can cause incidents at any rate. The log and the history are therefore shared out by
+//! kind, and within a kind by *source*, so that a flood displaces only its own kind and source.
+
+#[cfg(test)]
+mod tests;
+mod timeouts;
+
+pub(crate) use timeouts::TimeoutStreaks;
+
+use crate::locks::{EndCause, EndedGrant};
+use crate::logging::Rate;
+use crate::record::Owner;
+use crate::time::Time;
+use fairlock_protocol::{Key, Millis, Token};
+use siphasher::sip::SipHasher13;
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// The number of incidents in the history. Keys and names are bounded, so this bounds its bytes.
+const CAPACITY: usize = 10_000;
+/// A source with more incidents than this loses its own before older ones of other sources.
+const SOURCE_SHARE: usize = 100;
+/// The log rate of a kind, as a multiple of the rate of one source.
+const SOURCES_PER_KIND: u64 = 10;
+/// The time from omitting a log line to logging the number of omitted lines.
+const SUMMARY_DELAY: Millis = Millis(10_000);
+
+/// The kind of an incident.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum IncidentKind {
+    /// A lease expired.
+    Expired,
+    /// The node ended a grant for another reason.
+    Revoked,
+    /// A client released a grant by force, or released or attached another user's grant.
+    ForcedRelease,
+    /// Acquires of a key keep timing out, and its holder does not change.
+    Timeouts,
+    /// A client failed to authenticate.
+    LoginFailed,
+    /// A user lacks the permission for a request.
+    Denied,
+    /// A request or a connection reached a limit.
+    LimitReached,
+    /// The node's role changed.
+    RoleChanged,
+    /// This node and another were both active.
+    SplitBrain,
+}
+
+impl IncidentKind {
+    /// All kinds, in declaration order.
+    pub const ALL: [Self; 9] = [
+        Self::Expired,
+        Self::Revoked,
+        Self::ForcedRelease,
+        Self::Timeouts,
+        Self::LoginFailed,
+        Self::Denied,
+        Self::LimitReached,
+        Self::RoleChanged,
+        Self::SplitBrain,
+    ];
+
+    /// Returns the name in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Revoked => "revoked",
+            Self::ForcedRelease => "forced_release",
+            Self::Timeouts => "timeouts",
+            Self::LoginFailed => "login_failed",
+            Self::Denied => "denied",
+            Self::LimitReached => "limit_reached",
+            Self::RoleChanged => "role_changed",
+            Self::SplitBrain => "split_brain",
+        }
+    }
+
+    /// Returns the message in the log and on the admin page.
+    pub const fn message(self) -> &'static str {
+        match self {
+            Self::Expired => "lease expired",
+            Self::Revoked => "lock revoked",
+            Self::ForcedRelease => "lock released by force",
+            Self::Timeouts => "acquires keep timing out",
+            Self::LoginFailed => "login failed",
+            Self::Denied => "request denied",
+            Self::LimitReached => "limit reached",
+            Self::RoleChanged => "role changed",
+            Self::SplitBrain => "two nodes were active",
+        }
+    }
+
+    /// Returns whether the incident's client is a holder, and not a client that was refused.
+    const fn concerns_holder(self) -> bool {
+        matches!(
+            self,
+            Self::Expired | Self::Revoked | Self::ForcedRelease | Self::Timeouts
+        )
+    }
+
+    /// Returns the log rate of one source. Each line about a holder names another lock, whereas a
+    /// refused client mostly repeats itself.
+    const fn log_rate(self) -> Rate {
+        if self.concerns_holder() {
+            Rate::new(100, Millis(1000))
+        } else {
+            Rate::DEFAULT
+        }
+    }
+}
+
+/// An event in the log and in the history. It never contains a secret.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Incident {
+    /// When it happened.
+    pub time: Time,
+    /// What happened.
+    pub kind: IncidentKind,
+    /// The cause, the name of the limit or the two roles. Never text from a client.
+    pub reason: Option<Cow<'static, str>>,
+    /// The key.
+    pub key: Option<Key>,
+    /// The token of the grant.
+    pub token: Option<Token>,
+    /// The holder of the grant, or the client that was refused.
+    pub client: Option<Arc<Owner>>,
+    /// The client that forced a release.
+    pub by: Option<Arc<Owner>>,
+}
+
+impl Incident {
+    pub(crate) fn new(time: Time, kind: IncidentKind) -> Self {
+        Self {
+            time,
+            kind,
+            reason: None,
+            key: None,
+            token: None,
+            client: None,
+            by: None,
+        }
+    }
+
+    /// Returns `None` if a user merely passed the token to another of its own clients.
+    pub(crate) fn of_ended_grant(time: Time, ended: &EndedGrant) -> Option<Self> {
+        use IncidentKind::{Expired, ForcedRelease, Revoked};
+        let (kind, by, reason) = match &ended.cause {
+            EndCause::Expired => (Expired, None, None),
+            EndCause::Undelivered => (Revoked, None, Some("the grant could not be delivered")),
+            EndCause::Disconnected => (Revoked, None, Some("release_after_disconnect elapsed")),
+            EndCause::Superseded => (Revoked, None, Some("superseded in a merge")),
+            EndCause::ReleasedInMerge => (Revoked, None, Some("released on another node")),
+            EndCause::Released { by, force: false } | EndCause::Attached { by }
+                if by.user == ended.holder.user =>
+            {
+                return None;
+            }
+            EndCause::Released { by, .. } => (ForcedRelease, Some(by), None),
+            EndCause::Attached { by } => (ForcedRelease, Some(by), Some("attached")),
+        };
+        Some(Self {
+            time,
+            kind,
+            reason: reason.map(Cow::Borrowed),
+            key: Some(ended.key.clone()),
+            token: Some(ended.token),
+            client: Some(ended.holder.clone()),
+            by: by.cloned(),
+        })
+    }
+
+    /// Describes a client that was refused or disconnected.
+    pub(crate) fn refusal(
+        time: Time,
+        kind: IncidentKind,
+        reason: &'static str,
+        client: Option<Arc<Owner>>,
+        key: Option<Key>,
+    ) -> Self {
+        Self {
+            reason: Some(reason.into()),
+            key,
+            client,
+            ..Self::new(time, kind)
+        }
+    }
+
+    /// Identifies the party behind the incident, across its connections.
+    fn source(&self, seed: u64) -> u64 {
+        let mut hasher = SipHasher13::new_with_keys(seed, 0);
+        if let Some(client) = self.by.as_ref().or(self.client.as_ref()) {
+            let host = client.address().rsplit_once(':').map(|(host, _)| host);
+            (client.user, host).hash(&mut hasher);
+            // The name separates the services on a host. A refused client could vary it at will.
+            if self.kind.concerns_holder() {
+                client.name().encoded().hash(&mut hasher);
+            }
+        }
+        hasher.finish()
+    }
+
+    fn log(&self) {
+        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+        let name = |owner: &Owner| owner.name().decode().map(text);
+        let (client, by) = (self.client.as_deref(), self.by.as_deref());
+        // The subscriber escapes string fields.
+        tracing::warn!(
+            key = self.key.as_ref().map(|key| text(key.decode())),
+            token = self.token.map(Token::get),
+            user = client.and_then(Owner::user_name),
+            client = client.and_then(name),
+            address = client.map(Owner::address),
+            by_user = by.and_then(Owner::user_name),
+            by_client = by.and_then(name),
+            by_address = by.map(Owner::address),
+            reason = self.reason.as_deref(),
+            "{}",
+            self.kind.message()
+        );
+    }
+}
+
+/// The incidents of one kind and source. It exists for as long as it has any.
+#[derive(Default)]
+struct SourceHistory {
+    /// Oldest first.
+    ids: VecDeque<u64>,
+    log_full_at: Time,
+}
+
+/// The incidents of one kind.
+#[derive(Default)]
+struct KindHistory {
+    /// The source and the incident for each ID.
+    incidents: BTreeMap<u64, (u64, Incident)>,
+    sources: BTreeMap<u64, SourceHistory>,
+    /// The sources that have more than [`SOURCE_SHARE`] incidents.
+    noisy: BTreeSet<u64>,
+    log_full_at: Time,
+    omitted: u64,
+}
+
+impl KindHistory {
+    fn push(&mut self, id: u64, source: u64, incident: Incident) {
+        let ids = &mut self.sources.entry(source).or_default().ids;
+        ids.push_back(id);
+        if ids.len() == SOURCE_SHARE + 1 {
+            self.noisy.insert(source);
+        }
+        self.incidents.insert(id, (source, incident));
+    }
+
+    /// Removes the oldest incident of the noisiest source or, if none is noisy, the oldest of all.
+    fn evict(&mut self) {
+        let noisy = self.noisy.iter().copied();
+        let source = noisy
+            .max_by_key(|source| self.sources[source].ids.len())
+            .or_else(|| Some(self.incidents.first_key_value()?.1.0))
+            .expect("the largest kind is not empty");
+        let ids = &mut self.sources.get_mut(&source).expect("a known source").ids;
+        let id = ids.pop_front().expect("no source is empty");
+        self.incidents.remove(&id);
+        if ids.is_empty() {
+            self.sources.remove(&source);
+        } else if ids.len() == SOURCE_SHARE {
+            ids.shrink_to_fit();
+            self.noisy.remove(&source);
+        }
+    }
+
+    /// Takes a line from the source's allowance and then from the kind's, so that a source that
+    /// exceeds its own uses up nothing that it shares with others.
+    fn allows_line(&mut self, now: Time, source: u64, rate: Rate) -> bool {
+        let own = &mut self.sources.entry(source).or_default().log_full_at;
+        rate.allows(own, now)
+            && rate
+                .times(SOURCES_PER_KIND)
+                .allows(&mut self.log_full_at, now)
+    }
+}
+
+/// A node's latest incidents.
+pub struct Incidents {
+    /// Keeps clients from choosing the source of another.
+    seed: u64,
+    kinds: [KindHistory; IncidentKind::ALL.len()],
+    last_id: u64,
+    summary_at: Option<Time>,
+}
+
+impl Incidents {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            kinds: Default::default(),
+            last_id: 0,
+            summary_at: None,
+        }
+    }
+
+    /// Adds an incident to the history, and logs it unless that is rate-limited.
+    pub(crate) fn record(&mut self, incident: Incident) {
+        let (now, kind, source) = (incident.time, incident.kind, incident.source(self.seed));
+        let history = &mut self.kinds[kind as usize];
+        match kind {
+            // The cluster logs this itself, with more detail.
+            IncidentKind::RoleChanged => {}
+            // This is the audit trail of a privileged operation.
+            IncidentKind::ForcedRelease => incident.log(),
+            _ if history.allows_line(now, source, kind.log_rate()) => incident.log(),
+            _ => {
+                history.omitted += 1;
+                self.summary_at.get_or_insert(now.after(SUMMARY_DELAY));
+            }
+        }
+        self.last_id += 1;
+        history.push(self.last_id, source, incident);
+        if self.last_id > CAPACITY as u64 {
+            let largest = self
+                .kinds
+                .iter_mut()
+                .max_by_key(|kind| kind.incidents.len());
+            largest.expect("there are kinds").evict();
+        }
+        debug_assert!(
+            self.kinds
+                .iter()
+                .map(|kind| kind.incidents.len())
+                .sum::<usize>()
+                <= CAPACITY
+        );
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.summary_at
+    }
+
+    /// Logs the number of omitted lines, if that is due.
+    pub(crate) fn handle_timeout(&mut self, now: Time) {
+        if self.summary_at.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        for (kind, history) in IncidentKind::ALL.into_iter().zip(&mut self.kinds) {
+            if let suppressed @ 1.. = std::mem::take(&mut history.omitted) {
+                let kind = kind.as_str();
+                tracing::warn!(kind, suppressed, "incidents omitted from the log");
+            }
+        }
+    }
+
+    /// Returns up to `limit` matching incidents and their IDs, latest first. IDs increase.
+    pub fn latest(&self, filter: &IncidentFilter, limit: usize) -> Vec<(u64, &Incident)> {
+        let mut found = Vec::new();
+        for (kind, history) in IncidentKind::ALL.into_iter().zip(&self.kinds) {
+            if filter.kind.is_none_or(|wanted| wanted == kind) {
+                let older = history.incidents.range(..filter.before.unwrap_or(u64::MAX));
+                let incidents = older.rev().map(|(&id, (_, incident))| (id, incident));
+                let matching = incidents.filter(|(_, incident)| filter.matches_key(incident));
+                found.extend(matching.take(limit));
+            }
+        }
+        found.sort_unstable_by_key(|&(id, _)| Reverse(id));
+        found.truncate(limit);
+        found
+    }
+}
+
+/// Selects incidents. The default selects all.
+#[derive(Clone, Debug, Default)]
+pub struct IncidentFilter {
+    /// Only incidents of this kind.
+    pub kind: Option<IncidentKind>,
+    /// Only incidents of this key.
+    pub key: Option<Vec<u8>>,
+    /// Only incidents of keys with this prefix.
+    pub prefix: Option<Vec<u8>>,
+    /// Only incidents with a lower ID.
+    pub before: Option<u64>,
+}
+
+impl IncidentFilter {
+    fn matches_key(&self, incident: &Incident) -> bool {
+        let key = incident.key.as_ref().map(Key::bytes);
+        let (exact, prefix) = (self.key.as_deref(), self.prefix.as_deref());
+        exact.is_none_or(|exact| key == Some(exact))
+            && prefix.is_none_or(|prefix| key.is_some_and(|key| key.starts_with(prefix)))
+    }
+}

@@ -1,0 +1,363 @@
+//! Rebuilds the lock table from the contents of a data directory.
+
+use super::config::JournalConfig;
+use super::file_set::FileSet;
+use super::format::{FormatError, JournalFrame, Reader, decode_frame, decode_term};
+use super::io::{FileContents, FileId};
+use super::writer::Journal;
+use crate::locks::{LockTable, SnapshotCursor, SnapshotLoader};
+use crate::log::Position;
+use crate::time::{Now, Time};
+use std::collections::{BTreeSet, VecDeque};
+
+/// The state with which a node starts.
+pub struct Recovered {
+    /// The journal, ready for the entry after `position`.
+    pub journal: Journal,
+    /// The lock table. Every lease starts again, because the downtime is not reliably known.
+    pub table: LockTable,
+    /// The position of the last recovered entry.
+    pub position: Position,
+    /// The term in the term file, if that exists.
+    pub term: Option<u32>,
+}
+
+/// A file that prevents the node from starting.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{file}: {problem}")]
+pub struct RecoveryError {
+    /// The file.
+    pub file: FileId,
+    /// The reason why it cannot be used.
+    pub problem: FormatError,
+}
+
+fn error_in(file: FileId) -> impl Fn(FormatError) -> RecoveryError {
+    move |problem| RecoveryError { file, problem }
+}
+
+/// Recovers the state in `files`, as described in [`format`](super::format).
+///
+/// # Errors
+///
+/// Fails if a file is corrupt, has another format version or belongs to another node.
+pub fn recover(
+    config: JournalConfig,
+    now: Now,
+    files: &FileContents,
+) -> Result<Recovered, RecoveryError> {
+    let term = files.get(&FileId::Term).map(|bytes| decode_term(bytes));
+    let term = term.transpose().map_err(error_in(FileId::Term))?;
+    let source = RecoveryInput {
+        files,
+        node: config.node.as_deref(),
+        now,
+    };
+    source.check_ownership()?;
+    let (table, position, file_set) = source.replay()?;
+    let journal = Journal::new(config, term.unwrap_or(0), file_set, position);
+    Ok(Recovered {
+        journal,
+        table,
+        position,
+        term,
+    })
+}
+
+/// Returns whether `files` belong to `node`, and contain neither a term nor any log entry.
+pub fn holds_no_state(node: Option<&str>, files: &FileContents) -> bool {
+    // The term file has no journal header.
+    files.values().all(|bytes| {
+        let mut reader = Reader::new(bytes);
+        reader.read_header(node).is_ok_and(|base| base.index == 0)
+            && reader.all(|(_, frame, _)| !matches!(frame, JournalFrame::Entry { .. }))
+    })
+}
+
+/// The input of recovery.
+#[derive(Clone, Copy)]
+struct RecoveryInput<'a> {
+    files: &'a FileContents,
+    node: Option<&'a str>,
+    now: Now,
+}
+
+impl<'a> RecoveryInput<'a> {
+    fn journal_files(self) -> impl Iterator<Item = FileId> {
+        self.files
+            .keys()
+            .copied()
+            .filter(|file| file.number().is_some())
+    }
+
+    /// Returns the numbers of the files of one kind, in ascending order.
+    fn numbers(self, kind: fn(u64) -> FileId) -> impl DoubleEndedIterator<Item = u64> {
+        self.files
+            .range(kind(0)..=kind(u64::MAX))
+            .filter_map(|(file, _)| file.number())
+    }
+
+    fn reader(self, file: FileId) -> Result<Reader<'a>, FormatError> {
+        Ok(Reader::new(
+            self.files.get(&file).ok_or(FormatError::Missing)?,
+        ))
+    }
+
+    fn check_ownership(self) -> Result<(), RecoveryError> {
+        for file in self.journal_files() {
+            match self
+                .reader(file)
+                .and_then(|mut reader| reader.read_header(self.node))
+            {
+                // A crash can tear a header. The replay decides whether that file is needed.
+                Ok(_) | Err(FormatError::InvalidHeader) => {}
+                Err(problem) => return Err(RecoveryError { file, problem }),
+            }
+        }
+        Ok(())
+    }
+
+    /// Estimates when a frame was written. It rounds towards the present, because an earlier time
+    /// would shorten `min_hold` (Minimum hold time 5).
+    fn time_of(self, wall: u32) -> Time {
+        let seconds = match wall {
+            // The wall clock was implausible, so the age is unknown.
+            0 => 0,
+            _ => self.now.wall.saturating_sub(wall).saturating_sub(1),
+        };
+        Time(
+            self.now
+                .time
+                .0
+                .saturating_sub(u64::from(seconds) * 1_000_000),
+        )
+    }
+
+    fn replay(self) -> Result<(LockTable, Position, FileSet), RecoveryError> {
+        let discarded = self.numbers(FileId::Discarded).next_back();
+        let durable = self
+            .numbers(FileId::Snapshot)
+            .next_back()
+            .filter(|n| Some(*n) > discarded);
+        // A crash can leave anything in a temporary snapshot, so errors there are expected.
+        let temporary = (self.numbers(FileId::TempSnapshot).rev())
+            .filter(|number| Some(*number) > durable.max(discarded))
+            .find_map(|n| {
+                Some((
+                    n,
+                    TableReplay::from_snapshot(self, FileId::TempSnapshot, n).ok()?,
+                ))
+            });
+        let (start, mut replay) = match (temporary, durable) {
+            (Some((number, replay)), _) => (Some(number), replay),
+            (None, Some(number)) => (
+                durable,
+                TableReplay::from_snapshot(self, FileId::Snapshot, number)?,
+            ),
+            (None, None) => (discarded, TableReplay::from_empty_table(self)),
+        };
+        for number in self
+            .numbers(FileId::Segment)
+            .filter(|number| Some(*number) > start)
+        {
+            replay.read_segment(FileId::Segment(number))?;
+        }
+
+        // The files before a temporary snapshot are needed again if power loss destroys it.
+        let mut files = FileSet::new(self.journal_files().collect(), replay.used.clone());
+        files.retire(|file| {
+            let number = file.number();
+            number <= discarded
+                || number < durable
+                || (number > start && !replay.used.contains(&file))
+        });
+        let position = replay.position;
+        Ok((replay.finish(), position, files))
+    }
+}
+
+/// A snapshot chunk that waits for the entries that were created before it.
+struct PendingChunk<'a> {
+    file: FileId,
+    offset: usize,
+    index: u64,
+    taken: Time,
+    payload: &'a [u8],
+}
+
+/// A table that is being rebuilt.
+struct TableReplay<'a> {
+    source: RecoveryInput<'a>,
+    loader: SnapshotLoader,
+    chunks: VecDeque<PendingChunk<'a>>,
+    position: Position,
+    used: BTreeSet<FileId>,
+    /// The number of bytes that were ignored after the last usable frame.
+    ignored_bytes: usize,
+}
+
+impl<'a> TableReplay<'a> {
+    fn new(source: RecoveryInput<'a>) -> Self {
+        Self {
+            source,
+            loader: SnapshotLoader::default(),
+            chunks: VecDeque::new(),
+            position: Position::default(),
+            used: BTreeSet::new(),
+            ignored_bytes: 0,
+        }
+    }
+
+    fn from_empty_table(source: RecoveryInput<'a>) -> Self {
+        let mut replay = Self::new(source);
+        let (table, mut cursor) = (LockTable::default(), SnapshotCursor::default());
+        while let Some(chunk) = cursor.next_chunk(&table, source.now.time, usize::MAX) {
+            replay
+                .loader
+                .load_chunk(source.now.time, 0, &chunk)
+                .expect("an empty table is valid");
+        }
+        replay
+    }
+
+    /// Reads a snapshot and the segment with the same number.
+    fn from_snapshot(
+        source: RecoveryInput<'a>,
+        kind: fn(u64) -> FileId,
+        number: u64,
+    ) -> Result<Self, RecoveryError> {
+        let (snapshot, segment) = (kind(number), FileId::Segment(number));
+        let mut replay = Self::new(source);
+        replay.read_snapshot(snapshot).map_err(error_in(snapshot))?;
+        replay.load_chunks()?;
+        replay.read_segment(segment)?;
+        let truncated =
+            |file, reason| error_in(file)(FormatError::Corrupt(source.files[&file].len(), reason));
+        // A snapshot is renamed only after its segment and the entries that it overlaps have been
+        // fsynced, so no crash explains these errors in a renamed one.
+        if !replay.used.contains(&segment) {
+            Err(error_in(segment)(FormatError::InvalidHeader))
+        } else if !replay.chunks.is_empty() {
+            Err(truncated(segment, "fsynced records are missing"))
+        } else if !replay.loader.is_complete() {
+            Err(truncated(snapshot, "incomplete snapshot"))
+        } else {
+            Ok(replay)
+        }
+    }
+
+    fn read_snapshot(&mut self, file: FileId) -> Result<(), FormatError> {
+        let mut reader = self.source.reader(file)?;
+        self.position = reader.read_header(self.source.node)?;
+        let mut last_index = self.position.index;
+        for (offset, frame, payload) in &mut reader {
+            match frame {
+                JournalFrame::Chunk { index, wall } if index >= last_index => {
+                    self.chunks.push_back(PendingChunk {
+                        file,
+                        offset,
+                        index,
+                        taken: self.source.time_of(wall),
+                        payload,
+                    });
+                    last_index = index;
+                }
+                _ => return Err(FormatError::Corrupt(offset, "out of sequence")),
+            }
+        }
+        if !reader.remaining().is_empty() {
+            return Err(FormatError::Corrupt(reader.offset(), "incomplete snapshot"));
+        }
+        self.used.insert(file);
+        Ok(())
+    }
+
+    /// Loads the chunks that were taken at the current position.
+    fn load_chunks(&mut self) -> Result<(), RecoveryError> {
+        while let Some(chunk) = self.chunks.front()
+            && chunk.index == self.position.index
+        {
+            let invalid = FormatError::Corrupt(chunk.offset, "invalid contents");
+            let loaded = (self.loader).load_chunk(chunk.taken, chunk.index, chunk.payload);
+            loaded.map_err(|_| error_in(chunk.file)(invalid))?;
+            self.chunks.pop_front();
+        }
+        Ok(())
+    }
+
+    fn read_segment(&mut self, file: FileId) -> Result<(), RecoveryError> {
+        let mut reader = self.source.reader(file).map_err(error_in(file))?;
+        match reader.read_header(self.source.node) {
+            Ok(base) if base == self.position => {
+                self.used.insert(file);
+                self.ignored_bytes = 0;
+                self.apply_entries(file, &mut reader)?;
+            }
+            // Its snapshot was never completed, or power loss truncated the previous segment.
+            Ok(_) => {}
+            Err(_) if reader.is_torn() => {}
+            Err(error) => return Err(error_in(file)(error)),
+        }
+        // What looks like a torn write is corruption if an unused frame shows that the missing
+        // entries had been fsynced (Durability 5).
+        for (_, frame) in reader.later_frames() {
+            if matches!(frame, JournalFrame::Entry { synced, .. } if synced > self.position.index) {
+                let reason = "fsynced records are missing";
+                return Err(error_in(file)(FormatError::Corrupt(
+                    reader.offset(),
+                    reason,
+                )));
+            }
+        }
+        self.ignored_bytes += reader.remaining().len();
+        Ok(())
+    }
+
+    fn apply_entries(
+        &mut self,
+        file: FileId,
+        reader: &mut Reader<'_>,
+    ) -> Result<(), RecoveryError> {
+        let corrupt = |offset, reason| error_in(file)(FormatError::Corrupt(offset, reason));
+        for (offset, frame, payload) in &mut *reader {
+            match frame {
+                JournalFrame::Entry { position, wall, .. }
+                    if self.position.index.checked_add(1) == Some(position.index) =>
+                {
+                    let applied =
+                        self.loader
+                            .apply(self.source.time_of(wall), position.index, payload);
+                    applied.map_err(|_| corrupt(offset, "invalid contents"))?;
+                    self.position = position;
+                    self.load_chunks()?;
+                }
+                _ => return Err(corrupt(offset, "out of sequence")),
+            }
+        }
+        if !reader.is_torn() {
+            let reason = match decode_frame(reader.remaining()) {
+                Ok(_) => "unknown frame type",
+                Err(_) => "invalid data followed by valid records",
+            };
+            return Err(corrupt(reader.offset(), reason));
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> LockTable {
+        let mut table = self.loader.finish().expect("the snapshot is complete");
+        let Position { term, index, .. } = self.position;
+        if index > 0 {
+            table.restart_all_leases(self.source.now.time);
+            let (held, waiting) = (table.held(), table.waiting());
+            tracing::info!(held, waiting, term, index, "recovered from journal");
+        }
+        if self.ignored_bytes > 0 {
+            tracing::warn!(
+                bytes = self.ignored_bytes,
+                "truncated incomplete journal write"
+            );
+        }
+        table
+    }
+}

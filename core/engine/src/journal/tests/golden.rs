@@ -1,0 +1,201 @@
+//! The stored records and data directories of priority mode.
+
+use super::*;
+use crate::acl::{Credential, User};
+use crate::golden::{self, Samples, Tree};
+use crate::journal::format::{JournalFrame, encode_header, encode_term};
+use crate::locks::SnapshotCursor;
+use crate::record::{
+    self, EndReason, Grant, Owner, QueuedRequest, Record, RequestId, StaleRelease, WaiterId,
+};
+use crate::secret::Secret;
+use fairlock_protocol::{ClientId, Mode, NameRef, Permits, Tag, Value};
+use std::sync::Arc;
+
+const NODE: &str = "127.0.0.1:7421";
+const TERM: u32 = 7;
+const WALL: u32 = 900;
+/// Beside the node's files, the records that describe the table that they contain.
+const EXPECTED: &str = "expected-table";
+
+fn key(text: &str) -> Key {
+    Key::encode(text.as_bytes()).unwrap()
+}
+
+fn token(counter: u64) -> Token {
+    Token::new(u64::from(TERM) << 32 | counter).unwrap()
+}
+
+/// The IDs are derived from the user's name, which is part of the format.
+fn owner() -> Arc<Owner> {
+    let password = Credential::Password(Secret::new("secret"));
+    let user = User::new("billing".to_owned(), vec![password], &[], None);
+    let (client, name) = (user.scope(ClientId([1; 16])), b"worker%201");
+    let (login, name) = ((user.id(), user.name()), NameRef::parse(name).unwrap());
+    Arc::new(Owner::new(Some(client), Some(login), name, "10.0.0.1:2").with_serial(3))
+}
+
+fn grant(name: &str, counter: u64, mode: Mode) -> Record {
+    Record::Granted(Grant {
+        key: key(name),
+        token: token(counter),
+        owner: owner(),
+        tag: Some(Tag::first(counter)),
+        lease: Millis(30_000),
+        remaining: Millis(20_000),
+        age: Millis(10_000),
+        min_hold: Millis(5000),
+        retained: None,
+        mode,
+        value: Value::encode(b"a value").ok(),
+    })
+}
+
+fn waiter(name: &str, id: u64) -> Record {
+    Record::Enqueued(QueuedRequest {
+        key: key(name),
+        id: WaiterId(id),
+        owner: owner(),
+        tag: Some(Tag::first(100 + id)),
+        lease: Millis(40_000),
+        remaining: Some(Millis(9000)),
+        age: Millis(1000),
+        min_hold: Millis(2000),
+        mode: Mode::Exclusive,
+        value: None,
+    })
+}
+
+fn modes() -> [Mode; 3] {
+    let permit = Mode::Permit(Permits::new(2, 5).unwrap());
+    [Mode::Exclusive, Mode::Shared, permit]
+}
+
+/// A valid history with every type of record: those of a snapshot, and those that follow it.
+#[rustfmt::skip]
+fn history() -> [Vec<Record>; 2] {
+    let [exclusive, shared, permit] = modes();
+    let (client, user) = (ClientId([2; 16]), owner().user);
+    let request = |number| RequestId { client, number };
+    let release = StaleRelease::new(key("gone").as_ref(), user, true).sent_by(None);
+    let snapshot = vec![
+        Record::Seeded { seed: 0x5EED },
+        Record::TermStarted { term: TERM },
+        grant("job", 1, exclusive),
+        grant("doc", 2, shared),
+        grant("doc", 3, shared),
+        grant("gpu 0", 4, permit),
+        waiter("job", 1),
+        waiter("job", 2),
+        waiter("job", 3),
+        Record::DedupInserted { request: request(8), user, attempt: 2, age: Millis(300) },
+        Record::DedupInserted { request: request(9), user: None, attempt: 1, age: Millis(400) },
+        Record::TokensReleased { first: token(10), last: token(12) },
+        Record::ReleaseRemembered { token: token(20), release },
+        Record::ReleaseRemembered { token: token(21), release },
+    ];
+    let (job, lease) = (key("job"), Millis(50_000));
+    let changes = vec![
+        Record::LeasesRestarted,
+        Record::Released { key: job.clone(), token: token(1) },
+        Record::WaiterGranted { key: job.clone(), waiter: WaiterId(1), token: token(30) },
+        Record::Renewed { key: job.clone(), token: token(30), lease, remaining: Millis(45_000) },
+        Record::GrantRetried { key: job.clone(), token: token(30), owner: owner(), attempt: 4 },
+        Record::Dequeued { key: job.clone(), waiter: WaiterId(2) },
+        Record::WaiterRetried { key: job.clone(), waiter: WaiterId(3), owner: owner(), attempt: 5, lease },
+        Record::Expired { key: key("doc"), token: token(2) },
+        Record::Retained { key: key("gpu 0"), token: token(4), reason: EndReason::Released },
+        Record::DedupRemoved { request: request(9) },
+        Record::ReleaseForgotten { token: token(21), release },
+        Record::Elapsed { micros: 600 },
+        Record::DisconnectTimers(vec![(job, token(30), Millis(700))]),
+        Record::HandoffStarted,
+    ];
+    [snapshot, changes]
+}
+
+fn encode(records: &[Record]) -> Vec<u8> {
+    let mut payload = Vec::new();
+    (records.iter()).for_each(|record| record.encode(&mut payload));
+    payload
+}
+
+fn position(index: u64) -> Position {
+    Position {
+        term: TERM,
+        node: 1,
+        index,
+    }
+}
+
+fn create_directory() -> Tree {
+    let [records, changes] = history();
+    let mut engine = Engine::new(EngineConfig::default(), 1);
+    engine.apply(START.time, &encode(&records)).unwrap();
+    let mut snapshot = encode_header(Some(NODE), position(40));
+    let mut segment = snapshot.clone();
+    // With the smallest chunks, the shard of every key is part of the file.
+    let (mut cursor, index, wall) = (SnapshotCursor::default(), 40, WALL);
+    while let Some(chunk) = cursor.next_chunk(engine.table(), START.time, 1) {
+        JournalFrame::Chunk { index, wall }.encode(&chunk, &mut snapshot);
+    }
+    let entry = JournalFrame::Entry {
+        position: position(41),
+        wall,
+        synced: 39,
+    };
+    entry.encode(&encode(&changes), &mut segment);
+    let mut tree = Tree::from([
+        (FileId::Term.to_string(), encode_term(TERM + 1)),
+        (format!("journal/{}", FileId::Snapshot(2)), snapshot),
+        (format!("journal/{}", FileId::Segment(2)), segment),
+    ]);
+    tree.insert(EXPECTED.to_owned(), encode(&recover_directory(&tree)));
+    tree
+}
+
+fn recover_directory(tree: &Tree) -> Vec<Record> {
+    let files = tree.iter().filter(|(name, _)| *name != EXPECTED);
+    let files = files.map(|(name, bytes)| match name.strip_prefix("journal/") {
+        Some(name) => (FileId::parse(name).unwrap(), bytes.clone()),
+        None => (FileId::Term, bytes.clone()),
+    });
+    let config = JournalConfig {
+        node: Some(NODE.to_owned()),
+        ..config(Durability::Write)
+    };
+    let recovered = recover(config, START, &files.collect()).unwrap();
+    assert_eq!(recovered.term, Some(TERM + 1));
+    assert_eq!(recovered.position, position(41));
+    assert_eq!((recovered.table.held(), recovered.table.waiting()), (3, 1));
+    recovered.table.check_invariants();
+    recovered.table.to_records(START.time)
+}
+
+#[test]
+fn data_directories_are_recovered() {
+    for tree in golden::directories("priority-data", create_directory) {
+        let expected = record::decode(&tree[EXPECTED]).map(Result::unwrap);
+        assert_eq!(recover_directory(&tree), Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn records_are_unchanged() {
+    let mut samples = Samples::default();
+    samples.add_enum("Record", history().concat());
+    samples.add_enum("Mode", modes());
+    samples.add_enum("EndReason", [EndReason::Released, EndReason::Expired]);
+    let (position, wall, index, synced) = (position(2), WALL, 3, 4);
+    let entry = JournalFrame::Entry {
+        position,
+        wall,
+        synced,
+    };
+    let header = JournalFrame::Header { base: position };
+    samples.add_enum(
+        "Frame",
+        [header, entry, JournalFrame::Chunk { index, wall }],
+    );
+    samples.check("records.txt");
+}

@@ -1,0 +1,183 @@
+//! Runs the journal with a real engine on a simulated disk.
+
+mod corruption;
+mod crash;
+mod golden;
+mod writer;
+
+use super::format::FormatError;
+use super::*;
+use crate::locks::{Engine, EngineConfig, Leases, LockTable, Term};
+use crate::log::{LogEntry, Position};
+use crate::time::{Now, Time};
+use fairlock_protocol::{Key, KeyRef, Millis, Token, Wait};
+use std::collections::BTreeMap;
+
+const LEASE: Millis = Millis(3_600_000);
+const START: Now = Now {
+    time: Time(1 << 40),
+    wall: 1000,
+};
+
+fn config(durability: Durability) -> JournalConfig {
+    JournalConfig {
+        durability,
+        chunk_bytes: 100,
+        ..JournalConfig::default()
+    }
+}
+
+fn grants(table: &LockTable) -> BTreeMap<Token, Key> {
+    table
+        .grants(START.time)
+        .map(|grant| (grant.token, grant.key))
+        .collect()
+}
+
+struct Harness {
+    config: JournalConfig,
+    now: Now,
+    disk: MemoryDisk,
+    journal: Journal,
+    engine: Engine,
+    /// Always increases, because every restart and replacement starts a term.
+    position: Position,
+    history: BTreeMap<Position, BTreeMap<Token, Key>>,
+}
+
+impl Harness {
+    fn new(config: JournalConfig) -> Self {
+        let recovered = recover(config.clone(), START, &FileContents::new()).unwrap();
+        let mut harness = Self {
+            config,
+            now: START,
+            disk: MemoryDisk::default(),
+            journal: recovered.journal,
+            engine: Engine::new(EngineConfig::default(), 1),
+            position: Position::default(),
+            history: BTreeMap::from([Default::default()]),
+        };
+        harness.promote();
+        harness
+    }
+
+    /// Returns an idle node that holds keys `0..keys`, all of them in its snapshot.
+    fn with_keys(durability: Durability, keys: u32) -> Self {
+        let mut harness = Self::new(config(durability));
+        (0..keys).for_each(|key| harness.toggle(key));
+        harness.settle();
+        harness
+    }
+
+    fn promote(&mut self) {
+        self.position.term += 1;
+        let term = Term {
+            number: self.position.term,
+            node: 0,
+            first_counter: 0,
+        };
+        self.engine
+            .promote(self.now.time, term, Leases::Restart, Millis(0))
+            .unwrap();
+        self.seal();
+    }
+
+    fn seal(&mut self) {
+        self.position.index += 1;
+        let entry = LogEntry {
+            position: self.position,
+            payload: self.engine.take_records().unwrap(),
+        };
+        self.history
+            .insert(self.position, grants(self.engine.table()));
+        self.journal.append(self.now, &entry);
+    }
+
+    /// Acquires the key if it is free, and releases it otherwise.
+    fn toggle(&mut self, key: u32) {
+        let (now, key) = (self.now.time, format!("key-{key}"));
+        let key = KeyRef::parse(key.as_bytes()).unwrap();
+        let connection = self.engine.connect("client");
+        if let Some(token) = self.engine.table().inspect(now, key).map(|row| row.token) {
+            self.engine.release(now, connection, key, token);
+        } else {
+            self.engine
+                .acquire(now, connection, key, LEASE, Wait::No, None);
+            self.journal.request_sync(self.position.index + 1);
+        }
+        self.seal();
+    }
+
+    /// Installs a table from an unrelated history, possibly with a lower index.
+    fn replace(&mut self, keys: u32) {
+        let mut other = Self::new(config(Durability::Ephemeral));
+        other.position.term = self.position.term;
+        other.engine.demote();
+        other.promote();
+        (0..keys).for_each(|key| other.toggle(key));
+        (self.engine, self.position) = (other.engine, other.position);
+        self.history
+            .insert(self.position, grants(self.engine.table()));
+        self.journal.replace(self.position);
+    }
+
+    /// Kills and restarts the node, without promoting it. Returns the recovered position.
+    fn restart(&mut self) -> Position {
+        self.disk.kill();
+        let recovered = recover(self.config.clone(), self.now, &self.disk.files()).unwrap();
+        self.engine.install(recovered.table);
+        self.journal = recovered.journal;
+        self.position.index = recovered.position.index;
+        recovered.position
+    }
+
+    fn poll_job(&mut self) -> Option<DiskJob> {
+        self.journal.poll_job(self.now, self.engine.table())
+    }
+
+    fn submit(&mut self, job: DiskJob) {
+        if let Some(completion) = self.disk.submit(job) {
+            self.journal.complete(self.now, completion);
+        }
+    }
+
+    /// Runs until there is no more work, while all other background queues are stalled.
+    fn run(&mut self, queues: &[DiskQueue]) {
+        loop {
+            while let Some(job) = self.poll_job() {
+                self.submit(job);
+            }
+            match queues.iter().find_map(|queue| self.disk.finish(*queue)) {
+                Some(completion) => self.journal.complete(self.now, completion),
+                None => return,
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        self.run(&DiskQueue::BACKGROUND);
+    }
+
+    /// Advances to the journal's timeout, and returns how far away that was.
+    fn expire_timer(&mut self) -> Millis {
+        let before = std::mem::replace(&mut self.now.time, self.journal.poll_timeout().unwrap());
+        self.now.time.since(before)
+    }
+
+    /// Recovers `files`, and checks that the table is the one that existed at that position.
+    fn recover(&self, files: &FileContents) -> Result<Position, RecoveryError> {
+        let recovered = recover(self.config.clone(), self.now, files)?;
+        assert_eq!(grants(&recovered.table), self.history[&recovered.position]);
+        Ok(recovered.position)
+    }
+
+    fn after_kill(&self) -> Position {
+        self.recover(&self.disk.files()).unwrap()
+    }
+
+    fn after_power_loss(&self, seed: u64) -> Position {
+        let mut disk = self.disk.clone();
+        disk.power_loss(seed);
+        self.recover(&disk.files()).unwrap()
+    }
+}

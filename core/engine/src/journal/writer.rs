@@ -1,0 +1,681 @@
+//! Decides which file operations to run, and tracks how much of the log they have made durable.
+//!
+//! Startup, compaction, table replacement and the retry after an error all take the same steps:
+//! create a segment, write a snapshot while appending to that segment, fsync both, rename the
+//! snapshot, and remove the older files. They differ only in whether the older files lead up to the
+//! new segment in the meantime; see [`Base`].
+
+use super::config::{Durability, JournalConfig};
+use super::file_set::FileSet;
+use super::format::{JournalFrame, encode_header};
+use super::io::{DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileId, FileOperation};
+use super::term::TermWriter;
+use crate::locks::{LockTable, SnapshotCursor};
+use crate::log::{LogEntry, Position};
+use crate::time::{Now, Time};
+use fairlock_protocol::Millis;
+use std::collections::BTreeMap;
+
+const RETRY_DELAY: Millis = Millis(5_000);
+/// How long replies wait for one job before the disk is considered to have failed.
+const STALL_TIMEOUT: Millis = Millis(10_000);
+const ERROR_LOG_INTERVAL: Millis = Millis(60_000);
+
+/// Whether the disk has the state to which new entries apply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Base {
+    /// It does not, so new entries cannot be recovered.
+    Missing,
+    /// It is in a complete snapshot that would survive SIGKILL, but not power loss.
+    Written,
+    /// It does, and the next segment fsync makes new entries safe from power loss.
+    Durable,
+}
+
+/// Whether the journal can be relied on. Only a new, durable snapshot ends a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum JournalHealth {
+    /// The node is ephemeral.
+    Disabled,
+    Healthy,
+    /// A job has failed or timed out.
+    Failed,
+    /// A retry has failed too.
+    RetryFailed,
+    /// Even the discard has failed. Replies leave although the outdated files remain.
+    ReadOnly,
+}
+
+/// The work that is postponed after an error.
+#[derive(Clone, Copy)]
+enum RetryDelay {
+    /// The next segment. Cleanup runs at once, to free space.
+    Segment(Time),
+    /// The cleanup that failed, and with it the next segment.
+    Cleanup(Time),
+}
+
+impl RetryDelay {
+    fn end(self) -> Time {
+        let (Self::Segment(end) | Self::Cleanup(end)) = self;
+        end
+    }
+}
+
+/// The segment to which entries are appended.
+struct OpenSegment {
+    bytes: u64,
+    /// The last fsynced entry. It becomes `durable` once the base is.
+    synced: u64,
+    snapshot: SnapshotProgress,
+    snapshot_bytes: u64,
+}
+
+/// The progress of the snapshot that belongs to the open segment.
+enum SnapshotProgress {
+    Idle,
+    Writing {
+        cursor: SnapshotCursor,
+        header: Option<Vec<u8>>,
+    },
+    /// All chunks are written. The entries that they overlap must be fsynced before the rename.
+    NeedsSync,
+    Syncing,
+    NeedsRename,
+}
+
+/// The purpose of a job.
+enum JobPurpose {
+    CreateSegment,
+    Append {
+        last: Position,
+    },
+    Discard,
+    Sync {
+        index: u64,
+    },
+    WriteChunk {
+        last: bool,
+    },
+    RenameSnapshot,
+    Cleanup(Vec<FileId>),
+    /// The job belongs to a segment that was abandoned, so its result is ignored.
+    Abandoned,
+}
+
+struct InFlight {
+    task: JobPurpose,
+    /// Set while replies or shutdown wait for the job.
+    deadline: Option<Time>,
+}
+
+/// The writing side of the journal. Created by [`recover`](super::recover).
+///
+/// Invariants, some of which `assert_invariants` checks:
+///
+/// - `durable` and the segment's `synced` never exceed `flushed`, which never exceeds `last`.
+/// - A segment has consecutive entries. After a failed write or fsync it is abandoned for good, and
+///   only a new snapshot makes the journal usable again.
+/// - The files that recovery needs are retired only once a newer snapshot is durable, or by a
+///   discard.
+/// - If the node keeps granting after a failure, the files are discarded before any reply reveals a
+///   change that they lack. A read-only disk is the exception (Durability 6).
+/// - If it rejects grants instead, the files are kept for as long as any key is held.
+/// - Each queue has at most one job in flight. An entry that is appended during an inline job, as
+///   when a timer promotes the node, waits in the buffer for the next one.
+pub struct Journal {
+    config: JournalConfig,
+    term: TermWriter,
+    files: FileSet,
+    in_flight: BTreeMap<DiskQueue, InFlight>,
+
+    base: Base,
+    segment: Option<OpenSegment>,
+
+    /// The frames of the entries that no job has taken yet, up to `last`.
+    buffer: Vec<u8>,
+    last: Position,
+    /// The last entry that was written, or skipped because no segment was open.
+    flushed: Position,
+    /// The highest index for whose fsync a reply waits.
+    sync_requested: u64,
+    /// The last entry that is known to survive power loss. A failure keeps it, so that the grants
+    /// up to it can still be sent.
+    durable: u64,
+
+    health: JournalHealth,
+    /// Set from a change that the files lack until a new snapshot is durable.
+    outdated: bool,
+    closing: bool,
+    retry: Option<RetryDelay>,
+    errors: u64,
+    next_error_log: Time,
+}
+
+impl Journal {
+    pub(super) fn new(config: JournalConfig, term: u32, files: FileSet, last: Position) -> Self {
+        let (base, health) = match config.durability {
+            Durability::Ephemeral => (Base::Missing, JournalHealth::Disabled),
+            Durability::Write | Durability::Fsync => (Base::Durable, JournalHealth::Healthy),
+        };
+        Self {
+            config,
+            term: TermWriter::new(term),
+            files,
+            in_flight: BTreeMap::new(),
+            base,
+            segment: None,
+            buffer: Vec::new(),
+            last,
+            flushed: last,
+            sync_requested: 0,
+            durable: 0,
+            health,
+            outdated: false,
+            closing: false,
+            retry: None,
+            errors: 0,
+            next_error_log: Time(0),
+        }
+    }
+
+    /// Buffers the next entry, which has been applied to the table.
+    pub fn append(&mut self, now: Now, entry: &LogEntry) {
+        debug_assert_eq!(entry.position.index, self.last.index + 1);
+        self.last = entry.position;
+        // A segment that is being created already names `flushed` as its base.
+        let inline = self.in_flight.get(&DiskQueue::Inline);
+        let creating = inline.is_some_and(|job| matches!(job.task, JobPurpose::CreateSegment));
+        if self.base == Base::Missing && self.segment.is_none() && !creating {
+            // The next snapshot will include it.
+            self.outdated = true;
+            self.flushed = self.last;
+            return;
+        }
+        let frame = JournalFrame::Entry {
+            position: entry.position,
+            wall: now.wall,
+            // Recovery reports corruption unless it reaches this index, and only a durable base
+            // guarantees that it can.
+            synced: if self.base == Base::Durable {
+                self.durable
+            } else {
+                0
+            },
+        };
+        frame.encode(&entry.payload, &mut self.buffer);
+    }
+
+    /// Starts over after the table was replaced by one that ends at `last`.
+    ///
+    /// Until the new snapshot is complete, both indexes are 0 and a restart recovers the old table.
+    pub fn replace(&mut self, last: Position) {
+        self.last = last;
+        self.durable = 0;
+        self.outdated = true;
+        self.abandon_segment();
+    }
+
+    /// Returns the index up to which replies may be sent. These entries survive SIGKILL, unless the
+    /// journal is disabled or has failed.
+    pub fn written_index(&self) -> u64 {
+        let replacing = self.is_healthy() && self.base == Base::Missing;
+        // In both cases, a restart would recover an older state than the replies reveal.
+        if self.must_discard() || replacing {
+            0
+        } else {
+            self.flushed.index
+        }
+    }
+
+    /// Requests that [`synced_index`](Self::synced_index) reach `index`, which may be a future one.
+    pub fn request_sync(&mut self, index: u64) {
+        if self.config.durability == Durability::Fsync {
+            self.sync_requested = self.sync_requested.max(index);
+        }
+    }
+
+    /// Returns the index up to which grants and renewals may be sent.
+    pub fn synced_index(&self) -> u64 {
+        match self.config.durability {
+            Durability::Fsync => self.durable,
+            _ => self.written_index(),
+        }
+    }
+
+    /// Returns whether grants and renewals after the synced index must be rejected.
+    pub fn rejects_grants(&self) -> bool {
+        self.is_failed() && self.config.durability == Durability::Fsync
+    }
+
+    /// Returns the configured durability.
+    pub fn durability(&self) -> Durability {
+        self.config.durability
+    }
+
+    /// Returns whether the journal is enabled and has not failed.
+    pub fn is_healthy(&self) -> bool {
+        self.health == JournalHealth::Healthy
+    }
+
+    /// Returns whether a write failed or timed out, and no retry has succeeded yet.
+    pub fn is_failed(&self) -> bool {
+        !matches!(
+            self.health,
+            JournalHealth::Disabled | JournalHealth::Healthy
+        )
+    }
+
+    /// Returns the number of failed and timed-out jobs, not counting term writes.
+    pub fn errors(&self) -> u64 {
+        self.errors
+    }
+
+    /// Writes and fsyncs the term file, even if it already has this term or a higher one.
+    pub fn persist_term(&mut self, term: u32) {
+        match self.config.durability {
+            Durability::Ephemeral => self.term.report(term, Ok(())),
+            _ => self.term.request(term),
+        }
+    }
+
+    /// Returns the argument and the result of a finished [`persist_term`](Self::persist_term).
+    pub fn poll_term(&mut self) -> Option<(u32, Result<(), String>)> {
+        self.term.poll_result()
+    }
+
+    /// Starts the final fsync of a graceful shutdown.
+    pub fn close(&mut self) {
+        self.closing = true;
+    }
+
+    /// Returns whether the final fsync has completed, failed or timed out.
+    pub fn is_closed(&self) -> bool {
+        let synced = self.base == Base::Durable && self.durable == self.last.index;
+        self.closing && !self.must_discard() && (synced || !self.is_healthy())
+    }
+
+    /// Returns when [`poll_job`](Self::poll_job) must be called again.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let retry = self.retry.map(RetryDelay::end);
+        self.stall_deadline().into_iter().chain(retry).min()
+    }
+
+    /// Runs the timers and returns the next job. `table` must be at the last appended entry.
+    pub fn poll_job(&mut self, now: Now, table: &LockTable) -> Option<DiskJob> {
+        self.run_timers(now.time);
+        self.assert_invariants();
+        if let Some(operations) = self.term.poll_write() {
+            return Some(DiskJob {
+                queue: DiskQueue::Term,
+                operations,
+            });
+        }
+        if self.is_busy(DiskQueue::Inline) {
+            return None;
+        }
+        // Writes come first, so that an fsync covers every entry that a snapshot chunk reflects.
+        self.poll_inline(table)
+            .or_else(|| self.poll_sync())
+            .or_else(|| self.poll_snapshot(now, table))
+    }
+
+    /// Handles the result of a job.
+    pub fn complete(&mut self, now: Now, DiskCompletion { queue, result }: DiskCompletion) {
+        if queue == DiskQueue::Term {
+            self.term.complete(&result);
+        } else if let Some(InFlight { task, .. }) = self.in_flight.remove(&queue) {
+            match result {
+                Ok(()) => self.handle_success(task),
+                Err(error) => self.handle_error(now.time, &task, &error),
+            }
+        }
+    }
+
+    fn assert_invariants(&self) {
+        let synced = self.segment.as_ref().map_or(0, |segment| segment.synced);
+        debug_assert!(self.durable.max(synced) <= self.flushed.index);
+        debug_assert!(self.flushed.index <= self.last.index);
+        debug_assert!(self.buffer.is_empty() || self.flushed.index < self.last.index);
+        // Grants would otherwise be confirmed by the fsync of a segment that recovery cannot reach.
+        debug_assert!(self.is_healthy() || self.base != Base::Durable);
+        debug_assert!(self.segment.is_some() || self.base != Base::Written);
+    }
+
+    fn is_busy(&self, queue: DiskQueue) -> bool {
+        self.in_flight.contains_key(&queue)
+    }
+
+    fn start(
+        &mut self,
+        queue: DiskQueue,
+        task: JobPurpose,
+        operations: Vec<FileOperation>,
+    ) -> Option<DiskJob> {
+        self.in_flight.insert(
+            queue,
+            InFlight {
+                task,
+                deadline: None,
+            },
+        );
+        Some(DiskJob { queue, operations })
+    }
+
+    fn header(&self) -> Vec<u8> {
+        encode_header(self.config.node.as_deref(), self.flushed)
+    }
+
+    fn poll_inline(&mut self, table: &LockTable) -> Option<DiskJob> {
+        if self.must_discard() || self.can_reclaim(table) {
+            let operations = self.files.discard().into_iter().collect();
+            return self.start(DiskQueue::Inline, JobPurpose::Discard, operations);
+        }
+        // The header names `flushed` as the base, so the buffered entries go to the new segment.
+        if self.needs_segment() {
+            let file = FileId::Segment(self.files.number() + 1);
+            let operations = vec![
+                FileOperation::Create(file),
+                FileOperation::Append(file, self.header()),
+            ];
+            return self.start(DiskQueue::Inline, JobPurpose::CreateSegment, operations);
+        }
+        if self.buffer.is_empty() {
+            return None;
+        }
+        self.segment.as_mut()?.bytes += self.buffer.len() as u64;
+        let file = FileId::Segment(self.files.number());
+        let append = FileOperation::Append(file, std::mem::take(&mut self.buffer));
+        self.start(
+            DiskQueue::Inline,
+            JobPurpose::Append { last: self.last },
+            vec![append],
+        )
+    }
+
+    fn needs_segment(&self) -> bool {
+        // A job on the snapshot queue is completed with the current file number, which a new
+        // segment would change.
+        if self.health == JournalHealth::Disabled || self.is_busy(DiskQueue::Snapshot) {
+            return false;
+        }
+        // Removing old files first keeps repeated failures from filling the disk.
+        let ready = self.retry.is_none() && !self.files.has_obsolete() && !self.closing;
+        match &self.segment {
+            // At startup and after a replacement, replies wait for the segment. After a failure
+            // they do not, and a retry would only queue behind a stalled fsync.
+            None => self.is_healthy() || (ready && !self.is_busy(DiskQueue::Sync)),
+            Some(segment) => {
+                // A large table would otherwise be rewritten for a small amount of log.
+                let limit = self.config.compaction_bytes.max(segment.snapshot_bytes);
+                ready && segment.bytes > limit && matches!(segment.snapshot, SnapshotProgress::Idle)
+            }
+        }
+    }
+
+    /// Only this queue fsyncs segments, because the kernel may report a write-back error only once.
+    fn poll_sync(&mut self) -> Option<DiskJob> {
+        if self.is_busy(DiskQueue::Sync) {
+            return None;
+        }
+        let (segment, index) = (self.segment.as_mut()?, self.flushed.index);
+        let requested = self.closing || self.sync_requested > segment.synced;
+        if matches!(segment.snapshot, SnapshotProgress::NeedsSync) {
+            segment.snapshot = SnapshotProgress::Syncing;
+        } else if !requested || index == segment.synced {
+            // A request can name an entry that has not been written yet.
+            return None;
+        }
+        let operations = self.files.sync();
+        self.start(DiskQueue::Sync, JobPurpose::Sync { index }, operations)
+    }
+
+    fn poll_snapshot(&mut self, now: Now, table: &LockTable) -> Option<DiskJob> {
+        // New entries depend on such a snapshot, so it precedes cleanup and continues during a
+        // shutdown. A compaction is not worth waiting for.
+        let replacing = self.is_healthy() && self.base != Base::Durable;
+        if self.is_busy(DiskQueue::Snapshot) || (self.closing && !replacing) {
+            return None;
+        }
+        let cleanup_failed = matches!(self.retry, Some(RetryDelay::Cleanup(_)));
+        if self.files.has_obsolete() && !cleanup_failed && !replacing {
+            let (files, operations) = self.files.cleanup();
+            return self.start(DiskQueue::Snapshot, JobPurpose::Cleanup(files), operations);
+        }
+        let file = FileId::TempSnapshot(self.files.number());
+        let segment = self.segment.as_mut()?;
+        match &mut segment.snapshot {
+            SnapshotProgress::Writing { cursor, header } => {
+                let chunk = cursor.next_chunk(table, now.time, self.config.chunk_bytes)?;
+                let create = header.is_some().then_some(FileOperation::Create(file));
+                let mut data = header.take().unwrap_or_default();
+                JournalFrame::Chunk {
+                    index: self.last.index,
+                    wall: now.wall,
+                }
+                .encode(&chunk, &mut data);
+                segment.snapshot_bytes += data.len() as u64;
+                let task = JobPurpose::WriteChunk {
+                    last: cursor.is_done(),
+                };
+                let operations = create
+                    .into_iter()
+                    .chain([FileOperation::Append(file, data)]);
+                self.start(DiskQueue::Snapshot, task, operations.collect())
+            }
+            SnapshotProgress::NeedsRename => {
+                let operations = vec![
+                    FileOperation::Sync(file),
+                    FileOperation::Rename(file, FileId::Snapshot(self.files.number())),
+                    FileOperation::SyncDirectory(DiskDirectory::Journal),
+                ];
+                self.start(DiskQueue::Snapshot, JobPurpose::RenameSnapshot, operations)
+            }
+            SnapshotProgress::Idle | SnapshotProgress::NeedsSync | SnapshotProgress::Syncing => {
+                None
+            }
+        }
+    }
+
+    /// Abandoning a segment abandons its jobs, so any other job that needs one still has it.
+    fn segment_of_job(&mut self) -> &mut OpenSegment {
+        self.segment.as_mut().expect("the job's segment is open")
+    }
+
+    fn handle_success(&mut self, task: JobPurpose) {
+        match task {
+            JobPurpose::CreateSegment => {
+                // Until the snapshot is durable, recovery reaches the new segment only through the
+                // previous one, whose end may not have been fsynced.
+                let previous = self.segment.take();
+                if previous.is_some() {
+                    self.files.mark_unsynced();
+                }
+                self.files.advance();
+                self.segment = Some(OpenSegment {
+                    bytes: 0,
+                    synced: previous.map_or(0, |previous| previous.synced),
+                    snapshot: SnapshotProgress::Writing {
+                        cursor: SnapshotCursor::default(),
+                        header: Some(self.header()),
+                    },
+                    snapshot_bytes: 0,
+                });
+            }
+            JobPurpose::Append { last } => self.flushed = last,
+            JobPurpose::Discard => {
+                self.files.discarded();
+                if self.rejects_grants() {
+                    tracing::warn!("no lock is held, discarded the journal to free its space");
+                }
+            }
+            JobPurpose::Sync { index } => {
+                let segment = self.segment_of_job();
+                segment.synced = index;
+                if matches!(segment.snapshot, SnapshotProgress::Syncing) {
+                    segment.snapshot = SnapshotProgress::NeedsRename;
+                }
+            }
+            JobPurpose::WriteChunk { last: true } => {
+                self.segment_of_job().snapshot = SnapshotProgress::NeedsSync;
+                // Recovery accepts a complete temporary snapshot, so replies can resume before the
+                // rename.
+                if self.base == Base::Missing {
+                    self.base = Base::Written;
+                }
+            }
+            JobPurpose::RenameSnapshot => {
+                self.segment_of_job().snapshot = SnapshotProgress::Idle;
+                self.base = Base::Durable;
+                self.outdated = false;
+                let number = Some(self.files.number());
+                self.files.retire(|file| file.number() < number);
+                self.next_error_log = Time(0);
+                if self.is_failed() {
+                    self.health = JournalHealth::Healthy;
+                    tracing::info!("journal writes resumed");
+                }
+            }
+            JobPurpose::Cleanup(files) => self.files.removed(&files),
+            JobPurpose::WriteChunk { last: false } | JobPurpose::Abandoned => {}
+        }
+        if self.base == Base::Durable
+            && let Some(segment) = &self.segment
+        {
+            self.durable = segment.synced;
+        }
+    }
+
+    fn handle_error(&mut self, now: Time, task: &JobPurpose, error: &str) {
+        let message = match task {
+            JobPurpose::Abandoned => return,
+            JobPurpose::Discard => {
+                self.health = JournalHealth::ReadOnly;
+                "cannot remove journal files"
+            }
+            JobPurpose::Cleanup(_) => "cannot remove journal files",
+            // A failed compaction loses nothing: the older files and the open segment still have
+            // every entry.
+            JobPurpose::CreateSegment if self.segment.is_some() => "journal compaction failed",
+            JobPurpose::WriteChunk { .. } | JobPurpose::RenameSnapshot
+                if self.base == Base::Durable =>
+            {
+                self.segment_of_job().snapshot = SnapshotProgress::Idle;
+                let number = self.files.number();
+                // The job may have failed before or after the rename.
+                let snapshot = [FileId::TempSnapshot(number), FileId::Snapshot(number)];
+                self.files.retire(|file| snapshot.contains(&file));
+                "journal compaction failed"
+            }
+            _ => self.fail(),
+        };
+        self.retry = Some(match task {
+            JobPurpose::Cleanup(_) => RetryDelay::Cleanup(now.after(RETRY_DELAY)),
+            _ => RetryDelay::Segment(now.after(RETRY_DELAY)),
+        });
+        self.report_error(now, message, error);
+    }
+
+    fn stall_deadline(&self) -> Option<Time> {
+        self.in_flight.values().filter_map(|job| job.deadline).min()
+    }
+
+    fn run_timers(&mut self, now: Time) {
+        self.retry.take_if(|retry| retry.end() <= now);
+        if self
+            .stall_deadline()
+            .is_some_and(|deadline| deadline <= now)
+        {
+            // The retry starts as soon as the stalled job ends.
+            let message = self.fail();
+            self.report_error(now, message, "timed out");
+        }
+        let healthy = self.is_healthy();
+        // Only a job that delays replies or the shutdown can time out (Durability 6). A slow
+        // compaction does no harm.
+        let needs_fsync = self.closing || self.config.durability == Durability::Fsync;
+        for (queue, job) in &mut self.in_flight {
+            let awaited = match (queue, self.base) {
+                (DiskQueue::Snapshot, Base::Missing) => true,
+                (DiskQueue::Snapshot, Base::Written) | (DiskQueue::Sync, _) => needs_fsync,
+                _ => false,
+            };
+            let deadline = job.deadline.unwrap_or(now.after(STALL_TIMEOUT));
+            job.deadline = (healthy && awaited).then_some(deadline);
+        }
+    }
+
+    /// Stops appending, because the segment may lack an entry. Returns the message to log.
+    fn fail(&mut self) -> &'static str {
+        if self.is_healthy() {
+            self.health = JournalHealth::Failed;
+            // A new failure is logged even if a lesser error has just used up the rate limit.
+            self.next_error_log = Time(0);
+        } else {
+            self.health = JournalHealth::RetryFailed;
+        }
+        // An entry is lost if it was not written, or if its segment has no durable base.
+        let bytes = self.segment.as_ref().map(|segment| segment.bytes);
+        let unusable = bytes.filter(|_| self.base != Base::Durable);
+        self.outdated |= self.flushed != self.last || unusable.is_some_and(|bytes| bytes > 0);
+        self.abandon_segment();
+        // Failed retries must not accumulate files. A discard retires all of them anyway.
+        if unusable.is_some() && !self.must_discard() {
+            let number = Some(self.files.number());
+            self.files.retire(|file| file.number() == number);
+        }
+        if self.closing {
+            "journal fsync failed during shutdown"
+        } else if self.rejects_grants() {
+            "journal write failed, rejecting grants and renewals"
+        } else {
+            "journal write failed, a restart would lose all locks"
+        }
+    }
+
+    /// A node that grants without a journal must not recover an outdated one later.
+    ///
+    /// Files that lack nothing are kept, so a start on a full disk loses no lock. So are those of a
+    /// node that rejects grants, because they have every grant that it has acknowledged.
+    fn must_discard(&self) -> bool {
+        self.outdated && !self.rejects_grants() && self.can_discard()
+    }
+
+    /// The old files may be what keeps the retries from succeeding, by filling the disk. A node that
+    /// rejects grants and renewals soon holds no key, and then has no further use for them.
+    fn can_reclaim(&self, table: &LockTable) -> bool {
+        self.health == JournalHealth::RetryFailed
+            && self.rejects_grants()
+            && table.held() == 0
+            && self.can_discard()
+    }
+
+    fn can_discard(&self) -> bool {
+        matches!(
+            self.health,
+            JournalHealth::Failed | JournalHealth::RetryFailed
+        ) && self.segment.is_none()
+            && self.files.discard().is_some()
+    }
+
+    fn abandon_segment(&mut self) {
+        self.base = Base::Missing;
+        self.segment = None;
+        self.buffer.clear();
+        self.flushed = self.last;
+        self.sync_requested = 0;
+        self.files.clear_unsynced();
+        // A job cannot be cancelled, so it occupies its queue until it completes.
+        for job in self.in_flight.values_mut() {
+            job.task = JobPurpose::Abandoned;
+        }
+    }
+
+    fn report_error(&mut self, now: Time, message: &str, error: &str) {
+        self.errors += 1;
+        if now >= self.next_error_log {
+            self.next_error_log = now.after(ERROR_LOG_INTERVAL);
+            tracing::error!(%error, "{message}");
+        }
+    }
+}

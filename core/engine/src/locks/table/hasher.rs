@@ -1,0 +1,42 @@
+//! Seeded hashing, so that clients cannot choose values that collide.
+
+use crate::record::RequestId;
+use fairlock_protocol::{ClusterId, KeyRef};
+use siphasher::sip::SipHasher13;
+use std::hash::{Hash, Hasher};
+
+#[derive(Clone, Copy)]
+pub(in crate::locks) struct SeededHasher(pub(in crate::locks) u64);
+
+impl SeededHasher {
+    /// Hashes a key identically on every platform.
+    pub(super) fn key(self, key: KeyRef<'_>) -> u64 {
+        self.build().hash(&key.bytes())
+    }
+
+    /// Hashes a request ID identically on every platform.
+    pub(super) fn request(self, request: RequestId) -> u64 {
+        let mut hasher = self.build();
+        hasher.write(&request.client.0);
+        hasher.write(&request.number.to_le_bytes());
+        hasher.finish()
+    }
+
+    /// Hashes a value for an index whose layout other nodes do not depend on.
+    pub(super) fn local(self, value: impl Hash) -> u64 {
+        let mut hasher = self.build();
+        value.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Derives the cluster ID of priority mode. The seed already has the right lifetime: the first
+    /// active node chooses it, the log carries it, and a merge keeps the winner's. It must stay
+    /// secret, so the ID is the hash of the empty string, which is not a valid key.
+    pub(in crate::locks) fn cluster_id(self) -> ClusterId {
+        ClusterId(self.build().hash(b""))
+    }
+
+    fn build(self) -> SipHasher13 {
+        SipHasher13::new_with_keys(self.0, !self.0)
+    }
+}

@@ -1,0 +1,252 @@
+//! The holders of one key.
+
+use crate::locks::collections::Slot;
+use crate::locks::stats::HolderCounts;
+use crate::record::RequestId;
+use fairlock_protocol::{Mode, Token};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::mem::discriminant;
+use std::ops::Bound::{Excluded, Unbounded};
+
+/// The attributes under which a holder is indexed.
+#[derive(Clone, Copy)]
+pub(super) struct HolderKey {
+    pub(super) token: Token,
+    pub(super) request: Option<RequestId>,
+    pub(super) mode: Mode,
+}
+
+/// A set of grants, ordered by token. Operations take logarithmic time.
+///
+/// Most keys have one holder, of which only the slot is stored. Methods use their `key_of` argument
+/// to look up its attributes.
+#[derive(Default)]
+pub(crate) enum HolderSet {
+    #[default]
+    None,
+    One(Slot),
+    /// At least two, whose charges towards `max_memory` cover the index.
+    Many(Box<HolderIndex>),
+}
+
+#[derive(Default)]
+pub(crate) struct HolderIndex {
+    by_token: BTreeMap<Token, Slot>,
+    /// After a merge, one request can have several tokens.
+    by_request: BTreeMap<(RequestId, u64), Slot>,
+    usage: ModeUsage,
+}
+
+/// The modes of several holders, summed up so that no decision has to visit them.
+#[derive(Default, PartialEq, Debug)]
+struct ModeUsage {
+    counts: HolderCounts,
+    /// The weight of all holders. Fewer than 2³² weights below 2³² cannot overflow it.
+    weight: u64,
+    /// The weight of the permits that were requested with each limit.
+    weight_by_limit: BTreeMap<u32, u64>,
+}
+
+impl ModeUsage {
+    fn add(&mut self, mode: Mode) {
+        let weight = u64::from(mode.weight());
+        *self.counts.of(mode) += 1;
+        self.weight += weight;
+        if let Mode::Permit(permits) = mode {
+            *self.weight_by_limit.entry(permits.limit()).or_default() += weight;
+        }
+    }
+
+    fn remove(&mut self, mode: Mode) {
+        let weight = u64::from(mode.weight());
+        *self.counts.of(mode) -= 1;
+        self.weight -= weight;
+        if let Mode::Permit(permits) = mode
+            && let Entry::Occupied(mut entry) = self.weight_by_limit.entry(permits.limit())
+        {
+            *entry.get_mut() -= weight;
+            if *entry.get() == 0 {
+                entry.remove();
+            }
+        }
+    }
+
+    /// Returns whether all holders are exclusive, all shared or all permits, like `mode`.
+    fn all_like(&self, mode: Mode) -> bool {
+        let mut counts = self.counts;
+        *counts.of(mode) == self.counts.total()
+    }
+}
+
+impl HolderIndex {
+    fn insert(&mut self, slot: Slot, key: HolderKey) {
+        self.by_token.insert(key.token, slot);
+        if let Some(request) = key.request {
+            self.by_request.insert((request, key.token.get()), slot);
+        }
+        self.usage.add(key.mode);
+    }
+
+    fn remove(&mut self, key: HolderKey) {
+        self.by_token.remove(&key.token);
+        if let Some(request) = key.request {
+            self.by_request.remove(&(request, key.token.get()));
+        }
+        self.usage.remove(key.mode);
+    }
+}
+
+impl HolderSet {
+    pub(crate) fn len(&self) -> u32 {
+        match self {
+            Self::None => 0,
+            Self::One(_) => 1,
+            Self::Many(index) => index.by_token.len() as u32,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::None)
+    }
+
+    pub(super) fn insert(&mut self, slot: Slot, key_of: impl Fn(Slot) -> HolderKey) {
+        match self {
+            Self::None => *self = Self::One(slot),
+            Self::One(first) => {
+                let mut index = Box::<HolderIndex>::default();
+                index.insert(*first, key_of(*first));
+                index.insert(slot, key_of(slot));
+                *self = Self::Many(index);
+            }
+            Self::Many(index) => index.insert(slot, key_of(slot)),
+        }
+    }
+
+    /// Removes a member, whose attributes must not have changed.
+    pub(super) fn remove(&mut self, slot: Slot, key_of: impl Fn(Slot) -> HolderKey) {
+        let Self::Many(index) = self else {
+            debug_assert_eq!(self.single(), Some(slot));
+            *self = Self::None;
+            return;
+        };
+        index.remove(key_of(slot));
+        if let (1, Some(&last)) = (index.by_token.len(), index.by_token.values().next()) {
+            *self = Self::One(last);
+        }
+    }
+
+    pub(super) fn find_token(
+        &self,
+        token: Token,
+        key_of: impl Fn(Slot) -> HolderKey,
+    ) -> Option<Slot> {
+        match self {
+            Self::Many(index) => index.by_token.get(&token).copied(),
+            _ => self.single().filter(|&slot| key_of(slot).token == token),
+        }
+    }
+
+    pub(super) fn find_request(
+        &self,
+        id: RequestId,
+        key_of: impl Fn(Slot) -> HolderKey,
+    ) -> Option<Slot> {
+        match self {
+            Self::Many(index) => {
+                let mut grants = index.by_request.range((id, 0)..=(id, u64::MAX));
+                grants.next().map(|(_, &slot)| slot)
+            }
+            _ => self
+                .single()
+                .filter(|&slot| key_of(slot).request == Some(id)),
+        }
+    }
+
+    /// Returns the sum of the holders' weights.
+    pub(super) fn weight(&self, key_of: impl Fn(Slot) -> HolderKey) -> u64 {
+        match self {
+            Self::None => 0,
+            Self::One(slot) => key_of(*slot).mode.weight().into(),
+            Self::Many(index) => index.usage.weight,
+        }
+    }
+
+    /// Returns whether a request with `mode` can join the holders. Only its own limit matters
+    /// (Shared locks and semaphores 1).
+    pub(super) fn admits(&self, mode: Mode, key_of: impl Fn(Slot) -> HolderKey) -> bool {
+        let alike = match self {
+            Self::None => return true,
+            Self::One(slot) => discriminant(&key_of(*slot).mode) == discriminant(&mode),
+            Self::Many(index) => index.usage.all_like(mode),
+        };
+        alike
+            && match mode {
+                Mode::Permit(permits) => {
+                    self.weight(key_of) + u64::from(permits.weight()) <= permits.limit().into()
+                }
+                _ => mode == Mode::Shared,
+            }
+    }
+
+    /// Returns whether a member with `mode` is beside holders that only a merge can have added
+    /// (Shared locks and semaphores 8).
+    pub(super) fn is_contested(&self, mode: Mode) -> bool {
+        let Self::Many(index) = self else {
+            return false;
+        };
+        let usage = &index.usage;
+        !usage.all_like(mode)
+            || match mode {
+                // The held weight may exceed this permit's limit, if requests with a higher limit
+                // came later. But in any group of permits, the last to be admitted counted the
+                // others, so only a merge makes a group outweigh its highest limit.
+                Mode::Permit(permits) => {
+                    let by_limit = &usage.weight_by_limit;
+                    let highest = by_limit.keys().next_back().expect("a permit is held");
+                    by_limit[&permits.limit()] > permits.limit().into()
+                        || usage.weight > (*highest).into()
+                }
+                _ => mode == Mode::Exclusive && self.len() > 1,
+            }
+    }
+
+    /// Iterates in token order over the holders whose tokens exceed `after`.
+    pub(super) fn iter(
+        &self,
+        after: Option<Token>,
+        key_of: impl Fn(Slot) -> HolderKey,
+    ) -> impl DoubleEndedIterator<Item = Slot> {
+        let indexed = match self {
+            Self::Many(index) => index
+                .by_token
+                .range((after.map_or(Unbounded, Excluded), Unbounded)),
+            _ => Default::default(),
+        };
+        let single = self
+            .single()
+            .filter(|&slot| Some(key_of(slot).token) > after);
+        indexed.map(|(_, &slot)| slot).chain(single)
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(super) fn check_invariants(&self, key_of: impl Fn(Slot) -> HolderKey) {
+        if let Self::Many(index) = self {
+            let mut rebuilt = HolderIndex::default();
+            for &slot in index.by_token.values() {
+                rebuilt.insert(slot, key_of(slot));
+            }
+            assert!(index.by_token.len() > 1);
+            assert_eq!(index.by_token, rebuilt.by_token);
+            assert_eq!(index.by_request, rebuilt.by_request);
+            assert_eq!(index.usage, rebuilt.usage);
+        }
+    }
+
+    fn single(&self) -> Option<Slot> {
+        match *self {
+            Self::One(slot) => Some(slot),
+            _ => None,
+        }
+    }
+}

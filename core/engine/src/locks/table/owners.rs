@@ -1,0 +1,64 @@
+//! Interned owners: the requests of a connection share one copy, also on a replica.
+
+use crate::locks::collections::{HashIndex, Slab, Slot};
+use crate::record::Owner;
+use std::sync::Arc;
+
+struct InternedOwner {
+    owner: Arc<Owner>,
+    hash: u64,
+    references: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Owners {
+    entries: Slab<InternedOwner>,
+    index: HashIndex,
+}
+
+impl Owners {
+    pub(super) fn get(&self, slot: Slot) -> &Arc<Owner> {
+        &self.entries[slot].owner
+    }
+
+    /// Adds a reference to `owner`.
+    pub(super) fn intern(&mut self, owner: Arc<Owner>) -> Slot {
+        // A client cannot choose the serial number, and only connections to different processes
+        // share one. Fibonacci hashing is therefore enough.
+        let hash = u64::from(owner.serial()).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        if let Some(slot) = self.index.find(hash, |slot| *self.get(slot) == owner) {
+            self.entries[slot].references += 1;
+            return slot;
+        }
+        let slot = self.entries.insert(InternedOwner {
+            owner,
+            hash,
+            references: 1,
+        });
+        self.index.insert(hash, slot);
+        slot
+    }
+
+    /// Drops a reference.
+    pub(super) fn release(&mut self, slot: Slot) {
+        self.entries[slot].references -= 1;
+        if self.entries[slot].references == 0 {
+            let InternedOwner { hash, .. } = self.entries.remove(slot);
+            self.index.remove(hash, slot);
+        }
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(super) fn check_invariants(&self, references: impl Iterator<Item = Slot>) {
+        let mut expected = std::collections::BTreeMap::new();
+        for slot in references {
+            *expected.entry(slot).or_insert(0) += 1;
+        }
+        let actual = self
+            .entries
+            .iter()
+            .map(|(slot, entry)| (slot, entry.references));
+        assert!(actual.eq(expected), "wrong owner reference counts");
+        assert_eq!(self.index.len(), self.entries.len());
+    }
+}

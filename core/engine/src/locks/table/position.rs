@@ -1,0 +1,42 @@
+//! The order in which a snapshot captures the table.
+
+use super::lock::RequestState;
+use crate::locks::collections::Slot;
+use crate::record::StaleRelease;
+use fairlock_protocol::{Key, Token};
+use serde::{Deserialize, Serialize};
+
+/// A place in that order. Every node orders positions alike, and a chunk can end at any of them.
+///
+/// A record that changes two positions creates the later one from the earlier one: a waiter becomes
+/// a holder, and a holder leaves a tombstone. A partly loaded table therefore never needs data that
+/// it does not have yet.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum SnapshotPosition {
+    /// The deduplication entries of a shard (`None`), or one of its requests. Within a key, the
+    /// waiters precede the holders.
+    Shard(usize, Option<(Key, RequestState)>),
+    /// The tombstone of a released grant.
+    Released(Token),
+    StaleRelease(Token, StaleRelease),
+    End,
+}
+
+impl SnapshotPosition {
+    /// Also the position of the log's clock, because the other records refer to it.
+    pub(crate) const START: Self = Self::Shard(0, None);
+}
+
+impl Default for SnapshotPosition {
+    fn default() -> Self {
+        Self::START
+    }
+}
+
+/// A place in the records of a merge. It is valid until the table changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum MergePosition {
+    Slot(Slot),
+    /// Overlapping runs of released tokens can share a position.
+    Tombstone(SnapshotPosition),
+}

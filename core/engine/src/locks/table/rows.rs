@@ -1,0 +1,69 @@
+//! The results of lock table queries.
+
+use crate::locks::collections::Slot;
+use crate::record::{Owner, WaiterId};
+use fairlock_protocol::{GrantState, KeyRef, Millis, Mode, Token, ValueRef};
+
+/// A node-local handle to a grant. It is safe to use after the grant has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GrantId {
+    /// The fencing token.
+    pub token: Token,
+    pub(in crate::locks) slot: Slot,
+}
+
+/// A held key and one of its holders.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LockRow<'a> {
+    /// The key.
+    pub key: KeyRef<'a>,
+    /// The fencing token.
+    pub token: Token,
+    /// The time until the lease expires, or until a retained grant is removed.
+    pub remaining: Millis,
+    /// The time since the grant.
+    pub held_for: Millis,
+    /// Whether the grant is still valid.
+    pub state: GrantState,
+    /// The length of the queue.
+    pub waiters: u64,
+    /// The holder.
+    pub owner: &'a Owner,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key.
+    pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
+    /// The value that the holder published.
+    pub value: Option<ValueRef<'a>>,
+}
+
+impl LockRow<'_> {
+    /// Returns whether the grant looks like the result of a campaign (Elections 1).
+    pub(crate) fn is_leader(&self) -> bool {
+        self.mode == Mode::Exclusive && self.value.is_some()
+    }
+}
+
+/// A waiting request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WaiterRow<'a> {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// The time since the request joined the queue.
+    pub waited: Millis,
+    /// The sender of the request.
+    pub owner: &'a Owner,
+    /// The requested mode.
+    pub mode: Mode,
+    /// Resumes the listing after this row.
+    pub cursor: QueueCursor,
+}
+
+/// A position in the listing of a queue. It stays valid when waiters leave.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueCursor {
+    pub(super) waiter: WaiterId,
+    pub(super) position: u64,
+}

@@ -1,0 +1,198 @@
+//! The releases that a merge must not undo (Clustering 14).
+//!
+//! Merging is a union. The runs have two generations: when the newer one is full, it replaces the
+//! older one. That depends only on the records, so all replicas agree. A run spans the grants of
+//! many users, whereas a stale release has a sender, so the engine evicts those one by one.
+
+use super::position::SnapshotPosition;
+use crate::locks::memory::EvictionOrder;
+use crate::record::{Owner, Record, StaleRelease};
+use fairlock_protocol::{KeyRef, Millis, Token};
+use std::collections::BTreeMap;
+use std::mem::take;
+
+/// The number of runs in a full generation.
+const GENERATION: usize = 100_000;
+
+/// The effect of a tombstone on its grant.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tombstone {
+    force: bool,
+}
+
+impl Tombstone {
+    /// Returns whether a grant with this much `min_hold` left is removed rather than retained.
+    pub(crate) fn frees_key(self, min_hold: Millis) -> bool {
+        self.force || min_hold == Millis(0)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Tombstones {
+    /// The first and last token of each run of released grants. Tokens are consecutive, so only a
+    /// new term or a grant that is held or has expired ends a run.
+    released: [BTreeMap<Token, Token>; 2],
+    /// Each with a sequence number for its age. A snapshot renumbers them in token order.
+    stale: BTreeMap<(Token, StaleRelease), u64>,
+    eviction: EvictionOrder<(u64, Token, StaleRelease)>,
+    sequence: u64,
+}
+
+impl Tombstones {
+    pub(super) fn insert_run(&mut self, first: Token, mut last: Token) {
+        let [older, newer] = &mut self.released;
+        loop {
+            // Visits the runs that overlap or adjoin the new one, from right to left.
+            let after = Token::new(last.get() + 1).unwrap_or(last);
+            match newer.range_mut(..=after).next_back() {
+                Some((&start, &mut end)) if start > first => {
+                    last = last.max(end);
+                    newer.remove(&start);
+                }
+                Some((_, end)) if end.get() + 1 >= first.get() => {
+                    *end = last.max(*end);
+                    return;
+                }
+                _ => break,
+            }
+        }
+        newer.insert(first, last);
+        if newer.len() == GENERATION {
+            *older = take(newer);
+        }
+    }
+
+    pub(super) fn insert_stale(&mut self, token: Token, release: StaleRelease) {
+        self.remove_stale(token, release);
+        self.sequence += 1;
+        self.stale.insert((token, release), self.sequence);
+        self.eviction
+            .insert(release.sender, (self.sequence, token, release));
+    }
+
+    /// Returns whether the tombstone existed.
+    pub(super) fn remove_stale(&mut self, token: Token, release: StaleRelease) -> bool {
+        let Some(sequence) = self.stale.remove(&(token, release)) else {
+            return false;
+        };
+        self.eviction
+            .remove(release.sender, &(sequence, token, release));
+        true
+    }
+
+    pub(super) fn stale_len(&self) -> usize {
+        self.stale.len()
+    }
+
+    /// Returns the stale release to evict, if there are more than `capacity`.
+    pub(crate) fn excess_stale(&self, capacity: usize) -> Option<(Token, StaleRelease)> {
+        let &(_, token, release) = self.eviction.next()?;
+        (self.stale.len() > capacity).then_some((token, release))
+    }
+
+    pub(crate) fn has_run(&self, first: Token, last: Token) -> bool {
+        self.released
+            .iter()
+            .filter_map(|runs| runs.range(..=first).next_back())
+            .any(|(_, &end)| end >= last)
+    }
+
+    pub(crate) fn has_stale(&self, token: Token, release: StaleRelease) -> bool {
+        self.stale.contains_key(&(token, release))
+    }
+
+    /// Returns the strongest release of a grant by a client that was permitted to release it.
+    pub(crate) fn find(&self, key: KeyRef<'_>, token: Token, owner: &Owner) -> Option<Tombstone> {
+        // A token joins a run only when its grant leaves the table, so no `min_hold` remains.
+        if self.has_run(token, token) {
+            return Some(Tombstone { force: true });
+        }
+        let releases_from = |lowest| {
+            let entries = self.stale.range((token, lowest)..).map(|(entry, _)| entry);
+            entries.take_while(move |entry| entry.0 == token)
+        };
+        // Most tokens have no stale release, and need no digest.
+        releases_from(StaleRelease::default()).next()?;
+        // A client can release one token under any number of other keys, so skip those.
+        let lowest = StaleRelease::new(key, None, false);
+        releases_from(lowest)
+            .take_while(|(_, release)| release.has_same_key(&lowest))
+            .filter(|(_, release)| release.applies_to(owner))
+            .map(|&(_, StaleRelease { force, .. })| Tombstone { force })
+            .max()
+    }
+
+    /// Returns the records that rebuild the tombstones from `start` on, in the order of their
+    /// positions.
+    pub(super) fn records_from(&self, start: &SnapshotPosition) -> impl Iterator<Item = Record> {
+        let lowest = Token::new(1).expect("tokens start at 1");
+        let (runs, stale) = match *start {
+            SnapshotPosition::Released(token) => (Some(token), None),
+            SnapshotPosition::StaleRelease(token, release) => (None, Some((token, release))),
+            _ => (Some(lowest), None),
+        };
+        let runs = runs.into_iter().flat_map(|token| self.runs_from(token));
+        let stale = stale.unwrap_or((lowest, StaleRelease::default()));
+        let stale = self.stale.range(stale..).map(|(entry, _)| entry);
+        runs.map(|(first, last)| Record::TokensReleased { first, last })
+            .chain(stale.map(|&(token, release)| Record::ReleaseRemembered { token, release }))
+    }
+
+    /// Returns the runs of both generations in token order, without the tokens below `start`.
+    fn runs_from(&self, start: Token) -> impl Iterator<Item = (Token, Token)> {
+        let [mut older, mut newer] = self.released.each_ref().map(|runs| {
+            let partial = runs
+                .range(..start)
+                .next_back()
+                .filter(|(_, last)| **last >= start);
+            let runs = partial.into_iter().chain(runs.range(start..));
+            runs.map(move |(&first, &last)| (first.max(start), last))
+                .peekable()
+        });
+        std::iter::from_fn(move || {
+            let next = newer.peek().copied();
+            let earlier = older.next_if(|&run| next.is_none_or(|next| run <= next));
+            earlier.or_else(|| newer.next())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(number: usize) -> Token {
+        Token::new(number as u64).unwrap()
+    }
+
+    #[test]
+    fn runs_coalesce() {
+        for seed in 0..100 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut set, mut model) = (Tombstones::default(), [false; 64]);
+            for _ in 0..20 {
+                let first = rng.usize(1..58);
+                let last = first + rng.usize(..5);
+                set.insert_run(token(first), token(last));
+                model[first..=last].fill(true);
+                assert!((1..64).all(|n| set.has_run(token(n), token(n)) == model[n]));
+                let starts = model.windows(2).filter(|pair| pair == &[false, true]);
+                assert_eq!(
+                    set.records_from(&SnapshotPosition::START).count(),
+                    starts.count()
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn evicts_by_age() {
+        let mut set = Tombstones::default();
+        for n in (1..=2 * GENERATION).rev() {
+            set.insert_run(token(2 * n), token(2 * n));
+        }
+        for (n, kept) in [(1, true), (GENERATION, true), (GENERATION + 1, false)] {
+            assert_eq!(set.has_run(token(2 * n), token(2 * n)), kept);
+        }
+    }
+}

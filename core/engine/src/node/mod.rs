@@ -1,0 +1,629 @@
+//! The node, which connects the sessions, the store and the commit gate to a driver.
+
+mod deadlock_log;
+mod expiry_delay;
+mod peers;
+#[cfg(test)]
+mod tests;
+
+use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
+use crate::cluster::{ClusterInput, ClusterOutput, LinkId};
+use crate::commit::CommitGate;
+use crate::config::Config;
+use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
+use crate::io::{Input, MAX_READ, Output, SocketId};
+use crate::journal::{DiskQueue, Recovered};
+use crate::locks::{ConnectionId, Deadlock, Engine};
+use crate::log_rate_limited;
+use crate::metrics::{Counters, Limit};
+use crate::raft;
+use crate::record::Owner;
+use crate::replication::{PeerOwner, Replication};
+use crate::reply::JOURNAL_FAILING;
+use crate::secret::Secret;
+use crate::session::members::{self, PendingChange};
+use crate::session::{DeferredQueue, SessionContext, Sessions, Sweeper};
+use crate::store::Store;
+use crate::time::{Now, Time};
+use crate::view::{DeadlockView, NodeStatus};
+use blake2::{Blake2s256, Digest};
+use deadlock_log::log_deadlock;
+use expiry_delay::ExpiryDelay;
+use fairlock_protocol::{Millis, Role};
+use peers::PeerSockets;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+const EXPIRATIONS_PER_STEP: usize = 512;
+
+/// The variants are compared, so their order matters.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lifecycle {
+    Running,
+    /// Shutting down, and the last client has left.
+    Drained,
+    ClosingJournal,
+    Stopped,
+    Failed,
+}
+
+/// A fairlock server without I/O.
+///
+/// A driver repeats one step: it passes all ready events to [`handle`](Self::handle), executes
+/// everything that [`poll_output`](Self::poll_output) returns, and waits for the next event or for
+/// [`poll_timeout`](Self::poll_timeout). The changes of one step share a log entry and a journal
+/// write, which is group commit.
+pub struct Node {
+    config: Config,
+    store: Store,
+    gate: CommitGate,
+    acl: Acl,
+    /// For the peer handshakes of accepted sockets.
+    nonces: NonceSource,
+    sessions: Sessions,
+    deferred: DeferredQueue,
+    pending_change: Option<PendingChange>,
+    sweeper: Sweeper,
+    client_sockets: BTreeMap<ConnectionId, SocketId>,
+    peer_sockets: PeerSockets,
+    last_socket: SocketId,
+    expiry_delay: ExpiryDelay,
+    counters: Counters,
+    incidents: Incidents,
+    timeout_streaks: TimeoutStreaks,
+    /// The role as of the latest incident.
+    recorded_role: Role,
+    recorded_split_brain: bool,
+    outputs: VecDeque<Output>,
+    needs_flush: bool,
+    /// The last output was an inline disk job.
+    writing: bool,
+    lifecycle: Lifecycle,
+}
+
+impl Node {
+    /// Creates a node from its recovered state. `entropy` must be random, and new for each start.
+    pub fn new(mut config: Config, now: Now, recovered: Recovered, entropy: [u8; 32]) -> Self {
+        let derive = |purpose: &str| -> [u8; 32] {
+            let hasher = Blake2s256::new_with_prefix(entropy);
+            hasher.chain_update(purpose).finalize().into()
+        };
+        let number = |bytes: [u8; 32]| u64::from_le_bytes(std::array::from_fn(|i| bytes[i]));
+        let hash_seed = number(derive("hash seed"));
+        let incarnation = number(derive("incarnation")).max(1);
+        let dial_nonces = NonceSource::new(derive("dialer nonces"));
+        Self {
+            store: Store::new(&config, now, recovered, hash_seed, incarnation, dial_nonces),
+            gate: CommitGate::new(
+                config.cluster.sync_standbys,
+                config.cluster.timing.failure_timeout,
+            ),
+            acl: Acl::new(
+                std::mem::take(&mut config.secrets),
+                config.users.take(),
+                derive("acl"),
+            ),
+            nonces: NonceSource::new(derive("listener nonces")),
+            config,
+            sessions: Sessions::default(),
+            deferred: DeferredQueue::default(),
+            pending_change: None,
+            sweeper: Sweeper::default(),
+            client_sockets: BTreeMap::new(),
+            peer_sockets: PeerSockets::default(),
+            last_socket: SocketId::default(),
+            expiry_delay: ExpiryDelay::default(),
+            counters: Counters::default(),
+            incidents: Incidents::new(number(derive("incidents"))),
+            timeout_streaks: TimeoutStreaks::default(),
+            recorded_role: Role::Starting,
+            recorded_split_brain: false,
+            outputs: VecDeque::new(),
+            needs_flush: true,
+            writing: false,
+            lifecycle: Lifecycle::Running,
+        }
+    }
+
+    /// Registers an accepted socket, before its TLS handshake. [`Input::Connected`] or
+    /// [`Input::Closed`] must follow. Returns `None` if the driver must drop the socket.
+    pub fn accept(&mut self, now: Now, remote: SocketAddr, local: SocketAddr) -> Option<SocketId> {
+        if !self.is_running() {
+            return None;
+        }
+        self.needs_flush = true;
+        let socket = self.allocate_socket();
+        let (mut cx, sessions, _) = self.split(now);
+        sessions.accept(&mut cx, socket, remote, local);
+        Some(socket)
+    }
+
+    /// Returns how many bytes to read from `socket`. After 0, wait for [`Output::ResumeReading`].
+    pub fn read_capacity(&mut self, socket: SocketId) -> usize {
+        self.sessions.read_capacity(socket).unwrap_or(MAX_READ)
+    }
+
+    /// Processes an event.
+    pub fn handle(&mut self, now: Now, input: Input<'_>) {
+        self.needs_flush = true;
+        if self.is_running() {
+            // After a pause, the cluster must stop this node from serving before anything else.
+            self.store.with_cluster(now, Replication::tick);
+            self.poll_cluster(now);
+        }
+        // The final fsync must cover every change, so only the journal makes progress from here on.
+        if !self.is_running() && !matches!(input, Input::Disk(_)) {
+            return;
+        }
+        if let Some(socket) = input.socket()
+            && let Some(link) = self.peer_sockets.link(socket)
+        {
+            self.handle_peer(now, socket, link, input);
+        } else {
+            self.dispatch(now, input);
+        }
+        self.poll_cluster(now);
+    }
+
+    fn dispatch(&mut self, now: Now, input: Input<'_>) {
+        let (mut cx, sessions, sweeper) = self.split(now);
+        let cx = &mut cx;
+        match input {
+            Input::Connected(socket) => sessions.connected(cx, socket),
+            Input::Received { socket, data } => self.receive(now, socket, data),
+            Input::Sent { socket, len } => sessions.sent(cx, socket, len),
+            Input::WriteBlocked(socket) => sessions.write_blocked(socket),
+            Input::Eof(socket) => sessions.end_of_input(cx, socket),
+            Input::Closed(socket) | Input::DialFailed { socket, .. } => sessions.closed(cx, socket),
+            Input::Reset(socket) => sessions.reset(cx, socket),
+            Input::Disk(completion) => cx.store.journal.complete(now, completion),
+            Input::Raft(event) => self.handle_raft(now, event),
+            Input::PasswordChecked { id, matched } => sessions.password_checked(cx, id, matched),
+            Input::UsersReloaded(users) => {
+                cx.acl.set_users(users);
+                sweeper.credentials_reloaded(cx, sessions);
+            }
+            Input::SecretsReloaded(secrets) => {
+                cx.acl.set_secrets(secrets);
+                sweeper.credentials_reloaded(cx, sessions);
+            }
+            Input::ClusterSecretsReloaded(secrets) => self.set_cluster_secrets(now, secrets),
+            Input::Timeout => self.handle_timeout(now),
+            Input::Shutdown => {
+                // A cluster node keeps listening, because the handoff may need a new peer link.
+                if !cx.store.cluster.has_peers() {
+                    cx.outputs.push_back(Output::StopListening);
+                }
+                cx.store.notify_cluster(now, ClusterInput::Shutdown);
+            }
+        }
+    }
+
+    /// Removing a secret closes all peer connections. Genuine peers reconnect at once, and a
+    /// disconnect alone causes no failover.
+    fn set_cluster_secrets(&mut self, now: Now, secrets: Vec<Secret>) {
+        let mut previous = self.config.cluster_secrets.iter();
+        let revoke = previous.any(|secret| !secrets.contains(secret));
+        let secret = secrets.first().cloned();
+        self.outputs
+            .push_back(Output::RaftSecret { secret, revoke });
+        self.config.cluster_secrets = secrets;
+        if revoke {
+            for link in self.peer_sockets.links() {
+                self.close_link(link);
+                self.store.notify_cluster(now, ClusterInput::Closed(link));
+            }
+        }
+    }
+
+    fn receive(&mut self, now: Now, socket: SocketId, data: &[u8]) {
+        self.expire_locks(now);
+        let (mut cx, sessions, _) = self.split(now);
+        match sessions.receive(&mut cx, socket, data) {
+            Some((PeerOwner::Link(link), rest)) => {
+                self.peer_sockets.insert(socket, link);
+                if !rest.is_empty() {
+                    self.store
+                        .notify_cluster(now, ClusterInput::Received(link, &rest));
+                }
+            }
+            Some((PeerOwner::Raft, _)) => self.outputs.push_back(Output::RaftPeer(socket)),
+            None => {}
+        }
+    }
+
+    fn handle_raft(&mut self, now: Now, event: raft::RaftEvent) {
+        let result = self
+            .store
+            .with_cluster(now, |cluster, cx| cluster.handle_event(cx, event));
+        if let Err(error) = result {
+            self.lifecycle = Lifecycle::Failed;
+            self.outputs.push_back(Output::Fatal(error));
+        }
+    }
+
+    fn handle_peer(&mut self, now: Now, socket: SocketId, link: LinkId, input: Input<'_>) {
+        let input = match input {
+            Input::Connected(_) => {
+                ClusterInput::Connected(link, self.config.cluster_secrets.first().cloned())
+            }
+            Input::Received { data, .. } => ClusterInput::Received(link, data),
+            Input::Sent { len, .. } => ClusterInput::Sent(link, len),
+            Input::DialFailed { error, .. } => {
+                self.peer_sockets.remove(socket);
+                ClusterInput::DialFailed(link, error)
+            }
+            Input::Eof(_) => {
+                // The driver keeps a half-closed socket open, which is of use only to a client.
+                self.close_link(link);
+                ClusterInput::Closed(link)
+            }
+            Input::Closed(_) | Input::Reset(_) => {
+                self.peer_sockets.remove(socket);
+                ClusterInput::Closed(link)
+            }
+            _ => return,
+        };
+        self.store.notify_cluster(now, input);
+    }
+
+    fn handle_timeout(&mut self, now: Now) {
+        self.incidents.handle_timeout(now.time);
+        self.gate.handle_timeout();
+        self.expire_locks(now);
+        let log = |deadlock: Deadlock<'_>| log_deadlock(now.time, deadlock);
+        self.store.engine.search_deadlocks(now.time, log);
+        let catching_up = self.expiry_delay.is_catching_up();
+        let (mut cx, sessions, sweeper) = self.split(now);
+        sweeper.step(&mut cx, sessions);
+        sessions.run(&mut cx);
+        if catching_up {
+            // Resuming a deferred request is progress too, because it may be a renewal.
+            let executed = self.counters.lines - self.deferred.len() as u64;
+            self.expiry_delay
+                .end_round(now.time, self.counters.reads + executed);
+            // Expire at once, in case the next round is slow enough to count as another pause.
+            self.expire_locks(now);
+        } else {
+            // Only now, because a client whose input is still unread would seem idle.
+            sessions.expire_timers(&mut cx);
+        }
+    }
+
+    /// Expires leases and waits. Runs before requests, so that they see the current state.
+    fn expire_locks(&mut self, now: Now) {
+        if let Some(deadline) = self.next_expiry()
+            && self.expiry_delay.allows_expiry(now.time, deadline)
+            && deadline <= now.time
+        {
+            self.store
+                .engine
+                .handle_timeout(now.time, EXPIRATIONS_PER_STEP);
+            self.split(now).0.reply_to_waiters();
+        }
+    }
+
+    fn next_expiry(&self) -> Option<Time> {
+        let deadline = self.store.engine.poll_timeout();
+        deadline.filter(|_| !self.store.is_batch_full())
+    }
+
+    /// Returns the next action for the driver. The driver may call [`handle`](Self::handle) with
+    /// the result before it polls again.
+    pub fn poll_output(&mut self, now: Now) -> Option<Output> {
+        // An entry can take several jobs, all of which must precede the queued sends.
+        if self.writing {
+            self.needs_flush = self.flush(now);
+        }
+        while self.outputs.is_empty() && self.needs_flush && self.lifecycle < Lifecycle::Stopped {
+            self.needs_flush = self.flush(now);
+        }
+        let output = self.outputs.pop_front();
+        self.writing = matches!(&output, Some(Output::Disk(job)) if job.queue == DiskQueue::Inline);
+        output
+    }
+
+    /// Seals and writes the log entry, then sends replies. Returns whether it must run again.
+    fn flush(&mut self, now: Now) -> bool {
+        if self.is_running() {
+            // The process may have been paused since the last input.
+            self.store.with_cluster(now, Replication::tick);
+            let failed = self.store.journal.rejects_grants();
+            let awaited = self.gate.awaited_index();
+            self.store
+                .with_cluster(now, |cluster, cx| cluster.flush(cx, awaited, failed));
+            self.poll_cluster(now);
+        }
+        while let Some(job) = self.store.journal.poll_job(now, self.store.engine.table()) {
+            if job.queue == DiskQueue::Inline {
+                // Write an entry before sending it, or its acknowledgement, to a peer.
+                self.outputs.push_front(Output::Disk(job));
+                return true;
+            }
+            // A snapshot chunk must reflect exactly the entries that the journal has.
+            debug_assert!(job.queue != DiskQueue::Snapshot || !self.store.engine.has_records());
+            self.outputs.push_back(Output::Disk(job));
+        }
+        if let Some((term, result)) = self.store.journal.poll_term() {
+            // A new term creates an entry, which must be written before anything is sent.
+            self.term_written(now, term, result);
+            return true;
+        }
+        if !self.is_running() {
+            if self.store.journal.is_closed() {
+                tracing::info!("stopped");
+                self.lifecycle = Lifecycle::Stopped;
+                self.outputs.push_back(Output::Stopped);
+            }
+            return false;
+        }
+        let (mut cx, sessions, _) = self.split(now);
+        sessions.flush(&mut cx);
+        if self.lifecycle == Lifecycle::Running
+            && self.store.state().is_leaving()
+            && self.sessions.connection_count() == 0
+        {
+            self.lifecycle = Lifecycle::Drained;
+            self.store.notify_cluster(now, ClusterInput::Drained);
+            return true;
+        }
+        // Flushing the sessions can itself create records and replies, as when a delayed grant
+        // restarts its lease or a slow consumer is closed.
+        self.store.cluster.needs_flush(&self.store.engine) || self.gate.staged_bytes() > 0
+    }
+
+    fn poll_cluster(&mut self, now: Now) {
+        while let Some(request) = self.store.cluster.poll_request() {
+            self.outputs.push_back(Output::Raft(request));
+        }
+        while let Some(output) = self.store.cluster.poll_output() {
+            match output {
+                ClusterOutput::Dial { link, address } => {
+                    let socket = self.allocate_socket();
+                    self.peer_sockets.insert(socket, link);
+                    self.outputs.push_back(Output::Dial { socket, address });
+                }
+                ClusterOutput::Send { link, data } => {
+                    if let Some(socket) = self.peer_sockets.socket(link) {
+                        self.outputs.push_back(Output::Send { socket, data });
+                    }
+                }
+                ClusterOutput::Close(link) => self.close_link(link),
+                ClusterOutput::WriteTerm(term) => self.store.journal.persist_term(term),
+                ClusterOutput::Append(entry) => self.store.journal.append(now, &entry),
+                ClusterOutput::SnapshotInstalled(position) => self.store.journal.replace(position),
+                ClusterOutput::ServingChanged => self.sweeper.serving_changed(&self.store),
+                ClusterOutput::MembershipChanged(result) => {
+                    members::changed(&mut self.split(now).0, result)
+                }
+                ClusterOutput::HandoffEnded(result) => {
+                    members::handoff_ended(&mut self.split(now).0, result)
+                }
+                ClusterOutput::Exit => {
+                    self.lifecycle = Lifecycle::ClosingJournal;
+                    // No later flush seals the pending records for the final fsync.
+                    self.store.with_cluster(now, Replication::seal);
+                    self.poll_cluster(now);
+                    self.store.journal.close();
+                    self.outputs.push_back(Output::StopListening);
+                }
+            }
+        }
+        self.record_split_brain(now.time);
+        self.record_role(now.time);
+        let (mut cx, sessions, _) = self.split(now);
+        cx.reply_to_waiters();
+        members::redirect_handoff(&mut cx, sessions);
+        while let Some(garbage) = self.store.engine.poll_garbage() {
+            self.outputs.push_back(Output::Free(garbage));
+        }
+    }
+
+    fn record_split_brain(&mut self, now: Time) {
+        let detected = self.store.cluster.is_split_brain();
+        if !std::mem::replace(&mut self.recorded_split_brain, detected) && detected {
+            self.incidents
+                .record(Incident::new(now, IncidentKind::SplitBrain));
+        }
+    }
+
+    fn record_role(&mut self, now: Time) {
+        let to = self.role();
+        let from = std::mem::replace(&mut self.recorded_role, to);
+        if from == to {
+            return;
+        }
+        let cause = self.store.cluster.role_reason();
+        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        self.incidents.record(Incident {
+            reason: Some(format!("{from} to {to}{cause}").into()),
+            ..Incident::new(now, IncidentKind::RoleChanged)
+        });
+    }
+
+    fn term_written(&mut self, now: Now, term: u32, result: Result<(), String>) {
+        let input = match result {
+            _ if !self.is_running() => return,
+            Ok(()) => ClusterInput::TermWritten(term),
+            // No other node can serve instead, so waiting would only hide the problem.
+            Err(error) if self.role() == Role::Starting && !self.store.cluster.has_peers() => {
+                let error = format!("cannot persist term: {error}");
+                self.lifecycle = Lifecycle::Failed;
+                return self.outputs.push_back(Output::Fatal(error));
+            }
+            Err(error) => {
+                log_rate_limited!(now.time, error, term, %error, "cannot persist term");
+                ClusterInput::TermFailed(term)
+            }
+        };
+        self.store.notify_cluster(now, input);
+    }
+
+    /// Returns when the node needs [`Input::Timeout`]. Valid once the outputs are drained. A time
+    /// in the past means that the node has yielded with work left.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let journal = self.store.journal.poll_timeout();
+        if !self.is_running() {
+            return journal.filter(|_| self.lifecycle == Lifecycle::ClosingJournal);
+        }
+        let timeouts = [
+            journal,
+            self.next_expiry(),
+            self.incidents.poll_timeout(),
+            self.store.engine.next_deadlock_search(),
+            self.store.cluster.poll_timeout(),
+            self.gate.poll_timeout(&self.store),
+            self.sessions.poll_timeout(&self.store),
+            self.sweeper.poll_timeout(&self.store, &self.deferred),
+            self.expiry_delay
+                .is_catching_up()
+                .then_some(Time::IMMEDIATELY),
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// Returns the current role.
+    pub fn role(&self) -> Role {
+        self.store.cluster.role()
+    }
+
+    /// Returns how the node treats lock requests.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn serving_state(&self) -> crate::cluster::ServingState {
+        self.store.state()
+    }
+
+    /// Returns the lock engine.
+    pub fn engine(&self) -> &Engine {
+        &self.store.engine
+    }
+
+    /// Returns the log.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn log(&self) -> &crate::log::Log {
+        &self.store.log
+    }
+
+    /// Returns the journal.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn journal(&self) -> &crate::journal::Journal {
+        &self.store.journal
+    }
+
+    /// Returns the cluster state.
+    pub fn cluster(&self) -> &Replication {
+        &self.store.cluster
+    }
+
+    /// Returns the counters, so that the driver can count listener and TLS errors.
+    pub fn counters_mut(&mut self) -> &mut Counters {
+        &mut self.counters
+    }
+
+    /// Records that a connection from `remote` reached a limit that the driver enforces.
+    pub fn record_limit(&mut self, now: Now, limit: Limit, remote: SocketAddr) {
+        let client = Owner::anonymous(remote);
+        self.split(now).0.record_limit(limit, Some(client), None);
+    }
+
+    /// Returns the latest incidents.
+    pub fn incidents(&self) -> &Incidents {
+        &self.incidents
+    }
+
+    /// Returns the longest time for which acquires of one key have kept timing out while its holder
+    /// stayed the same. Leaders are ignored.
+    pub fn longest_timeout_streak(&self, now: Time) -> Millis {
+        self.timeout_streaks.longest(now, self.engine().table())
+    }
+
+    /// Returns a copy of the node's status and counters.
+    pub fn status(&self) -> NodeStatus {
+        let Store {
+            engine,
+            log,
+            journal,
+            cluster,
+        } = &self.store;
+        let nodes = if cluster.has_peers() {
+            cluster.nodes(engine, log)
+        } else {
+            Vec::new()
+        };
+        let synced = nodes.iter().any(|node| node.is_self && node.synced);
+        let (raft, fault) = (cluster.raft_status(), cluster.fault());
+        let not_ready = match self.role() {
+            _ if self.lifecycle == Lifecycle::Failed => Some("stopping after a fatal error"),
+            Role::Starting | Role::Standby if fault.is_some() => fault,
+            Role::Starting => Some("starting, no active node found yet"),
+            Role::Active if journal.rejects_grants() => Some(JOURNAL_FAILING),
+            Role::Active => cluster.is_handing_off().then_some("handoff in progress"),
+            Role::Standby => (!synced).then_some("standby is not synced yet"),
+            _ => Some("shutting down"),
+        };
+        let mut counters = self.counters.clone();
+        counters.journal_errors = journal.errors();
+        cluster.report_counters(&mut counters);
+        let stats = engine.stats();
+        let mut wait_times = engine.wait_times().clone();
+        wait_times.record_many(0, stats.granted - stats.granted_to_waiters);
+        let address = self.config.advertise.as_deref();
+        NodeStatus {
+            role: self.role(),
+            node: address.map(str::to_owned),
+            active: self.store.active_address(address).map(str::to_owned),
+            term: cluster.term(engine),
+            not_ready: cluster.config_error().or(not_ready.map(str::to_owned)),
+            preemption_suspended: cluster.is_preemption_suspended(),
+            // A node stops if its Raft log fails.
+            journal_healthy: journal.is_healthy() || raft.is_some(),
+            journal_error: journal.is_failed().then_some(JOURNAL_FAILING),
+            connections: self.sessions.connection_count(),
+            deferred: self.deferred.len() as u64,
+            stats,
+            counters,
+            wait_times,
+            hold_times: engine.hold_times().clone(),
+            nodes,
+            raft: raft.cloned(),
+            deadlocks: engine.deadlocks().map(DeadlockView::from).collect(),
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        self.lifecycle < Lifecycle::ClosingJournal
+    }
+
+    fn allocate_socket(&mut self) -> SocketId {
+        self.last_socket = self.last_socket.next();
+        self.last_socket
+    }
+
+    fn close_link(&mut self, link: LinkId) {
+        if let Some(socket) = self.peer_sockets.socket(link) {
+            self.peer_sockets.remove(socket);
+            self.outputs.push_back(Output::Close(socket));
+        }
+    }
+
+    fn split(&mut self, now: Now) -> (SessionContext<'_>, &mut Sessions, &mut Sweeper) {
+        let cx = SessionContext {
+            now,
+            config: &self.config,
+            store: &mut self.store,
+            gate: &mut self.gate,
+            acl: &mut self.acl,
+            nonces: &mut self.nonces,
+            deferred: &mut self.deferred,
+            pending_change: &mut self.pending_change,
+            sockets: &mut self.client_sockets,
+            counters: &mut self.counters,
+            incidents: &mut self.incidents,
+            timeout_streaks: &mut self.timeout_streaks,
+            outputs: &mut self.outputs,
+            connection_count: self.sessions.connection_count(),
+        };
+        (cx, &mut self.sessions, &mut self.sweeper)
+    }
+}

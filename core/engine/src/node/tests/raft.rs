@@ -1,0 +1,408 @@
+//! A node in Raft mode, with a scripted log.
+
+use super::harness::Harness;
+use crate::journal::Durability;
+use crate::locks::{SnapshotCursor, SnapshotLoader, Term};
+use crate::raft::{MemberStatus, RaftEvent, RaftRequest, RaftStatus};
+use crate::time::Time;
+use crate::{Config, Input};
+use bytes::Bytes;
+use fairlock_protocol::{MemberHealth, MemberRole};
+use std::mem::take;
+
+fn follower() -> Harness {
+    let config = Config {
+        raft: true,
+        ..Config::default()
+    };
+    Harness::new(config, Durability::Ephemeral)
+}
+
+pub(super) fn leader() -> Harness {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
+    commit(&mut node);
+    node
+}
+
+#[track_caller]
+pub(super) fn commit(node: &mut Harness) -> Bytes {
+    let [RaftRequest::Propose { data: payload, .. }] = &take(&mut node.raft)[..] else {
+        panic!("expected one proposal");
+    };
+    node.input(Input::Raft(RaftEvent::Committed));
+    payload.clone()
+}
+
+#[test]
+fn batches_requests_during_commit() {
+    let mut node = leader();
+    let client = node.connect();
+    for line in ["A a 30 0", "A b 30 0", "A c 30 0"] {
+        assert_eq!(node.request(client, line), "");
+    }
+    for grants in [1, 2] {
+        commit(&mut node);
+        assert_eq!(node.read(client).lines().count(), grants);
+    }
+    assert_eq!(node.raft, []);
+}
+
+#[test]
+fn batches_are_bounded_in_bytes() {
+    let mut node = leader();
+    let clients = [(); 20].map(|()| node.connect());
+    for (index, client) in clients.into_iter().enumerate() {
+        for key in 0..400 {
+            node.request(client, &format!("A {:0500} 1 -", index * 400 + key));
+        }
+    }
+    // First the grants, then the expirations.
+    for (millis, held) in [(0, 8000), (1000, 0)] {
+        node.advance(millis);
+        let mut sizes = Vec::new();
+        while !node.raft.is_empty() {
+            sizes.push(commit(&mut node).len());
+        }
+        assert!(sizes.iter().sum::<usize>() > 4_000_000, "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size < 1_400_000), "{sizes:?}");
+        assert_eq!(node.node.status().stats.held, held);
+    }
+}
+
+#[test]
+fn half_used_term_is_replaced() {
+    let mut node = leader();
+    let number = node.node.engine().term() + 1;
+    let term = Term {
+        number,
+        node: 0,
+        first_counter: (1 << 28) - 2,
+    };
+    let engine = &mut node.node.store.engine;
+    engine.advance_term(node.now.time, term).unwrap();
+    let client = node.connect();
+    for (key, term) in [("a", number), ("b", number + 1)] {
+        assert_eq!(node.request(client, &format!("A {key} 30 0")), "");
+        while !node.raft.is_empty() {
+            commit(&mut node);
+        }
+        let reply = node.read(client);
+        let token: u64 = reply.rsplit(' ').next().unwrap().parse().unwrap();
+        assert_eq!(token >> 32, u64::from(term));
+    }
+}
+
+#[test]
+fn reads_confirm_leadership() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "A k 30 0");
+    commit(&mut node);
+    let grant = node.read(client);
+    let shorter_renewal = format!("K{} 1", &grant[1..]);
+    for line in [
+        &shorter_renewal,
+        "I k",
+        "A k 30 -",
+        "R k 1",
+        "L - 1",
+        "O k #1",
+        "A k 30 - limit=2",
+    ] {
+        assert_eq!(node.request(client, line), "");
+        assert_eq!(commit(&mut node), "");
+        assert_ne!(node.read(client), "");
+    }
+}
+
+#[test]
+fn deadlock_rows_wait_for_commit() {
+    let mut node = leader();
+    let (a, b) = (node.connect(), node.connect());
+    for (client, lines) in [
+        (a, "H 1\nA x 30 0"),
+        (b, "A y 30 0\nA x 30 0"),
+        (a, "A y 30 0"),
+    ] {
+        node.request(client, lines);
+        commit(&mut node);
+    }
+    node.advance(5000);
+    while !node.raft.is_empty() {
+        commit(&mut node);
+    }
+    node.read(a);
+    assert_eq!(node.request(a, "I x"), "");
+    commit(&mut node);
+    let opcodes: String = node.read(a).lines().map(|line| &line[..1]).collect();
+    assert_eq!(opcodes, "iiI");
+}
+
+#[test]
+fn notification_waits_for_commit() {
+    let mut node = leader();
+    let (holder, other) = (node.connect(), node.connect());
+    node.request(holder, &format!("H 1 id={}\nA k 30 0", "1".repeat(32)));
+    commit(&mut node);
+    let grant = node.read(holder);
+    node.request(other, &format!("R{}", &grant[1..]));
+    assert_eq!(node.read(holder), "");
+    commit(&mut node);
+    assert_eq!(node.read(holder), format!("! ended{}", &grant[1..]));
+}
+
+#[test]
+fn ping_does_not_overtake_grant() {
+    let mut node = leader();
+    let (client, other) = (node.connect(), node.connect());
+    assert_eq!(node.request(client, "A k 30 0\nP"), "");
+    assert_eq!(node.request(other, "P"), "P");
+    commit(&mut node);
+    assert!(node.read(client).ends_with("\nP"));
+    assert_eq!(node.raft, []);
+}
+
+#[test]
+fn uncommitted_replies_close_connection() {
+    for epochs in 1..3 {
+        let mut node = leader();
+        let clients = [node.connect(), node.connect(), node.connect()];
+        node.request(clients[0], "A a 30 0\nP");
+        node.request(clients[1], "A b 30 0");
+        for epoch in 2..2 + epochs {
+            for event in [
+                RaftEvent::SteppedDown,
+                RaftEvent::Reset(Box::default()),
+                RaftEvent::BecameLeader { epoch },
+            ] {
+                node.node.handle(node.now, Input::Raft(event));
+            }
+        }
+        node.raft.clear();
+        node.advance(0);
+        commit(&mut node);
+        assert_eq!(clients.map(|client| node.read(client)), [""; 3]);
+        let closed = clients.map(|client| node.sockets[&client].write_closed);
+        assert_eq!(closed, [true, true, false]);
+        assert_eq!(node.node.status().stats.held, 0);
+    }
+}
+
+#[test]
+fn handoff_commits_then_redirects() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "A k 1 0\nA k 1 0");
+    node.input(Input::Raft(RaftEvent::Freeze));
+    assert_eq!(node.request(client, "I k"), "");
+    commit(&mut node);
+    assert!(node.read(client).starts_with("A k "));
+    node.advance(1500);
+    commit(&mut node);
+    assert_eq!(node.raft, [RaftRequest::Frozen { epoch: 1 }]);
+    let status = RaftStatus {
+        leader: Some("b:1".into()),
+        ..RaftStatus::default()
+    };
+    node.input(Input::Raft(RaftEvent::Status(status)));
+    node.input(Input::Raft(RaftEvent::SteppedDown));
+    assert_eq!(node.read(client), "M A k b:1\nM I k b:1");
+}
+
+#[test]
+fn observers_see_only_committed_leaders() {
+    let mut node = leader();
+    let (client, observer) = (node.connect(), node.connect());
+    node.request(observer, "O k - #1\nO other - #2");
+    node.request(client, "A k 30 0 value=v");
+    assert_eq!(node.read(observer), "");
+    while !node.raft.is_empty() {
+        commit(&mut node);
+    }
+    assert!(node.read(observer).ends_with(" value=v #1"));
+    node.input(Input::Raft(RaftEvent::SteppedDown));
+    assert!(node.read(observer).starts_with("E O other unavailable #2 "));
+}
+
+/// Returns a leader and its log, 10 s after it granted a lease and a `min_hold` of 60 s each.
+fn leader_with_deadlines() -> (Harness, Vec<Bytes>) {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::BecameLeader { epoch: 1 }));
+    let mut log = vec![commit(&mut node)];
+    let client = node.connect();
+    node.advance(3000);
+    node.request(client, "A lease 60 0\nA hold 1 0 min_hold=60");
+    for _ in 0..10 {
+        while !node.raft.is_empty() {
+            log.push(commit(&mut node));
+        }
+        node.advance(1000);
+    }
+    (node, log)
+}
+
+/// Delivers a whole log at once, as to a new member.
+fn catch_up(node: &mut Harness, log: &[Bytes]) {
+    let payloads = log.iter().map(|payload| (node.now.time, payload.clone()));
+    node.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
+}
+
+/// Returns the remaining milliseconds of the keys of [`leader_with_deadlines`].
+fn remaining(node: &Harness) -> [u64; 2] {
+    ["lease", "hold"].map(|key| {
+        let key = fairlock_protocol::KeyRef::parse(key.as_bytes()).unwrap();
+        let row = node.node.engine().table().inspect(node.now.time, key);
+        row.unwrap().remaining.0
+    })
+}
+
+#[test]
+fn prompt_handoff_keeps_deadlines() {
+    let (mut old, mut log) = leader_with_deadlines();
+    old.input(Input::Raft(RaftEvent::Freeze));
+    log.push(commit(&mut old));
+    for (delay, expected) in [(100, [49_900, 49_900]), (5000, [60_000, 45_000])] {
+        let mut new = follower();
+        new.advance(777_000);
+        catch_up(&mut new, &log);
+        new.advance(delay);
+        new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+        assert_eq!(remaining(&new), expected);
+        new.node.engine().check_invariants();
+        new.advance(expected[1] - 1);
+        assert_eq!(new.node.status().stats.held, 2);
+        new.advance(expected[0] - expected[1] + 20);
+        assert_eq!(new.node.status().stats.held, 0);
+    }
+}
+
+#[test]
+fn handoff_recovered_from_disk_restarts_leases() {
+    let (mut old, mut log) = leader_with_deadlines();
+    old.input(Input::Raft(RaftEvent::Freeze));
+    log.push(commit(&mut old));
+    let mut new = follower();
+    let written = Time(new.now.time.0 - 1);
+    let payloads = log.into_iter().map(|payload| (written, payload));
+    new.input(Input::Raft(RaftEvent::Apply(payloads.collect())));
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new)[0], 60_000);
+}
+
+#[test]
+fn snapshot_keeps_deadlines() {
+    let (mut old, log) = leader_with_deadlines();
+    let (mut compactor, mut new) = (follower(), follower());
+    catch_up(&mut compactor, &log);
+    // The time of the compaction must not count in addition to the time in later entries.
+    compactor.advance(7000);
+    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+    let table = compactor.node.engine().table();
+    while let Some(chunk) = cursor.next_chunk(table, compactor.now.time, 1) {
+        loader.load_chunk(new.now.time, 0, &chunk).unwrap();
+    }
+    old.input(Input::Raft(RaftEvent::Freeze));
+    loader.apply(new.now.time, 1, &commit(&mut old)).unwrap();
+    let table = Box::new(loader.finish().unwrap());
+    new.input(Input::Raft(RaftEvent::Reset(table)));
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new), [50_000, 50_000]);
+}
+
+#[test]
+fn new_voter_keeps_min_hold_in_failover() {
+    let (mut old, mut log) = leader_with_deadlines();
+    let status = RaftStatus {
+        synced: true,
+        members: vec![MemberStatus {
+            id: 2,
+            address: "b:1".into(),
+            advertise: "b:1".into(),
+            role: MemberRole::Follower,
+            is_self: false,
+            health: Some(MemberHealth::Synced),
+            lag: Some(0),
+        }],
+        ..RaftStatus::default()
+    };
+    old.input(Input::Raft(RaftEvent::Status(status.clone())));
+    log.push(commit(&mut old));
+    let mut new = follower();
+    catch_up(&mut new, &log);
+    new.input(Input::Raft(RaftEvent::Status(status)));
+    assert_eq!(remaining(&new), [50_000, 50_000]);
+    new.advance(1500);
+    new.input(Input::Raft(RaftEvent::BecameLeader { epoch: 2 }));
+    assert_eq!(remaining(&new), [60_000, 48_500]);
+}
+
+#[test]
+fn outage_fails_requests_with_no_quorum() {
+    let mut node = follower();
+    let status = |has_quorum| RaftStatus {
+        has_quorum,
+        ..RaftStatus::default()
+    };
+    node.input(Input::Raft(RaftEvent::Status(status(true))));
+    node.advance(60_000);
+    node.input(Input::Raft(RaftEvent::Status(status(false))));
+    let client = node.connect();
+    // At first, an election may be in progress.
+    assert_eq!(node.request(client, "A k 1 0\nI k"), "");
+    node.advance(2999);
+    assert_eq!(node.read(client), "");
+    node.advance(1);
+    assert_eq!(node.read(client), "E I k unavailable no quorum");
+    for line in ["K k 1 1", "R k 1", "L - 1", "G list"] {
+        let reply = node.request(client, line);
+        assert!(reply.ends_with(" unavailable no quorum"), "{line}: {reply}");
+    }
+    node.advance(2000);
+    assert_eq!(node.read(client), "E A k unavailable no quorum");
+}
+
+#[test]
+fn follower_with_fault_is_not_ready() {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        has_quorum: true,
+        synced: true,
+        fault: Some("broken"),
+        leader: Some("b:1".into()),
+        ..RaftStatus::default()
+    })));
+    assert_eq!(node.node.status().not_ready.as_deref(), Some("broken"));
+}
+
+#[test]
+fn empty_node_reports_its_fault_instead_of_advice() {
+    let mut node = follower();
+    node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+        needs_membership: true,
+        fault: Some("rejected"),
+        ..RaftStatus::default()
+    })));
+    let reason = node.node.status().not_ready;
+    assert_eq!(reason.as_deref(), Some("not a cluster member; rejected"));
+}
+
+#[test]
+fn counts_commit_times_and_leader_changes() {
+    let mut node = leader();
+    let client = node.connect();
+    node.request(client, "I k");
+    node.advance(250);
+    commit(&mut node);
+    for (term, has_quorum) in [(1, true), (1, false), (1, true), (2, false), (3, true)] {
+        node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+            term,
+            has_quorum,
+            ..RaftStatus::default()
+        })));
+    }
+    let counters = node.counters();
+    let times = &counters.raft_commit_times;
+    assert_eq!((times.count(), times.sum()), (2, 0.25));
+    assert_eq!(counters.raft_leader_changes, 2);
+}

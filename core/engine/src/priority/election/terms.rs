@@ -1,0 +1,149 @@
+//! Known and persisted terms.
+//!
+//! The term is the high part of a fencing token. Before a node issues tokens, it persists a term
+//! above every term it knows. Unlike in Raft, a higher term does not depose the active node, which
+//! advances past it instead.
+
+use crate::locks::MAX_TERM;
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+const DISK_RETRY_INTERVAL: Millis = Millis(1000);
+
+#[derive(Clone, Hash, Debug)]
+pub(super) struct Terms {
+    /// The highest term in which tokens may have been issued.
+    used: u32,
+    /// Also covers the standbys of another active node. Their terms bound the next term, but cause
+    /// no advance and are not passed on. Otherwise, the two sides would outbid each other forever.
+    used_anywhere: u32,
+    /// The highest term that clients have reported to nodes that were not active.
+    reported: u32,
+    persisted: u32,
+}
+
+impl Terms {
+    pub(super) fn new(persisted: u32, log_term: u32) -> Self {
+        Self {
+            used: persisted.max(log_term),
+            used_anywhere: persisted.max(log_term),
+            reported: 0,
+            persisted,
+        }
+    }
+
+    pub(super) fn used(&self) -> u32 {
+        self.used
+    }
+
+    pub(super) fn used_anywhere(&self) -> u32 {
+        self.used_anywhere
+    }
+
+    pub(super) fn reported(&self) -> u32 {
+        self.reported
+    }
+
+    pub(super) fn persisted(&self) -> u32 {
+        self.persisted
+    }
+
+    /// Returns whether a promotion may use `term`.
+    pub(super) fn is_fresh(&self, term: u32) -> bool {
+        term > self.used_anywhere.max(self.reported)
+    }
+
+    /// Returns the next term, or `None` if terms are exhausted. Using the wall clock as a lower
+    /// bound keeps tokens increasing even if every disk is lost.
+    pub(super) fn next(&self, wall: u32) -> Option<u32> {
+        let highest = self.used_anywhere.max(self.reported).max(self.persisted);
+        let term = highest.checked_add(1)?.max(wall);
+        (term <= MAX_TERM).then_some(term)
+    }
+
+    pub(super) fn record_used(&mut self, term: u32) {
+        self.used = self.used.max(term);
+        self.used_anywhere = self.used_anywhere.max(term);
+    }
+
+    /// Records the term of a peer. It is `foreign` if the peer follows another active node.
+    pub(super) fn record_peer(&mut self, term: u32, foreign: bool) {
+        self.used_anywhere = self.used_anywhere.max(term);
+        if !foreign {
+            self.record_used(term);
+        }
+    }
+
+    pub(super) fn record_reported(&mut self, term: u32) {
+        self.reported = self.reported.max(term);
+    }
+
+    pub(super) fn record_persisted(&mut self, term: u32) {
+        self.persisted = self.persisted.max(term);
+    }
+}
+
+/// Tracks whether terms can be persisted. A write that hangs counts as failed until it completes.
+#[derive(Clone, Hash, Debug, Default)]
+pub(super) struct DiskHealth {
+    /// The term and the deadline of the oldest write in flight.
+    writing: Option<(u32, Time)>,
+    /// Set while term writes fail.
+    retry_at: Option<Time>,
+    /// The journal rejects grants, which also makes the disk unhealthy (Durability 6).
+    pub(super) journal_failed: bool,
+}
+
+impl DiskHealth {
+    pub(super) fn is_healthy(&self) -> bool {
+        self.retry_at.is_none() && !self.journal_failed
+    }
+
+    pub(super) fn start_write(&mut self, term: u32, deadline: Time) {
+        self.writing.get_or_insert((term, deadline));
+    }
+
+    pub(super) fn finish_write(&mut self) {
+        self.writing = None;
+    }
+
+    pub(super) fn mark_healthy(&mut self) {
+        self.retry_at = None;
+    }
+
+    pub(super) fn mark_unhealthy(&mut self, now: Time) {
+        self.retry_at = Some(now.after(DISK_RETRY_INTERVAL));
+    }
+
+    /// Returns the term of a write that has timed out on a disk still marked healthy.
+    pub(super) fn overdue_write(&self, now: Time) -> Option<u32> {
+        let (term, deadline) = self.writing?;
+        (self.is_healthy() && now >= deadline).then_some(term)
+    }
+
+    /// Returns whether to test an unhealthy disk with a write. One in flight serves that purpose.
+    pub(super) fn poll_retry(&mut self, now: Time) -> bool {
+        let due = self.retry_at.is_some_and(|at| at <= now);
+        if due {
+            self.mark_unhealthy(now);
+        }
+        due && self.writing.is_none()
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
+        [self.retry_at, self.writing.map(|(_, deadline)| deadline)]
+    }
+}
+
+#[cfg(test)]
+mod normalize {
+    use super::*;
+    use crate::priority::election::normalize::{Normalize, Normalizer};
+
+    impl Normalize for DiskHealth {
+        fn normalize(&mut self, n: &Normalizer<'_>) {
+            n.deadlines(self.writing.as_mut().map(|(_, deadline)| deadline));
+            n.deadlines(&mut self.retry_at);
+        }
+    }
+}

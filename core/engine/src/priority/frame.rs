@@ -1,0 +1,169 @@
+//! The frames that follow the peer handshake: a little-endian `u32` length, then a postcard body.
+
+use super::merge::MergeMessage;
+use super::message::ElectionMessage;
+use crate::buffer;
+use crate::cluster::{MAX_NODES, NodeId};
+use crate::locks::MAX_TERM;
+use crate::log::{LogEntry, Position};
+use crate::time::Time;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use std::ops::DerefMut;
+
+/// The size limit on an active node, which expects no entries or snapshot chunks.
+pub(super) const MAX_CONTROL_FRAME: usize = 1 << 20;
+/// The size limit on other nodes. A snapshot chunk never splits a queue, so it can be large.
+pub(super) const MAX_DATA_FRAME: usize = 1 << 29;
+
+/// Leaves room to increment any received index.
+const MAX_INDEX: u64 = u64::MAX >> 1;
+
+/// A message between peers. A `round` ties responses to the request that caused them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Frame {
+    Election(ElectionMessage),
+    /// Standby to active: start replicating.
+    SyncRequest(SyncRequest),
+    /// Active to standby: entries follow, interleaved with chunks if a snapshot is needed.
+    SyncStart(SyncStart),
+    /// Active to standby: part of the table as of the last entry sent.
+    SnapshotChunk(Bytes),
+    /// Active to standby: the next entry.
+    Append(Append),
+    /// Standby to candidate: an entry that the candidate missed.
+    CatchUp(Append),
+    /// Standby to active: everything up to `position` is applied.
+    Ack {
+        round: u64,
+        position: Position,
+    },
+    /// Between a diverged standby and the active node. Any other receiver relays it to `to`.
+    Merge {
+        from: NodeId,
+        to: NodeId,
+        message: MergeMessage,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct SyncRequest {
+    pub(super) round: u64,
+    /// The end of the standby's log.
+    pub(super) position: Position,
+    /// Requests a snapshot even if `position` is in the backlog.
+    pub(super) snapshot: bool,
+    /// Whether a merge could add grants to the active node.
+    pub(super) has_grants: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct SyncStart {
+    pub(super) round: u64,
+    /// The end of the active node's log.
+    pub(super) last: Position,
+    /// If set, entries start after `last` instead of after the standby's position.
+    pub(super) snapshot: bool,
+    /// Whether the standby's position is known to be part of the active node's history.
+    pub(super) in_history: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Append {
+    /// The position that `entry` follows.
+    pub(super) previous: Position,
+    age_micros: u64,
+    pub(super) entry: LogEntry,
+}
+
+impl Append {
+    pub(super) fn new(now: Time, previous: Position, (created, entry): &(Time, LogEntry)) -> Self {
+        Self {
+            previous,
+            age_micros: now.0.saturating_sub(created.0),
+            entry: entry.clone(),
+        }
+    }
+
+    /// Returns the entry's creation time on the receiver's clock, late by the time in transit.
+    pub(super) fn created(&self, now: Time) -> Time {
+        Time(now.0.saturating_sub(self.age_micros))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(super) enum PeerFrameError {
+    #[error("frame too large: {0} bytes")]
+    TooLarge(usize),
+    #[error("malformed frame: {0}")]
+    Malformed(postcard::Error),
+    #[error("trailing bytes in frame")]
+    TrailingBytes,
+    #[error("invalid field in frame")]
+    InvalidField,
+}
+
+impl Frame {
+    pub(super) fn encode(&self, out: &mut (impl BufMut + DerefMut<Target = [u8]>)) {
+        let start = out.len();
+        out.put_u32(0);
+        buffer::serialize(self, out);
+        let length = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
+        out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    }
+
+    /// Removes the first frame from `input`, or returns `None` if it is incomplete.
+    pub(super) fn decode(
+        input: &mut BytesMut,
+        limit: usize,
+    ) -> Result<Option<Self>, PeerFrameError> {
+        let Some((length, rest)) = input.split_first_chunk() else {
+            return Ok(None);
+        };
+        let length = u32::from_le_bytes(*length) as usize;
+        if length > limit {
+            return Err(PeerFrameError::TooLarge(length));
+        }
+        let Some(body) = rest.get(..length) else {
+            return Ok(None);
+        };
+        let (frame, rest) =
+            postcard::take_from_bytes::<Self>(body).map_err(PeerFrameError::Malformed)?;
+        if !rest.is_empty() {
+            return Err(PeerFrameError::TrailingBytes);
+        }
+        if !frame.is_valid() {
+            return Err(PeerFrameError::InvalidField);
+        }
+        input.advance(4 + length);
+        if length > MAX_CONTROL_FRAME {
+            // Free the oversized buffer.
+            *input = BytesMut::from(&input[..]);
+        }
+        Ok(Some(frame))
+    }
+
+    /// Checks the fields that the receiver adopts. Those that it only compares need no check.
+    fn is_valid(&self) -> bool {
+        let in_range = |position: Position| {
+            position.term <= MAX_TERM
+                && usize::from(position.node) < MAX_NODES
+                && position.index <= MAX_INDEX
+        };
+        match self {
+            Frame::Election(ElectionMessage::Heartbeat(heartbeat)) => {
+                heartbeat.term.max(heartbeat.client_reported_term) <= MAX_TERM
+                    && heartbeat
+                        .active
+                        .is_none_or(|(node, _)| node.index() < MAX_NODES)
+                    && in_range(heartbeat.replica.position)
+            }
+            Frame::SyncStart(start) => in_range(start.last),
+            Frame::Append(append) | Frame::CatchUp(append) => {
+                let position = append.entry.position;
+                in_range(position) && append.previous.index.checked_add(1) == Some(position.index)
+            }
+            _ => true,
+        }
+    }
+}

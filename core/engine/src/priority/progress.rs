@@ -1,0 +1,195 @@
+//! The active node's side of replication.
+//!
+//! Entries are read from the log's backlog as the connection accepts them, so a slow standby
+//! neither delays the active node nor grows a queue. If it falls out of the backlog, it gets a
+//! snapshot.
+//!
+//! Invariants:
+//!
+//! - Entries are sent in order and without gaps, from the position at which the round started.
+//! - A chunk is sent only after every entry in the log, because it shows the table as of the last
+//!   one and the standby applies both in the order of their arrival.
+//! - The acknowledged index never exceeds the last one sent.
+
+use super::frame::{Append, Frame, SyncRequest, SyncStart};
+use super::outbox::Outbox;
+use crate::cluster::ClusterContext;
+use crate::locks::SnapshotCursor;
+use crate::log::{Log, Position};
+use crate::time::Time;
+use fairlock_protocol::Millis;
+
+/// The minimum interval between snapshot chunks, and between writes of entries that nothing is
+/// waiting for.
+const SEND_INTERVAL: Millis = Millis(1);
+
+enum ProgressState {
+    Snapshot(SnapshotCursor),
+    /// Only entries are left to send, but the standby has not caught up yet.
+    CatchingUp,
+    Synced {
+        acknowledged: u64,
+    },
+}
+
+/// The replication state of one standby. It ends with the connection to that standby.
+pub(super) struct StandbyProgress {
+    round: u64,
+    /// The index at which this round started.
+    start_index: u64,
+    /// The position that the next entry follows.
+    sent: Position,
+    state: ProgressState,
+    /// The standby counts for `sync_standbys` once it has acknowledged this index.
+    lagging_until: u64,
+    next_send: Time,
+    /// Whether there is data to send at `next_send`.
+    delayed: bool,
+    /// Whether the last call to `send` encoded a chunk.
+    sent_chunk: bool,
+}
+
+impl StandbyProgress {
+    /// Answers a standby's request.
+    pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
+        let (round, last) = (request.round, log.last());
+        let in_history = log.contains(request.position);
+        let snapshot = request.snapshot || log.entries_after(request.position).is_none();
+        outbox.push(&Frame::SyncStart(SyncStart {
+            round,
+            last,
+            snapshot,
+            in_history,
+        }));
+        let sent = if snapshot { last } else { request.position };
+        Self {
+            round,
+            start_index: sent.index,
+            sent,
+            state: match snapshot {
+                true => ProgressState::Snapshot(SnapshotCursor::default()),
+                false => ProgressState::CatchingUp,
+            },
+            lagging_until: 0,
+            next_send: Time(0),
+            delayed: false,
+            sent_chunk: false,
+        }
+    }
+
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.acknowledged().is_some()
+    }
+
+    fn is_sending_snapshot(&self) -> bool {
+        matches!(self.state, ProgressState::Snapshot(_))
+    }
+
+    fn acknowledged(&self) -> Option<u64> {
+        match self.state {
+            ProgressState::Synced { acknowledged } => Some(acknowledged),
+            ProgressState::Snapshot(_) | ProgressState::CatchingUp => None,
+        }
+    }
+
+    /// Returns the number of unacknowledged entries, excluding those that a snapshot replaces.
+    pub(super) fn lag(&self, log: &Log) -> u64 {
+        log.last()
+            .index
+            .saturating_sub(self.acknowledged().unwrap_or(self.start_index))
+    }
+
+    /// Returns the acknowledged index if the standby counts for `sync_standbys`.
+    pub(super) fn acknowledged_index(&self) -> Option<u64> {
+        self.acknowledged()
+            .filter(|index| *index >= self.lagging_until)
+    }
+
+    pub(super) fn mark_lagging(&mut self, index: u64, log: &Log) {
+        if self.acknowledged() < Some(index) {
+            // Require the whole log, not just `index`. Otherwise a slow standby would count again
+            // while it is still behind, and delay the next replies too.
+            self.lagging_until = log.last().index;
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, round: u64, position: Position) {
+        // An acknowledgement from before or during a snapshot refers to the table that it replaces.
+        let expected = self.acknowledged().unwrap_or(self.start_index)..=self.sent.index;
+        let acknowledged = position.index;
+        if round == self.round && !self.is_sending_snapshot() && expected.contains(&acknowledged) {
+            self.state = ProgressState::Synced { acknowledged };
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.delayed.then_some(self.next_send)
+    }
+
+    /// Queues new entries and at most one chunk. The engine must have no unsealed records.
+    pub(super) fn send(
+        &mut self,
+        cx: &ClusterContext<'_>,
+        outbox: &mut Outbox,
+        urgent: bool,
+        chunk_bytes: usize,
+    ) {
+        debug_assert!(self.acknowledged() <= Some(self.sent.index));
+        let now = cx.now.time;
+        // Encoding can take longer than the interval, and the node must read its sockets before
+        // the next chunk. So the interval starts afterwards.
+        if std::mem::take(&mut self.sent_chunk) {
+            self.next_send = now.after(SEND_INTERVAL);
+        }
+        let due = now >= self.next_send;
+        // Keep few chunks queued, because heartbeats and entries wait behind them.
+        let wants_chunk = self.is_sending_snapshot() && outbox.unsent() < 2 * chunk_bytes;
+        let wants_entries = self.sent != cx.log.last() && outbox.has_room();
+        // A full outbox needs no timer: the node flushes again when the socket accepts data.
+        self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
+        if !((wants_chunk && due) || (wants_entries && (due || urgent))) {
+            return;
+        }
+        if due {
+            self.next_send = now.after(SEND_INTERVAL);
+        }
+
+        let Some(entries) = cx.log.entries_after(self.sent) else {
+            tracing::debug!(index = self.sent.index, "standby fell behind the backlog");
+            // The standby has nothing to merge, so switch to a snapshot within the same round.
+            let request = SyncRequest {
+                round: self.round,
+                position: self.sent,
+                snapshot: true,
+                has_grants: false,
+            };
+            *self = Self::start(request, cx.log, outbox);
+            return;
+        };
+        for entry in entries {
+            if !outbox.has_room() {
+                // No chunk may follow while entries are missing.
+                return;
+            }
+            outbox.push(&Frame::Append(Append::new(now, self.sent, entry)));
+            self.sent = entry.1.position;
+        }
+
+        if wants_chunk
+            && due
+            && let ProgressState::Snapshot(cursor) = &mut self.state
+        {
+            if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, chunk_bytes) {
+                outbox.push(&Frame::SnapshotChunk(chunk));
+            }
+            if cursor.is_done() {
+                self.state = ProgressState::CatchingUp;
+            }
+            self.sent_chunk = self.is_sending_snapshot();
+        }
+    }
+}

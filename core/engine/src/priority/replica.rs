@@ -1,0 +1,419 @@
+//! The standby's side of replication.
+//!
+//! A snapshot is loaded into a second table. Until it is complete, the node keeps its previous
+//! table and position, and can take over with them.
+//!
+//! A table that is not part of the active node's history is merged into that node first, so the
+//! snapshot that replaces it has its grants and tombstones (Clustering 13). Every round starts the
+//! merge again, which covers lost frames and a change of active node. A node that cannot reach the
+//! active node merges through a peer, but does not replicate.
+
+use super::frame::{Append, Frame, SyncRequest, SyncStart};
+use super::merge::{MAX_PART_BYTES, MergeMessage, MergeSender, RETRY_INTERVAL};
+use super::outbox::Outbox;
+use crate::cluster::{ClusterConfig, ClusterContext, ClusterOutput, NodeId};
+use crate::locks::{Engine, SnapshotLoader};
+use crate::log::Position;
+use crate::record::RecordError;
+use crate::time::Time;
+use fairlock_protocol::{ClusterId, Millis};
+
+/// Batches acknowledgements that no reply is waiting for. Each costs the active node a read.
+pub(super) const ACK_INTERVAL: Millis = Millis(5);
+
+/// How far the local table can be trusted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Condition {
+    /// It has caught up with an active node, or this node is or was that node.
+    Synced,
+    /// It matches the log, but may be outdated or on the losing side of a split brain.
+    Stale,
+    /// It has locks from the journal. Their deadlines restarted at recovery, so it must be replaced
+    /// before this node accepts a handoff, which promises exact deadlines. They may have expired
+    /// long ago, so they are not merged (Durability 7).
+    Recovered,
+    /// An entry was only partly applied.
+    Inconsistent,
+}
+
+/// Whether the source has confirmed that it has this node's grants (Clustering 18).
+#[derive(Clone, Copy)]
+enum Confirmation {
+    /// It has, or this node has none that matter.
+    Settled,
+    /// This node is a synced standby. Its clients wait until the deadline, and are then redirected.
+    Expected(Time),
+    /// This node was active. Its waiters fail at the deadline, but no client is redirected.
+    Required(Time),
+}
+
+enum SyncPhase {
+    Requesting,
+    Merging(MergeSender),
+    /// The source has this node's grants, but is reachable only through a relay.
+    Merged,
+    Loading {
+        loader: Box<SnapshotLoader>,
+        position: Position,
+    },
+    CatchingUp {
+        target: u64,
+    },
+    Streaming {
+        acknowledged: Option<Position>,
+    },
+}
+
+/// Keeps the engine and the log in step with the active node.
+///
+/// Invariants:
+///
+/// - The table is the result of the log up to its last position, unless it is `Inconsistent`. An
+///   entry is applied only if it names that position as its predecessor.
+/// - The table and the log do not change during a merge.
+/// - An entry from another peer ends the round, so only the source's can complete a sync.
+/// - `round` changes with every restart, so answers to an earlier request are ignored. Entries and
+///   chunks carry no round: the link is ordered, so they belong to the last `SyncStart`.
+/// - `phase` belongs to the round, whereas `condition` outlives it. A synced standby therefore
+///   stays eligible for a failover while it reconnects or loads a snapshot.
+pub(super) struct LocalReplica {
+    id: NodeId,
+    source: Option<NodeId>,
+    /// The peer that relays this round's messages, if the source is unreachable.
+    relay: Option<NodeId>,
+    phase: SyncPhase,
+    /// Incomplete snapshots, which are too large to drop on this thread.
+    abandoned: Vec<SyncPhase>,
+    condition: Condition,
+    round: u64,
+    ack_interval: Millis,
+    merge_bytes: usize,
+    failure_timeout: Millis,
+    confirmation: Confirmation,
+    /// The earliest time for the next request or acknowledgement.
+    next_send: Time,
+}
+
+/// A change for the journal, if any. After an error the replica must be restarted.
+pub(super) type Applied = Result<Option<ClusterOutput>, RecordError>;
+
+impl LocalReplica {
+    pub(super) fn new(cx: &ClusterContext<'_>, first_round: u64, config: &ClusterConfig) -> Self {
+        let recovered = cx.engine.table().held() > 0;
+        Self {
+            id: config.membership.own_id(),
+            source: None,
+            relay: None,
+            phase: SyncPhase::Requesting,
+            abandoned: Vec::new(),
+            condition: if recovered {
+                Condition::Recovered
+            } else {
+                Condition::Stale
+            },
+            round: first_round,
+            ack_interval: match config.sync_standbys {
+                0 => ACK_INTERVAL,
+                _ => Millis(0),
+            },
+            merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_PART_BYTES),
+            failure_timeout: config.timing.failure_timeout,
+            confirmation: Confirmation::Settled,
+            next_send: Time(0),
+        }
+    }
+
+    pub(super) fn source(&self) -> Option<NodeId> {
+        self.source
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.condition == Condition::Synced
+    }
+
+    /// Returns the table's cluster ID. While a snapshot loads, clients are already redirected to
+    /// its source, so the snapshot's ID applies.
+    pub(super) fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
+        let incoming = match &self.phase {
+            SyncPhase::Loading { loader, .. } => loader.cluster_id(),
+            _ => None,
+        };
+        incoming.or_else(|| engine.table().cluster_id())
+    }
+
+    /// Returns whether the source is expected to confirm shortly that it has this node's grants.
+    pub(super) fn awaits_confirmation(&self, now: Time) -> bool {
+        match self.confirmation {
+            Confirmation::Settled => false,
+            Confirmation::Expected(deadline) | Confirmation::Required(deadline) => now < deadline,
+        }
+    }
+
+    /// Returns whether clients may be sent to the source (Clustering 18).
+    pub(super) fn allows_redirects(&self, now: Time) -> bool {
+        !matches!(self.confirmation, Confirmation::Required(_)) && !self.awaits_confirmation(now)
+    }
+
+    pub(super) fn follow(&mut self, now: Time, source: NodeId) {
+        // The new source may lack grants that this node has. A holder that was redirected too early
+        // would be told that its lock is lost (Clustering 18).
+        if self.source.replace(source) != Some(source) {
+            let deadline = now.after(self.failure_timeout);
+            match self.confirmation {
+                Confirmation::Required(_) => self.confirmation = Confirmation::Required(deadline),
+                _ if self.is_synced() => self.confirmation = Confirmation::Expected(deadline),
+                _ => {}
+            }
+        }
+        self.restart();
+    }
+
+    /// Starts a new round, abandoning any partial merge or snapshot.
+    pub(super) fn restart(&mut self) {
+        self.reset_phase();
+        self.round = self.round.wrapping_add(1);
+        self.next_send = Time(0);
+    }
+
+    fn reset_phase(&mut self) {
+        let previous = std::mem::replace(&mut self.phase, SyncPhase::Requesting);
+        if matches!(previous, SyncPhase::Loading { .. }) {
+            self.abandoned.push(previous);
+        }
+    }
+
+    /// Passes the incomplete snapshots on, to be dropped in the background.
+    pub(super) fn discard_abandoned(&mut self, engine: &mut Engine) {
+        for phase in self.abandoned.drain(..) {
+            engine.discard(phase);
+        }
+    }
+
+    pub(super) fn promote(&mut self) {
+        self.source = None;
+        self.confirmation = Confirmation::Settled;
+        self.reset_phase();
+        self.condition = Condition::Synced;
+    }
+
+    pub(super) fn step_down(&mut self, now: Time) {
+        self.condition = Condition::Stale;
+        self.require_confirmation(now);
+    }
+
+    /// Withholds redirects until a source has this node's grants, however long that takes.
+    pub(super) fn require_confirmation(&mut self, now: Time) {
+        self.confirmation = Confirmation::Required(now.after(self.failure_timeout));
+    }
+
+    /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
+    pub(super) fn route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
+        // Once replication has started, there is nothing to merge, and entries may be in flight.
+        if self.awaits_sync_start() && self.relay != relay {
+            self.relay = relay;
+            self.restart();
+        }
+        self.source.map(|source| self.relay.unwrap_or(source))
+    }
+
+    /// Handles a merge message from the source.
+    pub(super) fn handle_merge(&mut self, cx: &ClusterContext<'_>, message: MergeMessage) {
+        let (now, current) = (cx.now.time, self.round);
+        match (message, &mut self.phase) {
+            (MergeMessage::Request { round, history }, SyncPhase::Requesting)
+                if round == current =>
+            {
+                let recovered = self.condition == Condition::Recovered;
+                tracing::debug!(recovered, "merging into the active node");
+                self.phase = SyncPhase::Merging(MergeSender::new(cx, history, recovered));
+            }
+            (MergeMessage::Ack { round, parts }, SyncPhase::Merging(sender))
+                if round == current =>
+            {
+                let progressed = sender.acknowledge(parts);
+                // The timeout limits a lack of progress, not the duration of a large merge.
+                if progressed
+                    && let Confirmation::Expected(deadline) | Confirmation::Required(deadline) =
+                        &mut self.confirmation
+                {
+                    *deadline = now.after(self.failure_timeout);
+                }
+            }
+            (MergeMessage::Abort { round }, SyncPhase::Merging(_)) if round == current => {
+                tracing::debug!("the active node missed part of the merge, restarting");
+                self.restart();
+                // A suspended source aborts every round, so an immediate retry would spin.
+                self.next_send = now.after(RETRY_INTERVAL);
+            }
+            (MergeMessage::Done { round }, SyncPhase::Requesting | SyncPhase::Merging(_))
+                if round == current =>
+            {
+                self.confirmation = Confirmation::Settled;
+                tracing::debug!("the active node confirmed this node's grants through a relay");
+                self.phase = SyncPhase::Merged;
+            }
+            _ => {}
+        }
+    }
+
+    fn awaits_sync_start(&self) -> bool {
+        matches!(
+            self.phase,
+            SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged
+        )
+    }
+
+    /// Handles the answer to a request. `active` is the sender's address.
+    pub(super) fn start(&mut self, cx: &ClusterContext<'_>, start: SyncStart, active: &str) {
+        if start.round != self.round {
+            return;
+        }
+        // The source starts replication only once it has this node's history or its merge.
+        self.confirmation = Confirmation::Settled;
+        if self.condition == Condition::Recovered && !start.in_history {
+            let held = cx.engine.table().held();
+            tracing::warn!(
+                held,
+                active,
+                "replacing recovered locks with the active node's state"
+            );
+        }
+        let (index, last, snapshot) = (cx.log.last().index, start.last.index, start.snapshot);
+        tracing::debug!(active, index, last, snapshot, "replication started");
+        // This also happens within a round, if this node falls out of the source's backlog.
+        self.reset_phase();
+        if snapshot {
+            self.phase = SyncPhase::Loading {
+                loader: Box::default(),
+                position: start.last,
+            };
+        } else {
+            self.phase = SyncPhase::CatchingUp {
+                target: start.last.index,
+            };
+            self.check_caught_up(cx);
+        }
+    }
+
+    pub(super) fn load_chunk(&mut self, cx: &mut ClusterContext<'_>, chunk: &[u8]) -> Applied {
+        let SyncPhase::Loading { loader, position } = &mut self.phase else {
+            return Ok(None);
+        };
+        let position = *position;
+        loader.load_chunk(cx.now.time, position.index, chunk)?;
+        if !loader.is_complete() {
+            return Ok(None);
+        }
+        cx.engine.install(std::mem::take(loader).finish()?);
+        cx.log.reset(position);
+        self.start_streaming();
+        Ok(Some(ClusterOutput::SnapshotInstalled(position)))
+    }
+
+    /// Handles an entry from the source.
+    pub(super) fn append(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
+        match &mut self.phase {
+            // Left over from an earlier round.
+            SyncPhase::Requesting | SyncPhase::Merging(_) | SyncPhase::Merged => Ok(None),
+            // The source keeps serving during a snapshot. Its entries update the chunks that have
+            // arrived, and reach neither the old table nor the journal.
+            SyncPhase::Loading { loader, position } if append.previous == *position => {
+                *position = append.entry.position;
+                loader.apply(
+                    append.created(cx.now.time),
+                    position.index,
+                    &append.entry.payload,
+                )?;
+                Ok(None)
+            }
+            // The source sends no duplicates, so a mismatch is a gap that only a new round closes.
+            SyncPhase::Loading { .. } => Err(RecordError::Inconsistent),
+            _ if append.previous == cx.log.last() => self.apply(cx, append),
+            _ => Err(RecordError::Inconsistent),
+        }
+    }
+
+    /// Applies an entry from any peer if it continues the log.
+    pub(super) fn catch_up(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
+        // A candidate asks several peers for the same entries, so a mismatch is no error here.
+        if append.previous != cx.log.last() {
+            return Ok(None);
+        }
+        // The source may not have this entry.
+        self.restart();
+        self.apply(cx, append)
+    }
+
+    fn apply(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
+        if self.condition == Condition::Inconsistent {
+            return Ok(None);
+        }
+        let created = append.created(cx.now.time);
+        if let Err(error) = cx.engine.apply(created, &append.entry.payload) {
+            self.condition = Condition::Inconsistent;
+            return Err(error);
+        }
+        cx.log.append(created, append.entry.clone());
+        self.check_caught_up(cx);
+        Ok(Some(ClusterOutput::Append(append.entry)))
+    }
+
+    /// Queues the request or acknowledgement that is due, and returns when to call again.
+    pub(super) fn send(&mut self, cx: &ClusterContext<'_>, outbox: &mut Outbox) -> Option<Time> {
+        let (now, round, position) = (cx.now.time, self.round, cx.log.last());
+        let (from, to) = (self.id, self.source?);
+        let merge = |message| Frame::Merge { from, to, message };
+        match &mut self.phase {
+            // The source takes the first acknowledgement to mean that this node is synced.
+            SyncPhase::Merged | SyncPhase::Loading { .. } | SyncPhase::CatchingUp { .. } => None,
+            SyncPhase::Streaming { acknowledged } if *acknowledged == Some(position) => None,
+            _ if !outbox.has_room() => None,
+            SyncPhase::Merging(sender) => {
+                if now >= sender.next_send() {
+                    let part = sender.next_part(cx, round, self.merge_bytes);
+                    outbox.push(&merge(MergeMessage::Part(part)));
+                }
+                Some(sender.next_send())
+            }
+            _ if now < self.next_send => Some(self.next_send),
+            SyncPhase::Requesting => {
+                let request = self.request(cx);
+                outbox.push(&match self.relay {
+                    Some(_) => merge(MergeMessage::Offer(request)),
+                    None => Frame::SyncRequest(request),
+                });
+                self.next_send = now.after(RETRY_INTERVAL);
+                Some(self.next_send)
+            }
+            SyncPhase::Streaming { acknowledged } => {
+                outbox.push(&Frame::Ack { round, position });
+                *acknowledged = Some(position);
+                self.next_send = now.after(self.ack_interval);
+                None
+            }
+        }
+    }
+
+    fn request(&self, cx: &ClusterContext<'_>) -> SyncRequest {
+        let recovered = self.condition == Condition::Recovered;
+        SyncRequest {
+            round: self.round,
+            position: cx.log.last(),
+            snapshot: recovered || self.condition == Condition::Inconsistent,
+            has_grants: !recovered && cx.engine.table().held() > 0,
+        }
+    }
+
+    fn check_caught_up(&mut self, cx: &ClusterContext<'_>) {
+        if matches!(self.phase, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
+            self.start_streaming();
+        }
+    }
+
+    fn start_streaming(&mut self) {
+        tracing::debug!("replica is synced");
+        self.phase = SyncPhase::Streaming { acknowledged: None };
+        self.condition = Condition::Synced;
+        self.next_send = Time(0);
+    }
+}

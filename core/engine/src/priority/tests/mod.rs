@@ -1,0 +1,119 @@
+//! Component tests. Scenarios with several nodes are in `tests/simulation`.
+
+mod golden;
+mod links;
+mod replication;
+mod single_node;
+
+use super::outbox::Outbox;
+use super::*;
+use crate::locks::{AcquireResult, EngineConfig};
+use crate::time::Now;
+use bytes::BytesMut;
+use fairlock_protocol::{Key, Token, Wait};
+
+const LEASE: Millis = Millis(60_000);
+
+/// The state that a node lends to its cluster.
+struct Host {
+    id: u8,
+    now: Time,
+    engine: Engine,
+    log: Log,
+}
+
+impl Host {
+    fn new(id: u8) -> Self {
+        Self {
+            id,
+            now: Time(1 << 40),
+            engine: Engine::new(EngineConfig::default(), id.into()),
+            log: Log::new(Position::default(), 10_000),
+        }
+    }
+
+    fn active(id: u8, term: u32) -> Self {
+        let mut host = Self::new(id);
+        host.promote(term);
+        host
+    }
+
+    fn cx(&mut self) -> ClusterContext<'_> {
+        ClusterContext {
+            now: Now {
+                time: self.now,
+                wall: 0,
+            },
+            engine: &mut self.engine,
+            log: &mut self.log,
+        }
+    }
+
+    fn sleep(&mut self, millis: u64) {
+        self.now = self.now.after(Millis(millis));
+    }
+
+    fn promote(&mut self, number: u32) {
+        let term = Term {
+            number,
+            node: self.id,
+            first_counter: 0,
+        };
+        self.engine
+            .promote(self.now, term, Leases::Exact, LEASE)
+            .unwrap();
+        self.seal();
+    }
+
+    fn seal(&mut self) -> LogEntry {
+        let position = Position {
+            term: self.engine.term(),
+            node: self.id,
+            index: self.log.last().index + 1,
+        };
+        let entry = LogEntry {
+            position,
+            payload: self.engine.take_records().unwrap(),
+        };
+        self.log.append(self.now, entry.clone());
+        entry
+    }
+
+    fn acquire(&mut self, name: &str) -> Token {
+        let connection = self.engine.connect("client:1");
+        let result = self.engine.acquire(
+            self.now,
+            connection,
+            key(name).as_ref(),
+            LEASE,
+            Wait::No,
+            None,
+        );
+        let AcquireResult::Granted(grant) = result else {
+            panic!("{result:?}")
+        };
+        self.seal();
+        grant.token
+    }
+
+    fn tokens(&self) -> Vec<Token> {
+        let mut tokens: Vec<_> = self
+            .engine
+            .table()
+            .grants(self.now)
+            .map(|grant| grant.token)
+            .collect();
+        tokens.sort();
+        tokens
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key::encode(name.as_bytes()).unwrap()
+}
+
+fn drain(outbox: &mut Outbox) -> Vec<Frame> {
+    let mut bytes = BytesMut::from(outbox.take().unwrap_or_default());
+    outbox.sent(bytes.len());
+    std::iter::from_fn(|| Frame::decode(&mut bytes, MAX_DATA_FRAME).unwrap()).collect()
+}

@@ -1,0 +1,92 @@
+use super::*;
+
+fn start(first_counter: u32) -> (Priority, Host) {
+    let mut host = Host::new(0);
+    let config = ClusterConfig {
+        first_counter,
+        ..ClusterConfig::default()
+    };
+    let mut cluster = Priority::new(
+        config,
+        1,
+        NonceSource::new([0; 32]),
+        4,
+        false,
+        &mut host.cx(),
+    );
+    assert_eq!(term_writes(&mut cluster, &mut host), [5]);
+    assert_eq!(cluster.mode(), ServingMode::Defer);
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+    (cluster, host)
+}
+
+fn term_writes(cluster: &mut Priority, host: &mut Host) -> Vec<u32> {
+    cluster.tick(&mut host.cx());
+    cluster.flush(&mut host.cx());
+    std::iter::from_fn(|| cluster.poll_output())
+        .filter_map(|output| match output {
+            ClusterOutput::WriteTerm(term) => Some(term),
+            _ => None,
+        })
+        .collect()
+}
+
+fn seen(term: u64) -> ClusterInput<'static> {
+    ClusterInput::TokenSeen(Token::new(term << 32).unwrap())
+}
+
+#[test]
+fn idle_node_has_no_timer() {
+    let (mut cluster, mut host) = start(0);
+    cluster.flush(&mut host.cx());
+    assert_eq!(cluster.poll_timeout(), None);
+}
+
+#[test]
+fn clients_advance_term_once_per_second() {
+    let (mut cluster, mut host) = start(0);
+    cluster.handle(&mut host.cx(), seen(10));
+    assert_eq!(cluster.mode(), ServingMode::Freeze);
+    assert_eq!(term_writes(&mut cluster, &mut host), [11]);
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
+    // Journals are ranked by position, so it must reflect the new term.
+    assert_eq!(host.log.last().term, 11);
+    cluster.handle(&mut host.cx(), seen(20));
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+    host.sleep(1000);
+    assert_eq!(term_writes(&mut cluster, &mut host), [21]);
+}
+
+#[test]
+fn implausible_term_is_ignored() {
+    let (mut cluster, mut host) = start(0);
+    cluster.handle(&mut host.cx(), seen(31_536_005));
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+    cluster.handle(&mut host.cx(), seen(31_536_004));
+    assert_eq!(cluster.mode(), ServingMode::Freeze);
+}
+
+#[test]
+fn half_used_term_is_replaced_while_serving() {
+    let (mut cluster, mut host) = start((1 << 28) - 7);
+    for name in ["a", "b", "c", "d"] {
+        assert!(term_writes(&mut cluster, &mut host).is_empty());
+        host.acquire(name);
+    }
+    assert_eq!(term_writes(&mut cluster, &mut host), [6]);
+    cluster.handle(&mut host.cx(), ClusterInput::TermFailed(6));
+    assert!(term_writes(&mut cluster, &mut host).is_empty());
+    // The node tests its disk with the persisted term before it tries again.
+    host.sleep(1000);
+    assert_eq!(term_writes(&mut cluster, &mut host), [5]);
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(5));
+    assert_eq!(term_writes(&mut cluster, &mut host), [6]);
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+    assert_eq!(term_of(host.acquire("e")), 5);
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(6));
+    assert_eq!(term_of(host.acquire("f")), 6);
+    host.sleep(1000);
+    assert!(term_writes(&mut cluster, &mut host).is_empty());
+    assert_eq!(cluster.mode(), ServingMode::Serve);
+}

@@ -1,0 +1,512 @@
+//! The node's side of Raft mode ("Raft mode" in `docs/semantics.md`).
+//!
+//! The driver runs consensus and storage. While this node leads, the engine executes requests at
+//! once, and its records are proposed in *batches*, one at a time. A reply waits for the first
+//! batch that is proposed after it was decided, even if that batch is empty: its commit shows that
+//! no other node had taken over.
+//!
+//! Invariants:
+//!
+//! - Outside an epoch, the table has only committed changes, once the reset that follows an
+//!   interrupted epoch has arrived. During an epoch it is ahead of the log.
+//! - At most one batch is in flight, so a commit needs no number: it refers to the last proposal.
+//! - The end of an epoch settles every batch that a reply may be waiting for. Those that had not
+//!   committed are abandoned rather than failed, because the next leader may still commit them
+//!   (Raft mode 5).
+//! - A frozen node has no uncommitted records, so it keeps its table after a handoff.
+
+mod io;
+
+pub use io::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
+
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder, Standing};
+use crate::cluster::{
+    ClusterConfig, ClusterContext, ClusterInput, ClusterOutput, NodeId, NodeView, RESTART_GRACE,
+    ServingState,
+};
+use crate::locks::{Engine, Histogram, Leases, Term};
+use crate::log_rate_limited;
+use crate::time::Time;
+use crate::version::RELEASE;
+use fairlock_protocol::{MemberHealth, MemberRole, Millis, Role};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+/// A handoff that takes more failure timeouts than this counts as a failover, because holders could
+/// not renew meanwhile.
+const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
+/// After this many failure timeouts without a quorum, an election is no longer the likely cause.
+const OUTAGE_FACTOR: u64 = 3;
+/// With more software versions than this on record, those of non-members are forgotten.
+const MAX_RELEASES: usize = 64;
+
+pub(crate) const NO_QUORUM: &str = "no quorum";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EpochPhase {
+    Following,
+    Leading(u64),
+    /// Committing the last batches of an epoch.
+    Freezing(u64),
+    /// Waiting for the successor.
+    Frozen,
+}
+
+/// Commit progress. Batches are numbered from 1, across epochs.
+///
+/// A reply that waits for batch `n` is held while `n > settled`. After that it is dropped if
+/// `abandoned` contains `n`, and sent otherwise. So `abandoned` must contain every uncommitted
+/// batch up to `settled` for which a reply is still queued, and no committed one. One range is
+/// enough: a commit between two ranges needs a flush, which also drops the replies of the earlier
+/// range.
+#[derive(Clone, Default)]
+pub(crate) struct Batches {
+    /// The last batch that was committed or abandoned.
+    pub(crate) settled: u64,
+    /// The batches whose outcome was unknown when the last epoch ended.
+    pub(crate) abandoned: Range<u64>,
+}
+
+/// This node's part in a Raft cluster.
+pub struct Raft {
+    config: ClusterConfig,
+    started_at: Time,
+    state: EpochPhase,
+    status: RaftStatus,
+    /// The software version of each node that has connected. That can precede its membership.
+    releases: BTreeMap<String, String>,
+    /// The last batch that was proposed or abandoned.
+    proposed: u64,
+    batches: Batches,
+    proposed_at: Time,
+    commit_times: Histogram,
+    /// The number of Raft terms in which this process has known a leader, and the last of them.
+    leader_changes: u64,
+    last_led_term: u64,
+    /// Since when this node has had no quorum.
+    quorum_lost_at: Option<Time>,
+    /// Whether this process has seen an active node.
+    has_seen_leader: bool,
+    /// Set during a shutdown.
+    exit_at: Option<Time>,
+    outputs: VecDeque<ClusterOutput>,
+    requests: VecDeque<RaftRequest>,
+}
+
+impl Raft {
+    pub(crate) fn new(config: ClusterConfig, now: Time) -> Self {
+        Self {
+            config,
+            started_at: now,
+            state: EpochPhase::Following,
+            status: RaftStatus::default(),
+            releases: BTreeMap::new(),
+            proposed: 0,
+            batches: Batches::default(),
+            proposed_at: now,
+            commit_times: Histogram::default(),
+            leader_changes: 0,
+            last_led_term: 0,
+            quorum_lost_at: Some(now),
+            has_seen_leader: false,
+            exit_at: None,
+            outputs: VecDeque::new(),
+            requests: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn tick(&mut self, cx: &mut ClusterContext<'_>) {
+        if self.exit_at.is_some_and(|deadline| deadline <= cx.now.time) {
+            self.outputs.push_back(ClusterOutput::Exit);
+        }
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut ClusterContext<'_>, input: ClusterInput<'_>) {
+        match input {
+            ClusterInput::Shutdown if self.exit_at.is_none() => {
+                self.exit_at = Some(cx.now.time.after(self.config.timing.drain_timeout));
+                self.requests.push_back(RaftRequest::Leave);
+                self.outputs.push_back(ClusterOutput::ServingChanged);
+            }
+            ClusterInput::Drained => self.exit_at = Some(Time::IMMEDIATELY),
+            // Peer connection and term inputs apply only to priority mode.
+            _ => {}
+        }
+    }
+
+    /// Handles an event from the log. An error stops the node.
+    pub(crate) fn handle_event(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        event: RaftEvent,
+    ) -> Result<(), String> {
+        let (from, serving) = (self.role(), self.serving_state());
+        let mut leader_changed = false;
+        match event {
+            RaftEvent::Reset(table) => cx.engine.install(*table),
+            RaftEvent::Apply(payloads) => {
+                for (time, payload) in payloads {
+                    let applied = cx.engine.apply(time, &payload);
+                    applied.map_err(|error| format!("cannot apply the Raft log: {error}"))?;
+                }
+            }
+            RaftEvent::BecameLeader { epoch } => self.promote(cx, epoch)?,
+            RaftEvent::Committed => {
+                debug_assert_eq!(self.proposed, self.batches.settled + 1);
+                self.batches.settled = self.proposed;
+                let micros = cx.now.time.0.saturating_sub(self.proposed_at.0);
+                self.commit_times.record(micros);
+            }
+            RaftEvent::Freeze => {
+                // These records are in the last batch, and let the successor keep the running
+                // timers and the deadlines (Raft mode 4).
+                if let EpochPhase::Leading(epoch) = self.state {
+                    self.state = EpochPhase::Freezing(epoch);
+                    cx.engine.set_paused(true);
+                    cx.engine.record_disconnect_timers(cx.now.time);
+                    cx.engine.record_handoff(cx.now.time);
+                }
+            }
+            RaftEvent::SteppedDown => self.demote(cx.engine),
+            RaftEvent::Status(status) => {
+                leader_changed = status.leader != self.status.leader;
+                self.set_status(cx, status);
+            }
+            RaftEvent::Barrier => self.requests.push_back(RaftRequest::Applied),
+            RaftEvent::MembershipChanged(result) => self
+                .outputs
+                .push_back(ClusterOutput::MembershipChanged(result)),
+            RaftEvent::HandoffEnded(result) => {
+                self.outputs.push_back(ClusterOutput::HandoffEnded(result))
+            }
+        }
+        self.has_seen_leader |= self.active_address().is_some();
+        if self.serving_state() != serving || leader_changed {
+            self.outputs.push_back(ClusterOutput::ServingChanged);
+        }
+        let (to, active) = (self.role(), self.status.leader.as_deref());
+        if to != from {
+            let term = (to == Role::Active).then_some(cx.engine.term());
+            tracing::info!(%from, %to, term, active, "role changed");
+        }
+        Ok(())
+    }
+
+    fn set_status(&mut self, cx: &mut ClusterContext<'_>, status: RaftStatus) {
+        let old = std::mem::replace(&mut self.status, status);
+        let new = &self.status;
+        if !old.members.is_empty() && new.voters() != old.voters() {
+            tracing::info!(voters = new.voters(), "voter count changed");
+        }
+        if new.needs_membership && old.members.iter().any(|member| member.is_self) {
+            tracing::warn!("removed from the cluster");
+        }
+        if new.has_quorum && new.term > self.last_led_term {
+            self.last_led_term = new.term;
+            self.leader_changes += 1;
+        }
+        self.quorum_lost_at = (!new.has_quorum).then(|| self.quorum_lost_at.unwrap_or(cx.now.time));
+        // A voter that has just caught up cannot tell how old the last entry is.
+        if matches!(self.state, EpochPhase::Leading(_)) && live_voters(new) > live_voters(&old) {
+            cx.engine.record_time(cx.now.time);
+        }
+    }
+
+    /// The term is not persisted separately: tokens are sent only after their batch commits.
+    fn promote(&mut self, cx: &mut ClusterContext<'_>, epoch: u64) -> Result<(), String> {
+        let grace = match self.has_seen_leader {
+            true => self.config.failover_grace,
+            false => RESTART_GRACE,
+        };
+        let limit = Millis(self.config.timing.failure_timeout.0 * HANDOFF_TIMEOUT_FACTOR);
+        // An arrival from before this process started was timed by the wall clock, so it may be
+        // too early, and would shorten the leases.
+        let recent = |arrived| arrived >= self.started_at && cx.now.time.since(arrived) <= limit;
+        // Every acknowledged renewal is committed, so keeping the deadlines is safe.
+        let leases = match cx.engine.table().clock() {
+            Some(clock) if clock.handing_off && recent(clock.arrived) => Leases::Exact,
+            _ => Leases::Restart,
+        };
+        self.state = EpochPhase::Leading(epoch);
+        let promoted = cx.engine.promote(cx.now.time, next_term(cx), leases, grace);
+        promoted.map_err(|error| format!("terms exhausted: {error}"))?;
+        cx.engine.record_time(cx.now.time);
+        Ok(())
+    }
+
+    fn demote(&mut self, engine: &mut Engine) {
+        let unproposed = engine.take_records();
+        debug_assert!(self.state != EpochPhase::Frozen || unproposed.is_none());
+        engine.demote();
+        self.state = EpochPhase::Following;
+        // At most one batch is in flight, and only settled batches have been abandoned.
+        debug_assert!((self.batches.settled..=self.batches.settled + 1).contains(&self.proposed));
+        debug_assert!(self.batches.abandoned.end <= self.batches.settled + 1);
+        // Replies may be waiting for the next batch, too.
+        self.proposed += 1;
+        let Batches { settled, abandoned } = &mut self.batches;
+        // Extend the previous range if nothing has committed since: its replies may be queued.
+        if abandoned.end != *settled + 1 {
+            abandoned.start = *settled + 1;
+        }
+        (abandoned.end, *settled) = (self.proposed + 1, self.proposed);
+    }
+
+    /// Proposes the next batch if there are records, or if a reply is waiting for it.
+    pub(crate) fn flush(&mut self, cx: &mut ClusterContext<'_>, awaited: u64) {
+        let (EpochPhase::Leading(epoch) | EpochPhase::Freezing(epoch)) = self.state else {
+            return;
+        };
+        // During a handoff, a new term would clear the timers that were recorded for the successor.
+        if self.state == EpochPhase::Leading(epoch)
+            && cx.engine.needs_next_term()
+            && cx.engine.advance_term(cx.now.time, next_term(cx)).is_err()
+        {
+            log_rate_limited!(cx.now.time, error, "terms exhausted");
+        }
+        if !self.can_propose() {
+            return;
+        }
+        // A reply that changed nothing still needs a commit, to confirm that the table was current
+        // (Raft mode 1).
+        if cx.engine.has_records() || awaited > self.proposed {
+            self.proposed += 1;
+            self.proposed_at = cx.now.time;
+            let data = cx.engine.take_records().unwrap_or_default();
+            self.requests
+                .push_back(RaftRequest::Propose { epoch, data });
+        } else if self.state == EpochPhase::Freezing(epoch) {
+            // Nothing is in flight or left to propose, so the successor will have every change.
+            self.state = EpochPhase::Frozen;
+            self.requests.push_back(RaftRequest::Frozen { epoch });
+        }
+    }
+
+    pub(crate) fn can_propose(&self) -> bool {
+        self.next_batch() == self.batches.settled + 1
+    }
+
+    /// Returns the batch that a reply decided now must wait for, or 0.
+    pub(crate) fn next_batch(&self) -> u64 {
+        match self.state {
+            EpochPhase::Leading(_) | EpochPhase::Freezing(_) => self.proposed + 1,
+            EpochPhase::Following | EpochPhase::Frozen => 0,
+        }
+    }
+
+    pub(crate) fn batches(&self) -> &Batches {
+        &self.batches
+    }
+
+    /// Describes this node to a peer. Only a node in priority mode acts on it (Raft mode 14).
+    pub(crate) fn responder(&self, _: &PeerHandshake<'_>) -> Responder {
+        let standing = match self.active_address() {
+            Some(_) => Standing::Active,
+            None => Standing::Member,
+        };
+        Responder {
+            incarnation: 0,
+            standing,
+        }
+    }
+
+    pub(crate) fn accept(&mut self, request: &PeerHandshake<'_>) -> Result<(), HandshakeError> {
+        request.check_raft(self.config.membership.own_address())?;
+        let (releases, members) = (&mut self.releases, &self.status.members);
+        if releases.len() >= MAX_RELEASES {
+            releases.retain(|node, _| members.iter().any(|member| member.address == *node));
+        }
+        releases.insert(request.node.to_owned(), request.server.to_owned());
+        Ok(())
+    }
+
+    pub(crate) fn change_members(&mut self, change: MembershipChange) {
+        self.requests.push_back(RaftRequest::Change(change));
+    }
+
+    /// Returns the member whose `node` or `advertise` setting is `address`.
+    pub(crate) fn find(&self, address: &str) -> Option<&MemberStatus> {
+        let members = || self.status.members.iter();
+        (members().find(|member| member.address == address))
+            .or_else(|| members().find(|member| member.advertise == address))
+    }
+
+    pub(crate) fn hand_off(&mut self, target: u64) {
+        if let EpochPhase::Leading(epoch) = self.state {
+            self.requests
+                .push_back(RaftRequest::Handoff { epoch, target });
+        }
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<ClusterOutput> {
+        self.outputs.pop_front()
+    }
+
+    pub(crate) fn poll_request(&mut self) -> Option<RaftRequest> {
+        self.requests.pop_front()
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.exit_at
+    }
+
+    pub(crate) fn status(&self) -> &RaftStatus {
+        &self.status
+    }
+
+    pub(crate) fn commit_times(&self) -> &Histogram {
+        &self.commit_times
+    }
+
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.leader_changes
+    }
+
+    /// Returns when to stop waiting for an election, if this node has no quorum.
+    pub(crate) fn election_deadline(&self) -> Option<Time> {
+        let limit = Millis(self.config.timing.failure_timeout.0 * OUTAGE_FACTOR);
+        Some(self.quorum_lost_at?.after(limit))
+    }
+
+    pub(crate) fn serving_state(&self) -> ServingState {
+        // Every reply waits for a commit, so neither a pause nor a new leader needs a merge.
+        match self.state {
+            EpochPhase::Leading(_) => ServingState::Serving,
+            EpochPhase::Freezing(_) | EpochPhase::Frozen => {
+                ServingState::Frozen { after_pause: false }
+            }
+            EpochPhase::Following if self.exit_at.is_some() => {
+                ServingState::Leaving { merging: false }
+            }
+            EpochPhase::Following if self.status.leader.is_some() => ServingState::Redirecting,
+            EpochPhase::Following => ServingState::Deferring { merging: false },
+        }
+    }
+
+    pub(crate) fn redirect_address(&self) -> Option<&str> {
+        let leader = self.status.leader.as_deref();
+        leader.filter(|_| self.state == EpochPhase::Following)
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        match self.state {
+            EpochPhase::Following if self.exit_at.is_some() => Role::Leaving,
+            EpochPhase::Following if self.has_seen_leader => Role::Standby,
+            EpochPhase::Following => Role::Starting,
+            _ => Role::Active,
+        }
+    }
+
+    pub(crate) fn config_error(&self) -> Option<String> {
+        (self.status.needs_membership && self.state == EpochPhase::Following).then(|| {
+            let node = self.config.membership.own_address();
+            if let Some(fault) = self.status.fault.filter(|_| self.status.members.is_empty()) {
+                // The advice below cannot work until this is corrected.
+                format!("not a cluster member; {fault}")
+            } else if self.status.members.is_empty() || self.status.has_quorum {
+                // A new member also sees memberships without itself while it catches up.
+                format!(
+                    "not a cluster member; start all `peers` to form a new cluster, or run \
+                     `fairlock member add {node}` to join an existing one"
+                )
+            } else {
+                format!(
+                    "not a cluster member; this node was removed, so stop it or run \
+                     `fairlock member add {node}`"
+                )
+            }
+        })
+    }
+
+    pub(crate) fn is_handing_off(&self) -> bool {
+        self.serving_state().is_frozen()
+    }
+
+    pub(crate) fn is_preemption_suspended(&self) -> bool {
+        self.status.preemption_suspended && self.state != EpochPhase::Following
+    }
+
+    pub(crate) fn active_address(&self) -> Option<&str> {
+        match self.state {
+            EpochPhase::Following => self.status.leader.as_deref(),
+            _ => Some(self.config.client_address()),
+        }
+    }
+
+    /// Until this node has joined, lists the configured peers so that clients turn to them.
+    pub(crate) fn node_list(&self) -> String {
+        if !self.status.members.is_empty() {
+            return self.advertised_addresses(|_| true);
+        }
+        let peers = &self.config.membership;
+        let ids = (0..peers.id_count() as u8).map(NodeId);
+        Vec::from_iter(ids.filter_map(|id| peers.address(id))).join(",")
+    }
+
+    pub(crate) fn standby_list(&self) -> String {
+        self.advertised_addresses(|member| {
+            member.role == MemberRole::Follower && !member.is_self && member.is_synced()
+        })
+    }
+
+    fn advertised_addresses(&self, selected: impl Fn(&&MemberStatus) -> bool) -> String {
+        let members = self.status.members.iter().filter(selected);
+        Vec::from_iter(members.map(|member| member.advertise.as_str())).join(",")
+    }
+
+    /// A follower has no contact with other followers, so it omits them.
+    pub(crate) fn nodes(&self, engine: &Engine) -> Vec<NodeView> {
+        let view = |member: &MemberStatus| {
+            let active = member.role == MemberRole::Leader;
+            let (alive, synced) = match member.health {
+                _ if member.is_self => (
+                    true,
+                    self.state != EpochPhase::Following
+                        || (self.status.synced && self.status.fault.is_none() && member.is_voter()),
+                ),
+                Some(health) => (
+                    health != MemberHealth::Unreachable,
+                    health == MemberHealth::Synced,
+                ),
+                None if active => (true, true),
+                None => return None,
+            };
+            Some(NodeView {
+                address: member.advertise.clone(),
+                is_self: member.is_self,
+                alive,
+                version: match member.is_self {
+                    true => Some(RELEASE.to_owned()),
+                    false => self.releases.get(&member.address).cloned(),
+                },
+                role: match active {
+                    _ if member.is_self => self.role(),
+                    true => Role::Active,
+                    false => Role::Standby,
+                },
+                active,
+                term: engine.term(),
+                synced,
+                lag: member.lag.filter(|_| !member.is_self),
+            })
+        };
+        self.status.members.iter().filter_map(view).collect()
+    }
+}
+
+fn live_voters(status: &RaftStatus) -> usize {
+    let is_live = |member: &&MemberStatus| {
+        member.is_voter()
+            && (member.health).is_some_and(|health| health != MemberHealth::Unreachable)
+    };
+    status.members.iter().filter(is_live).count()
+}
+
+fn next_term(cx: &ClusterContext<'_>) -> Term {
+    Term {
+        number: (cx.engine.highest_term() + 1).max(cx.now.wall),
+        // No two leaders can commit the same term, so tokens need no node ID (Raft mode 3).
+        node: 0,
+        first_counter: 0,
+    }
+}

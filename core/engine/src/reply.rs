@@ -1,0 +1,164 @@
+//! Helpers for building and classifying replies.
+
+use crate::locks::LockRow;
+use fairlock_protocol::{EchoedKey, ErrorCode, Holder, Key, KeyRef, Opcode, Reply, Request, Tag};
+
+/// The fields of a request that an error or a redirect echoes.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    opcode: Opcode,
+    key: EchoedKey<'a>,
+    /// The same as `key`, unless that is a prefix or a placeholder.
+    lock: Option<KeyRef<'a>>,
+    tag: Option<Tag>,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) const HELLO: Self = Self {
+        opcode: Opcode::Hello,
+        key: EchoedKey::NONE,
+        lock: None,
+        tag: None,
+    };
+
+    pub(crate) fn new(opcode: Opcode, key: KeyRef<'a>, tag: Option<Tag>) -> Self {
+        Self {
+            opcode,
+            key: key.into(),
+            lock: Some(key),
+            tag,
+        }
+    }
+
+    pub(crate) fn of(request: &Request<'a>) -> Self {
+        let keyless = |opcode, key, tag| Self {
+            opcode,
+            key,
+            lock: None,
+            tag,
+        };
+        match *request {
+            Request::Acquire { key, tag, .. } => Self::new(Opcode::Acquire, key, tag),
+            Request::Release { key, tag, .. } => Self::new(Opcode::Release, key, tag),
+            Request::Renew { key, tag, .. } => Self::new(Opcode::Renew, key, tag),
+            Request::Attach { key, tag, .. } => Self::new(Opcode::Attach, key, tag),
+            Request::Cancel { key, tag } => Self::new(Opcode::Cancel, key, Some(tag)),
+            Request::Inspect { key, tag } => Self::new(Opcode::Inspect, key, tag),
+            Request::Waiters { key, tag, .. } => Self::new(Opcode::Waiters, key, tag),
+            Request::Holders { key, tag, .. } => Self::new(Opcode::Holders, key, tag),
+            Request::Observe { key, tag, .. } => Self::new(Opcode::Observe, key, Some(tag)),
+            Request::List { prefix, tag, .. } => keyless(Opcode::List, prefix.into(), tag),
+            Request::Ping { tag } => keyless(Opcode::Ping, EchoedKey::NONE, tag),
+            Request::Members { tag, .. } => keyless(Opcode::Members, EchoedKey::NONE, tag),
+            Request::Status => keyless(Opcode::Status, EchoedKey::NONE, None),
+            Request::Hello(_) => Self::HELLO,
+        }
+    }
+
+    /// Recovers the subject from an encoded grant, renewal or attach. Panics on any other line.
+    pub(crate) fn of_lease(line: &'a [u8]) -> Self {
+        match Reply::parse(line.trim_ascii_end()) {
+            Some(Reply::Granted { key, tag, .. }) => Self::new(Opcode::Acquire, key, tag),
+            Some(Reply::Renewed { key, tag, .. }) => Self::new(Opcode::Renew, key, tag),
+            Some(Reply::Attached { key, tag, .. }) => Self::new(Opcode::Attach, key, tag),
+            _ => unreachable!("no other reply starts a lease"),
+        }
+    }
+
+    /// Returns the request's key, if it has one.
+    pub(crate) fn key(self) -> Option<Key> {
+        self.lock.map(KeyRef::to_key)
+    }
+
+    pub(crate) fn error(self, code: ErrorCode, text: &'a str) -> Reply<'a> {
+        Reply::error(self.opcode, self.key, code, self.tag, text)
+    }
+
+    /// Returns a redirect to the active node, or an error if it is unknown.
+    pub(crate) fn redirect(self, active: Option<&'a str>) -> Reply<'a> {
+        let Self {
+            opcode, key, tag, ..
+        } = self;
+        match active {
+            Some(address) => Reply::Redirect {
+                opcode,
+                key,
+                address,
+                tag,
+            },
+            None => self.error(ErrorCode::Unavailable, "this node is no longer active"),
+        }
+    }
+
+    pub(crate) fn journal_failure(self) -> Reply<'a> {
+        self.error(ErrorCode::Unavailable, JOURNAL_FAILING)
+    }
+}
+
+pub(crate) const JOURNAL_FAILING: &str = "journal writes are failing";
+
+/// Returns an error that concerns the connection and not a request.
+pub(crate) fn connection_error(code: ErrorCode, text: &str) -> Reply<'_> {
+    Reply::Error {
+        opcode: None,
+        key: EchoedKey::NONE,
+        code: code.as_str(),
+        tag: None,
+        text,
+    }
+}
+
+pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
+    Holder {
+        key: row.key,
+        token: row.token,
+        remaining: row.remaining,
+        waiters: row.waiters,
+        name: row.owner.name(),
+        address: row.owner.address(),
+        mode: row.mode,
+        holders: row.holders,
+        held_weight: row.held_weight,
+        value: row.value,
+        age: row.held_for,
+        user: row.owner.user_name(),
+        state: row.state,
+    }
+}
+
+/// Returns the opcode of the request that `reply` answers.
+pub(crate) fn request_opcode(reply: &Reply<'_>) -> Option<Opcode> {
+    Some(match *reply {
+        Reply::Granted { .. } | Reply::TimedOut { .. } => Opcode::Acquire,
+        Reply::Released { .. } => Opcode::Release,
+        Reply::Renewed { .. } => Opcode::Renew,
+        Reply::Attached { .. } => Opcode::Attach,
+        Reply::Cancelled { .. } => Opcode::Cancel,
+        Reply::Free { .. } | Reply::Held { .. } | Reply::DeadlockRow { .. } => Opcode::Inspect,
+        Reply::WaiterRow { .. } | Reply::Waiters { .. } => Opcode::Waiters,
+        Reply::HolderRow { .. } | Reply::Holders { .. } => Opcode::Holders,
+        Reply::Observed { .. } => Opcode::Observe,
+        Reply::LockRow { .. } | Reply::Listed { .. } => Opcode::List,
+        Reply::MemberRow { .. } | Reply::Members { .. } => Opcode::Members,
+        Reply::Hello(_) => Opcode::Hello,
+        Reply::Pong { .. } => Opcode::Ping,
+        Reply::Status(_) => Opcode::Status,
+        Reply::Redirect { opcode, .. } => opcode,
+        Reply::Error { opcode, .. } => return opcode,
+        // Like a `stale` reply, it waits for the commit, and overtakes no grant or renewal.
+        Reply::GrantEnded { .. } => Opcode::Renew,
+        Reply::ActiveChanged { .. } | Reply::UnknownNotification => return None,
+    })
+}
+
+/// Returns whether `reply` is the result of an operation on the lock table.
+pub(crate) fn is_table_result(reply: &Reply<'_>) -> bool {
+    if let Reply::Error { code, .. } = reply {
+        return *code == ErrorCode::Conflict.as_str();
+    }
+    !matches!(reply, Reply::Redirect { .. })
+        && !matches!(
+            request_opcode(reply),
+            None | Some(Opcode::Hello | Opcode::Ping | Opcode::Status | Opcode::Members)
+        )
+}

@@ -1,0 +1,658 @@
+//! The lifecycle of one inbound connection: framing, authentication, backpressure and closing.
+
+use super::context::SessionContext;
+use super::handler::{Endpoint, Handler};
+use super::limits::{SocketClass, Usage};
+use super::output::OutputBuffer;
+use crate::acl::{AuthResult, Login};
+use crate::cluster::auth::{self, InboundHandshake};
+use crate::cluster::handshake::{HandshakeVerdict, PeerHandshake};
+use crate::io::{MAX_READ, Output};
+use crate::locks::ClosedBy;
+use crate::log_rate_limited;
+use crate::metrics::Limit;
+use crate::record::Owner;
+use crate::replication::PeerOwner;
+use crate::reply::{Subject, connection_error};
+use crate::time::Time;
+use fairlock_protocol::limits::LINE_BYTES;
+use fairlock_protocol::{
+    ErrorCode, Hello, LineTooLong, Millis, NameRef, Opcode, ParseError, Reply, Request, split_line,
+};
+use std::sync::Arc;
+
+/// A session yields to others after its requests, and the replies and records that they caused,
+/// have reached this many bytes.
+pub(super) const TURN_BYTES: usize = 32 << 10;
+/// The cost of a request against [`TURN_BYTES`], in addition to its bytes.
+const REQUEST_COST: usize = 32;
+/// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
+const LISTING_STEP_COST: usize = TURN_BYTES / 8;
+/// A session stops executing requests while this many bytes of its replies and records wait at the
+/// gate.
+const MAX_DELAYED_BYTES: usize = 256 << 10;
+const REVOCATIONS_PER_TURN: usize = 256;
+/// The time for a new connection to authenticate, if the node requires credentials.
+const HANDSHAKE_TIMEOUT: Millis = Millis(5000);
+/// Time for the first line on a node that is full or shutting down.
+const SHORT_HANDSHAKE_TIMEOUT: Millis = Millis(200);
+/// Time for the driver to read input that arrived while the node was paused or overloaded.
+const TIMEOUT_GRACE: Millis = Millis(50);
+const LINGER: Millis = Millis(1000);
+const SHUTDOWN_LINGER: Millis = Millis(100);
+
+const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
+
+#[allow(clippy::large_enum_variant, reason = "nearly every session is open")]
+enum SessionPhase {
+    /// The driver has not completed the TLS handshake.
+    Connecting,
+    AwaitingFirstLine,
+    /// The hello stays in the input until its password has been checked.
+    Authenticating,
+    Open(Handler),
+    /// The first line was a peer's greeting, and the second must prove the cluster secret.
+    AwaitingProof(Box<InboundHandshake>),
+    /// The peer handshake succeeded, so the cluster takes over the socket.
+    Peer(PeerOwner),
+    /// Sending the remaining replies.
+    Flushing,
+    /// Discarding input. Closing with unread input would reset the connection, and the client
+    /// could lose replies that it has not read yet.
+    Lingering,
+    /// Waiting for the driver to close the socket.
+    Closing,
+    Closed,
+}
+
+pub(super) struct ServerSession {
+    endpoint: Endpoint,
+    phase: SessionPhase,
+    /// When the phase began or, while open, when input last arrived.
+    since: Time,
+    /// The end of [`TIMEOUT_GRACE`], once it has started.
+    grace_end: Option<Time>,
+    /// How the socket counts against `max_connections` until it is closed.
+    slot: SocketClass,
+    /// Unprocessed input. It holds no memory while empty.
+    input: Vec<u8>,
+    eof: bool,
+    /// Whether to close once the input has been processed, because the node is shutting down.
+    draining: bool,
+    reading_paused: bool,
+    /// The work done since the last flush, against [`TURN_BYTES`].
+    turn_cost: usize,
+    /// The size of the records that the session has caused and not yet charged at the gate.
+    record_bytes: usize,
+    output: OutputBuffer,
+    /// The connection's identity after it has left the engine, for revoking its grants.
+    owner: Option<Arc<Owner>>,
+}
+
+impl ServerSession {
+    pub(super) fn new(cx: &SessionContext<'_>, endpoint: Endpoint) -> Self {
+        Self {
+            endpoint,
+            phase: SessionPhase::Connecting,
+            since: cx.now.time,
+            grace_end: None,
+            slot: SocketClass::Connecting,
+            input: Vec::new(),
+            eof: false,
+            draining: cx.store.state().is_leaving(),
+            reading_paused: false,
+            turn_cost: 0,
+            record_bytes: 0,
+            output: OutputBuffer::default(),
+            owner: None,
+        }
+    }
+
+    pub(super) fn handler(&mut self) -> Option<&mut Handler> {
+        match &mut self.phase {
+            SessionPhase::Open(handler) => Some(handler),
+            _ => None,
+        }
+    }
+
+    pub(super) fn output(&mut self) -> &mut OutputBuffer {
+        &mut self.output
+    }
+
+    fn enter(&mut self, cx: &mut SessionContext<'_>, phase: SessionPhase) {
+        self.since = cx.now.time;
+        self.grace_end = None;
+        if let SessionPhase::Open(_) = phase {
+            debug_assert!(self.slot == SocketClass::Unauthenticated);
+            self.slot = SocketClass::Client;
+        }
+        if let SessionPhase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
+            // Only a close by the client's side can start `release_after_disconnect`, because the
+            // client may not notice any other (Disconnected holders 1 and 2).
+            let by = if self.eof {
+                ClosedBy::Client
+            } else {
+                ClosedBy::Node
+            };
+            self.owner = handler.disconnect(cx, by);
+        }
+        if self.discards_input() {
+            self.input = Vec::new();
+        }
+    }
+
+    fn discards_input(&self) -> bool {
+        matches!(self.phase, SessionPhase::Flushing | SessionPhase::Lingering) || self.is_closing()
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.phase, SessionPhase::Closing | SessionPhase::Closed)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.phase, SessionPhase::Closed)
+    }
+
+    /// Prevents a login, because clients use all of `max_connections`.
+    pub(super) fn deny_login(&mut self) {
+        if self.slot != SocketClass::Client {
+            self.slot = SocketClass::Excess;
+        }
+    }
+
+    fn is_excess(&self) -> bool {
+        self.slot == SocketClass::Excess
+    }
+
+    pub(super) fn connected(&mut self, cx: &mut SessionContext<'_>) {
+        if !matches!(self.phase, SessionPhase::Connecting) {
+            return;
+        }
+        tracing::debug!(address = %self.endpoint.remote, "connection accepted");
+        self.enter(cx, SessionPhase::AwaitingFirstLine);
+        if !self.is_excess() {
+            self.slot = SocketClass::Unauthenticated;
+            cx.counters.accepted += 1;
+        } else if !cx.store.cluster.has_peers() {
+            // A cluster node waits for the first line instead, because this may be a peer.
+            self.reject_excess(cx);
+        }
+    }
+
+    pub(super) fn read_capacity(&mut self) -> usize {
+        // Reading stops while a complete line waits, which bounds the input buffer and passes the
+        // backpressure on to the client.
+        self.reading_paused = self.has_line();
+        match self.phase {
+            _ if self.reading_paused => 0,
+            // The input may have to be buffered.
+            SessionPhase::AwaitingFirstLine | SessionPhase::AwaitingProof(_) => LINE_BYTES,
+            SessionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
+            _ => MAX_READ,
+        }
+    }
+
+    fn has_line(&self) -> bool {
+        !matches!(split_line(&self.input), Ok(None))
+    }
+
+    /// Returns whether there are requests to execute or rows to produce.
+    fn has_work(&self) -> bool {
+        self.has_line()
+            || matches!(&self.phase, SessionPhase::Open(handler) if handler.is_listing())
+    }
+
+    /// Returns whether the session has work that it can do now.
+    pub(super) fn needs_turn(&self, cx: &SessionContext<'_>) -> bool {
+        // A closed session revokes its unsent grants in batches, one per turn.
+        (self.has_work() && self.can_run(cx)) || (self.is_closed() && self.output.has_grants())
+    }
+
+    /// Applies backpressure: a client can cause more replies and records only as fast as it reads
+    /// the replies and as the records are committed.
+    #[inline(always)]
+    fn can_run(&self, cx: &SessionContext<'_>) -> bool {
+        // Only `Sessions::receive` hands over a peer's socket, so a proof must never be buffered.
+        if let SessionPhase::AwaitingProof(_) = self.phase {
+            return true;
+        }
+        matches!(
+            self.phase,
+            SessionPhase::AwaitingFirstLine | SessionPhase::Open(_)
+        ) && self.output.unsent() == 0
+            && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
+    }
+
+    pub(super) fn receive(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
+        if let SessionPhase::Open(_) = self.phase {
+            self.since = cx.now.time;
+            self.grace_end = None;
+        }
+        self.run(cx, data, budget);
+    }
+
+    /// Processes the buffered input and then `data`, until the turn has cost `budget`. Buffers
+    /// the rest.
+    pub(super) fn run(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
+        let mut buffered = std::mem::take(&mut self.input);
+        let mut input = if buffered.is_empty() {
+            data
+        } else {
+            buffered.extend_from_slice(data);
+            &buffered
+        };
+        while self.turn_cost < budget && self.can_run(cx) {
+            // A first line never waits: it may be from a peer that the commit depends on.
+            if cx.holds_back_requests() && self.handler().is_some() {
+                break;
+            }
+            let (staged, recorded) = (cx.gate.staged_bytes(), cx.store.engine.record_bytes());
+            if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
+                // A short request can cause a long scan, and only scheduled turns share a budget.
+                if !data.is_empty() {
+                    break;
+                }
+                handler.continue_listing(cx);
+                self.turn_cost += LISTING_STEP_COST;
+            } else if let Some(len) = self.process_line(cx, input) {
+                cx.counters.lines += 1;
+                input = &input[len..];
+                self.turn_cost += REQUEST_COST + len;
+            } else {
+                break;
+            }
+            // A hello can start a term, which seals the records.
+            let recorded = cx.store.engine.record_bytes().saturating_sub(recorded);
+            self.turn_cost += cx.gate.staged_bytes() - staged + recorded;
+            self.record_bytes += recorded;
+        }
+        // Charging in large units keeps the gate out of the way of ordinary requests.
+        if self.record_bytes >= TURN_BYTES {
+            let bytes = std::mem::take(&mut self.record_bytes);
+            cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
+        }
+        if !self.discards_input() {
+            self.input = input.to_vec();
+        }
+        self.close_if_done(cx);
+    }
+
+    pub(super) fn turn_cost(&self) -> usize {
+        self.turn_cost
+    }
+
+    /// Processes the first line of `input`, and returns its length if it was consumed.
+    fn process_line(&mut self, cx: &mut SessionContext<'_>, input: &[u8]) -> Option<usize> {
+        if self.handler().is_none() && input.starts_with(TLS_HANDSHAKE_RECORD) {
+            self.reject_tls(cx);
+            return None;
+        }
+        let (line, len) = match split_line(input) {
+            Ok(line) => line?,
+            Err(error @ LineTooLong) => {
+                cx.counters.lines_too_long += 1;
+                let text = error.to_string();
+                self.fail(cx, &connection_error(ErrorCode::TooLong, &text));
+                return None;
+            }
+        };
+        match self.handler() {
+            Some(handler) => match Request::parse(line) {
+                Ok(ref request) => handler.handle(cx, request, line),
+                // The body of an HTTP request must not be executed as lock requests.
+                Err(error) if error.code.is_fatal() || is_http(line) => {
+                    self.fail(cx, &error.into())
+                }
+                Err(error) => cx.reply(self.endpoint.socket, &error.into()),
+            },
+            None => self.process_first_line(cx, line),
+        }
+        (!matches!(self.phase, SessionPhase::Authenticating)).then_some(len)
+    }
+
+    fn process_first_line(&mut self, cx: &mut SessionContext<'_>, line: &[u8]) {
+        if let SessionPhase::AwaitingProof(handshake) = &mut self.phase {
+            let handshake = std::mem::take(&mut **handshake);
+            return self.accept_peer(cx, handshake, line);
+        }
+        if auth::is_greeting(line) {
+            return self.challenge_peer(cx, line);
+        }
+        if self.is_excess() {
+            return self.reject_excess(cx);
+        }
+        match Request::parse(line) {
+            Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
+            // A hello has no tag. What looks like one may be the end of an unescaped secret.
+            Err(error) if error.opcode == Some(Opcode::Hello) => {
+                self.fail(cx, &Subject::HELLO.error(error.code, error.text));
+            }
+            parsed if cx.acl.requires_auth() => {
+                let code = ErrorCode::Auth;
+                let text = "authentication required: send a hello with auth= first";
+                let reply = match parsed {
+                    Ok(request) => Subject::of(&request).error(code, text),
+                    Err(error) => ParseError {
+                        code,
+                        text,
+                        ..error
+                    }
+                    .into(),
+                };
+                cx.counters.auth_failures += 1;
+                // No part of the line is recorded, because it may be a secret.
+                cx.record_failed_login(self.client(cx), "no hello");
+                self.fail(cx, &reply);
+            }
+            // The sender may be using another protocol, such as HTTP from a browser, with a
+            // payload that an attacker chose to look like requests.
+            Err(error) => self.fail(cx, &error.into()),
+            Ok(request) => {
+                let mut handler = Handler::connect(cx, self.endpoint, Login::default());
+                handler.handle(cx, &request, line);
+                self.enter(cx, SessionPhase::Open(handler));
+            }
+        }
+    }
+
+    fn challenge_peer(&mut self, cx: &mut SessionContext<'_>, greeting: &[u8]) {
+        match InboundHandshake::start(greeting, cx.nonces.generate()) {
+            Some((handshake, challenge)) => {
+                self.output.push(&challenge, None);
+                self.enter(cx, SessionPhase::AwaitingProof(Box::new(handshake)));
+            }
+            None => self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake"),
+        }
+    }
+
+    fn accept_peer(
+        &mut self,
+        cx: &mut SessionContext<'_>,
+        handshake: InboundHandshake,
+        line: &[u8],
+    ) {
+        // The proof comes first, because a verdict reveals the peer list and this node's proof.
+        let config = cx.config;
+        let Some(dialer) = handshake.verify(&config.cluster_secrets, line) else {
+            return self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
+        };
+        let Some(request) = PeerHandshake::parse(dialer.request) else {
+            return self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake");
+        };
+        let responder = cx.store.cluster.responder(&request);
+        let (phase, outcome) = match cx.store.cluster.accept(cx.now.time, &request) {
+            Ok((peer, version)) => (SessionPhase::Peer(peer), Ok(version)),
+            Err(error) => (SessionPhase::Flushing, Err(error.to_string())),
+        };
+        if let Err(reason) = &outcome {
+            self.record_peer_rejection(cx, reason);
+        }
+        let verdict = HandshakeVerdict { responder, outcome };
+        self.output.push(&dialer.answer(&verdict), None);
+        // An accepted socket leaves this session before the next flush.
+        self.send(cx);
+        self.enter(cx, phase);
+    }
+
+    fn reject_peer(&mut self, cx: &mut SessionContext<'_>, code: ErrorCode, reason: &str) {
+        self.record_peer_rejection(cx, reason);
+        self.fail(cx, &connection_error(code, reason));
+    }
+
+    fn record_peer_rejection(&self, cx: &mut SessionContext<'_>, reason: &str) {
+        let address = self.endpoint.remote;
+        log_rate_limited!(cx.now.time, error, %address, reason, "rejected peer connection");
+        cx.counters.auth_failures += 1;
+    }
+
+    /// If this is a peer, ends the session and returns the link and the input after the handshake.
+    pub(super) fn take_peer(&mut self) -> Option<(PeerOwner, Vec<u8>)> {
+        let SessionPhase::Peer(link) = self.phase else {
+            return None;
+        };
+        self.phase = SessionPhase::Closed;
+        Some((link, std::mem::take(&mut self.input)))
+    }
+
+    fn authenticate(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
+        let Endpoint { socket, remote, .. } = self.endpoint;
+        let auth = hello.auth.map(|auth| auth.decode());
+        match cx.acl.authenticate(socket, remote.ip(), auth.as_deref()) {
+            AuthResult::Accepted(login) => {
+                let mut handler = Handler::connect(cx, self.endpoint, login);
+                handler.hello(cx, hello);
+                self.enter(cx, SessionPhase::Open(handler));
+            }
+            AuthResult::Pending(check) => {
+                cx.outputs.extend(check.map(Output::CheckPassword));
+                self.enter(cx, SessionPhase::Authenticating);
+            }
+            AuthResult::Rejected => self.reject_credentials(cx, self.claimed_client(cx, hello)),
+            AuthResult::Busy => {
+                cx.record_limit(Limit::AuthQueue, Some(self.claimed_client(cx, hello)), None);
+                let text = "too many pending authentications, retry later";
+                self.fail(cx, &Subject::HELLO.error(ErrorCode::Busy, text));
+            }
+        }
+    }
+
+    pub(super) fn password_checked(&mut self, cx: &mut SessionContext<'_>, rejected: bool) {
+        match self.phase {
+            SessionPhase::Authenticating if rejected => {
+                let line = split_line(&self.input).ok().flatten();
+                let client = match line.map(|(line, _)| Request::parse(line)) {
+                    Some(Ok(Request::Hello(hello))) => self.claimed_client(cx, &hello),
+                    _ => self.client(cx),
+                };
+                self.reject_credentials(cx, client);
+            }
+            // The hello is still in the input, and the next turn authenticates it again.
+            SessionPhase::Authenticating => self.enter(cx, SessionPhase::AwaitingFirstLine),
+            _ => {}
+        }
+    }
+
+    fn reject_credentials(&mut self, cx: &mut SessionContext<'_>, client: Arc<Owner>) {
+        let text = "wrong or missing secret";
+        cx.counters.auth_failures += 1;
+        cx.record_failed_login(client, text);
+        self.fail(cx, &Subject::HELLO.error(ErrorCode::Auth, text));
+    }
+
+    /// Returns what is known about the client, for an incident.
+    pub(super) fn client(&self, cx: &SessionContext<'_>) -> Arc<Owner> {
+        let known = match &self.phase {
+            SessionPhase::Open(handler) => handler.owner(cx),
+            _ => self.owner.clone(),
+        };
+        known.unwrap_or_else(|| Owner::anonymous(self.endpoint.remote))
+    }
+
+    /// Like [`Self::client`], for a hello that was not accepted.
+    fn claimed_client(&self, cx: &SessionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
+        let user = hello
+            .auth
+            .and_then(|auth| cx.acl.claimed_user(&auth.decode()));
+        let user = user.map(|user| (user.id(), user.name()));
+        let (name, address) = (hello.name.unwrap_or(NameRef::NONE), self.endpoint.remote);
+        Arc::new(Owner::new(None, user, name, &address.to_string()))
+    }
+
+    fn reject_excess(&mut self, cx: &mut SessionContext<'_>) {
+        cx.record_limit(Limit::Connections, Some(self.client(cx)), None);
+        let text = format!("max_connections reached: {}", cx.config.max_connections);
+        self.fail(cx, &connection_error(ErrorCode::Busy, &text));
+    }
+
+    fn reject_tls(&mut self, cx: &mut SessionContext<'_>) {
+        let (address, reason) = (self.endpoint.remote, "TLS connection to a plaintext port");
+        log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
+        cx.counters.tls_errors += 1;
+        self.fail(
+            cx,
+            &connection_error(ErrorCode::Syntax, "TLS is not enabled on this port"),
+        );
+    }
+
+    /// Sends `error` and closes the connection without executing further requests.
+    pub(super) fn fail(&mut self, cx: &mut SessionContext<'_>, error: &Reply<'_>) {
+        // Only the code is logged, because the rest can echo a line that has a secret.
+        if let Reply::Error { code, .. } = error {
+            tracing::debug!(address = %self.endpoint.remote, code, "closing connection after an error");
+        }
+        cx.reply(self.endpoint.socket, error);
+        self.enter(cx, SessionPhase::Flushing);
+    }
+
+    /// Closes the connection after the replies that have passed the gate.
+    pub(super) fn close(&mut self, cx: &mut SessionContext<'_>) {
+        if !self.discards_input() {
+            self.enter(cx, SessionPhase::Flushing);
+        }
+    }
+
+    pub(super) fn end_of_input(&mut self, cx: &mut SessionContext<'_>) {
+        self.eof = true;
+        self.close_if_done(cx);
+    }
+
+    pub(super) fn drain(&mut self, cx: &mut SessionContext<'_>) {
+        self.draining = true;
+        self.close_if_done(cx);
+    }
+
+    fn close_if_done(&mut self, cx: &mut SessionContext<'_>) {
+        let ending = match self.phase {
+            SessionPhase::Connecting
+            | SessionPhase::AwaitingFirstLine
+            | SessionPhase::AwaitingProof(_) => self.eof,
+            SessionPhase::Open(_) => self.eof || self.draining,
+            _ => false,
+        };
+        // The requests that arrived before a half-close or a shutdown are still answered.
+        if ending && !self.has_work() {
+            self.enter(cx, SessionPhase::Flushing);
+        }
+    }
+
+    /// Closes the socket without sending the remaining replies.
+    fn abort(&mut self, cx: &mut SessionContext<'_>) {
+        if !self.is_closing() {
+            cx.outputs.push_back(Output::Close(self.endpoint.socket));
+            self.enter(cx, SessionPhase::Closing);
+        }
+    }
+
+    /// Closes the socket because `limit` was reached.
+    pub(super) fn evict(&mut self, cx: &mut SessionContext<'_>, limit: Limit) {
+        let already_rejected = self.is_excess() && self.discards_input();
+        if !already_rejected {
+            cx.record_limit(limit, Some(self.client(cx)), None);
+        }
+        self.abort(cx);
+    }
+
+    /// Like [`Self::closed`], when the client's side has reset the connection.
+    pub(super) fn reset(&mut self, cx: &mut SessionContext<'_>) {
+        self.eof = true;
+        self.closed(cx);
+    }
+
+    pub(super) fn closed(&mut self, cx: &mut SessionContext<'_>) {
+        tracing::debug!(address = %self.endpoint.remote, eof = self.eof, "connection closed");
+        self.enter(cx, SessionPhase::Closed);
+    }
+
+    /// Passes the queued replies to the driver.
+    pub(super) fn send(&mut self, cx: &mut SessionContext<'_>) {
+        if !self.is_closing()
+            && let Some(data) = self.output.start_send()
+        {
+            let socket = self.endpoint.socket;
+            cx.outputs.push_back(Output::Send { socket, data });
+        }
+    }
+
+    /// Ends a turn, after the gate has released its replies.
+    pub(super) fn flush(&mut self, cx: &mut SessionContext<'_>) {
+        let socket = self.endpoint.socket;
+        self.turn_cost = 0;
+        self.send(cx);
+        let flushed = self.output.unsent() == 0 && cx.gate.delayed_bytes(socket) == 0;
+        match self.phase {
+            SessionPhase::Flushing if flushed => {
+                cx.outputs.push_back(Output::CloseWrite(socket));
+                self.enter(cx, SessionPhase::Lingering);
+            }
+            // Only now is it certain which grants the client cannot have received (Locks 9).
+            SessionPhase::Closed => {
+                for grant in self.output.discard(REVOCATIONS_PER_TURN) {
+                    if let Some(owner) = &self.owner {
+                        (cx.store.engine).revoke_undelivered(cx.now.time, owner, grant);
+                    }
+                }
+            }
+            _ => {}
+        }
+        // No more input can arrive, so closing cannot reset the connection.
+        if self.eof && matches!(self.phase, SessionPhase::Lingering) {
+            self.abort(cx);
+        }
+        if self.reading_paused && !self.has_line() && !self.is_closing() {
+            self.reading_paused = false;
+            cx.outputs.push_back(Output::ResumeReading(socket));
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        if self.is_closing() {
+            return Usage::default();
+        }
+        let blocked = self.output.blocked_bytes();
+        Usage {
+            slot: Some(self.slot),
+            blocked_bytes: blocked.map_or(0, |bytes| (bytes + self.input.len()) as u64),
+        }
+    }
+
+    pub(super) fn deadline(&self, cx: &SessionContext<'_>) -> Option<Time> {
+        let timeout = match &self.phase {
+            SessionPhase::AwaitingFirstLine if self.is_excess() || self.draining => {
+                SHORT_HANDSHAKE_TIMEOUT
+            }
+            SessionPhase::AwaitingProof(_) => HANDSHAKE_TIMEOUT,
+            SessionPhase::AwaitingFirstLine if cx.acl.requires_auth() => HANDSHAKE_TIMEOUT,
+            SessionPhase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
+            SessionPhase::Lingering if self.draining => SHUTDOWN_LINGER,
+            SessionPhase::Lingering => LINGER,
+            _ => return None,
+        };
+        Some(self.grace_end.unwrap_or(self.since.after(timeout)))
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut SessionContext<'_>) {
+        let now = cx.now.time;
+        if self.deadline(cx).is_none_or(|deadline| deadline > now) {
+            return;
+        }
+        match self.phase {
+            SessionPhase::Lingering => self.abort(cx),
+            // The client is not idle: the node has stopped reading.
+            _ if self.has_line() => (self.since, self.grace_end) = (now, None),
+            _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
+            SessionPhase::Open(_) => self.evict(cx, Limit::IdleTimeout),
+            _ if self.is_excess() => self.reject_excess(cx),
+            _ if self.draining => self.abort(cx),
+            _ => self.evict(cx, Limit::HandshakeTimeout),
+        }
+    }
+}
+
+/// Returns whether a malformed line is an HTTP request line or `Host` header.
+fn is_http(line: &[u8]) -> bool {
+    let last_field = line.rsplit(|byte| *byte == b' ').next();
+    last_field.is_some_and(|field| field.starts_with(b"HTTP/"))
+        || line
+            .get(..5)
+            .is_some_and(|start| start.eq_ignore_ascii_case(b"host:"))
+}

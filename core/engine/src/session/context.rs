@@ -1,0 +1,236 @@
+//! The parts of the node that sessions borrow.
+
+use super::deferred::DeferredQueue;
+use super::members::PendingChange;
+use crate::acl::Acl;
+use crate::cluster::auth::NonceSource;
+use crate::commit::{CommitGate, UnsentGrant};
+use crate::config::Config;
+use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
+use crate::io::{Output, SocketId};
+use crate::locks::{
+    ConnectionId, EndCause, EndedGrant, GrantId, RejectReason, WaitCompletion, WaitOutcome,
+};
+use crate::metrics::{Counters, Limit};
+use crate::record::Owner;
+use crate::reply::{Subject, holder};
+use crate::store::Store;
+use crate::time::{Now, Time};
+use fairlock_protocol::{Key, KeyRef, Opcode, Reply, Tag};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// How many connections of a client get a notification. One is not enough: it may be dead, and the
+/// reply that contains the grant may still be on its way on another.
+const NOTIFIED_CONNECTIONS: usize = 4;
+
+/// The state that all sessions share, lent for one call.
+pub(crate) struct SessionContext<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a Config,
+    pub(crate) store: &'a mut Store,
+    pub(crate) gate: &'a mut CommitGate,
+    pub(crate) acl: &'a mut Acl,
+    pub(crate) nonces: &'a mut NonceSource,
+    pub(crate) deferred: &'a mut DeferredQueue,
+    pub(crate) pending_change: &'a mut Option<PendingChange>,
+    /// The socket of each connection that is open in the engine.
+    pub(crate) sockets: &'a mut BTreeMap<ConnectionId, SocketId>,
+    pub(crate) counters: &'a mut Counters,
+    pub(crate) incidents: &'a mut Incidents,
+    pub(crate) timeout_streaks: &'a mut TimeoutStreaks,
+    pub(crate) outputs: &'a mut VecDeque<Output>,
+    pub(crate) connection_count: u64,
+}
+
+impl SessionContext<'_> {
+    /// Returns whether new requests must stay in their connections' buffers for now. Deferred
+    /// requests go first (Locks 2).
+    pub(super) fn holds_back_requests(&self) -> bool {
+        self.store.is_batch_full()
+            || !(self.deferred.is_empty() || self.store.state().is_deferring())
+    }
+
+    pub(super) fn reply(&mut self, socket: SocketId, reply: &Reply<'_>) {
+        self.gate.push(self.store, self.counters, socket, reply);
+    }
+
+    /// Handles the grants that the engine has ended, and replies to the queued acquires that it has
+    /// completed. Must follow every change.
+    #[inline]
+    pub(crate) fn reply_to_waiters(&mut self) {
+        if self.store.engine.has_outcomes() {
+            self.drain_outcomes();
+        }
+    }
+
+    #[inline(never)]
+    fn drain_outcomes(&mut self) {
+        while let Some(ended) = self.store.engine.poll_ended_grant() {
+            self.grant_ended(&ended);
+        }
+        // After a step-down, completions stay in the engine until the active node has this node's
+        // grants (Clustering 18).
+        while !self.store.state().is_merging()
+            && let Some(done) = self.store.engine.poll_completion()
+        {
+            if let Some(&socket) = self.sockets.get(&done.connection) {
+                self.reply_to_waiter(socket, &done);
+            }
+        }
+    }
+
+    fn grant_ended(&mut self, ended: &EndedGrant) {
+        self.notify_holder(ended);
+        if let Some(incident) = Incident::of_ended_grant(self.now.time, ended) {
+            self.incidents.record(incident);
+        }
+    }
+
+    /// Notifies the client of a grant that someone else has ended (Leases 6).
+    fn notify_holder(&mut self, ended: &EndedGrant) {
+        // The client has its own timer for these, or never received the grant.
+        if let EndCause::Expired | EndCause::Disconnected | EndCause::Undelivered = ended.cause {
+            return;
+        }
+        let (key, token) = (ended.key.as_ref(), ended.token);
+        let connections = self.store.engine.connections_of(&ended.holder);
+        for connection in connections.take(NOTIFIED_CONNECTIONS) {
+            if let Some(&socket) = self.sockets.get(&connection) {
+                let notification = Reply::GrantEnded { key, token };
+                self.gate
+                    .push(self.store, self.counters, socket, &notification);
+            }
+        }
+    }
+
+    fn waiter_timed_out(&mut self, key: KeyRef<'_>) {
+        let table = self.store.engine.table();
+        if let Some(incident) = self.timeout_streaks.record(self.now.time, table, key) {
+            self.incidents.record(incident);
+        }
+    }
+
+    pub(crate) fn record_limit(
+        &mut self,
+        limit: Limit,
+        client: Option<Arc<Owner>>,
+        key: Option<Key>,
+    ) {
+        self.counters.record_limit(limit);
+        let (now, kind) = (self.now.time, IncidentKind::LimitReached);
+        self.incidents
+            .record(Incident::refusal(now, kind, limit.as_str(), client, key));
+    }
+
+    pub(super) fn record_failed_login(&mut self, client: Arc<Owner>, reason: &'static str) {
+        let (now, kind) = (self.now.time, IncidentKind::LoginFailed);
+        self.incidents
+            .record(Incident::refusal(now, kind, reason, Some(client), None));
+    }
+
+    pub(super) fn record_denial(
+        &mut self,
+        connection: ConnectionId,
+        key: Option<Key>,
+        reason: &'static str,
+    ) {
+        let (now, client) = (
+            self.now.time,
+            self.store.engine.connection_owner(connection),
+        );
+        self.incidents.record(Incident::refusal(
+            now,
+            IncidentKind::Denied,
+            reason,
+            client,
+            key,
+        ));
+    }
+
+    fn reply_to_waiter(&mut self, socket: SocketId, done: &WaitCompletion) {
+        let (connection, key, tag) = (done.connection, done.key.as_ref(), done.tag);
+        let subject = Subject::new(Opcode::Acquire, key, tag);
+        match done.outcome {
+            WaitOutcome::Granted(grant) => {
+                self.reply_with_grant(socket, key, grant, tag, Some(self.now.time))
+            }
+            WaitOutcome::TimedOut => {
+                self.waiter_timed_out(key);
+                self.reply_with_timeout(socket, connection, key, done.position, tag)
+            }
+            WaitOutcome::Rejected(reason) => self.reject(socket, connection, subject, reason),
+            WaitOutcome::Redirected => self.redirect(socket, subject),
+        }
+    }
+
+    pub(super) fn reply_with_grant(
+        &mut self,
+        socket: SocketId,
+        key: KeyRef<'_>,
+        grant: GrantId,
+        tag: Option<Tag>,
+        dequeued_at: Option<Time>,
+    ) {
+        let (token, delivery) = (grant.token, Some(UnsentGrant { grant, dequeued_at }));
+        let reply = Reply::Granted { key, token, tag };
+        self.gate.push_lease(self.store, socket, &reply, delivery);
+    }
+
+    /// Sends `T`, and explains it to a client that sent a hello and may inspect the key (Locks 4).
+    pub(super) fn reply_with_timeout(
+        &mut self,
+        socket: SocketId,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        position: Option<u32>,
+        tag: Option<Tag>,
+    ) {
+        let engine = &self.store.engine;
+        let owner = engine.owner_after_hello(connection);
+        let explain =
+            engine.is_active() && owner.is_some_and(|owner| self.acl.can_inspect(owner, key));
+        let oldest = explain.then(|| engine.table().holders(self.now.time, key, None).next());
+        let reply = Reply::TimedOut {
+            key,
+            position: position.filter(|_| explain).map(u64::from),
+            holder: oldest.flatten().map(|row| holder(&row)),
+            tag,
+        };
+        self.gate.push(self.store, self.counters, socket, &reply);
+    }
+
+    pub(super) fn reply_with_leader(&mut self, socket: SocketId, key: KeyRef<'_>, tag: Tag) {
+        let leader = self.store.engine.table().leader(key);
+        let reply = Reply::Observed { key, leader, tag };
+        self.gate.push(self.store, self.counters, socket, &reply);
+    }
+
+    pub(super) fn reject(
+        &mut self,
+        socket: SocketId,
+        connection: ConnectionId,
+        subject: Subject<'_>,
+        reason: RejectReason,
+    ) {
+        if let Some(limit) = Limit::of(reason) {
+            let client = self.store.engine.connection_owner(connection);
+            self.record_limit(limit, client, subject.key());
+        } else if reason == RejectReason::Denied {
+            self.record_denial(connection, subject.key(), reason.text());
+        }
+        let text = match reason {
+            RejectReason::Conflict(mode) => &format!("{}: {mode}", reason.text()),
+            RejectReason::MaxMemory(limit) | RejectReason::UserMaxMemory(limit) => {
+                &format!("{}: {limit} bytes", reason.text())
+            }
+            _ => reason.text(),
+        };
+        self.reply(socket, &subject.error(reason.code(), text));
+    }
+
+    pub(super) fn redirect(&mut self, socket: SocketId, subject: Subject<'_>) {
+        let reply = subject.redirect(self.store.cluster.redirect_address());
+        self.gate.push(self.store, self.counters, socket, &reply);
+    }
+}

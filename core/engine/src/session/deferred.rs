@@ -1,0 +1,123 @@
+//! Requests that wait for a node to become active (Clustering 11).
+
+use crate::locks::MemoryUsage;
+use crate::metrics::Limit;
+use crate::record::UserId;
+use crate::socket::SocketId;
+use crate::time::Time;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The queue may use this fraction of the node's `max_memory`, and of each user's.
+const MEMORY_DIVISOR: u64 = 4;
+/// New requests wait until the queue is empty, while leases expire. This limits a user's part of
+/// that delay to about 30,000 requests.
+const MAX_USER_BYTES: u64 = 8 << 20;
+/// The approximate memory used per request, in addition to its line.
+const OVERHEAD_BYTES: usize = 250;
+
+pub(super) struct DeferredRequest {
+    pub(super) socket: SocketId,
+    pub(super) user: Option<UserId>,
+    pub(super) line: Box<[u8]>,
+    pub(super) received: Time,
+    pub(super) deadline: Time,
+}
+
+impl DeferredRequest {
+    fn bytes(&self) -> u64 {
+        (self.line.len() + OVERHEAD_BYTES) as u64
+    }
+}
+
+/// The deferred requests of all connections, in arrival order. Those of a closed connection stay
+/// until their turn or deadline, and are then dropped.
+#[derive(Default)]
+pub(crate) struct DeferredQueue {
+    requests: BTreeMap<u64, DeferredRequest>,
+    by_deadline: BTreeSet<(Time, u64)>,
+    memory: MemoryUsage,
+    last_id: u64,
+}
+
+impl DeferredQueue {
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// Appends a request, or returns the limit that it exceeds and a message for the client.
+    pub(super) fn push(
+        &mut self,
+        request: DeferredRequest,
+        max_memory: u64,
+        user_max_memory: Option<(UserId, u64)>,
+    ) -> Result<(), (Limit, String)> {
+        let own = user_max_memory.map(|(user, limit)| {
+            (
+                self.memory.of(user),
+                MAX_USER_BYTES.min(limit / MEMORY_DIVISOR),
+            )
+        });
+        let all = (self.memory.total(), max_memory / MEMORY_DIVISOR);
+        for (used, limit) in own.into_iter().chain([all]) {
+            if used >= limit {
+                let text = format!("no active node, and pending requests exceed {limit} bytes");
+                return Err((Limit::PendingBytes, text));
+            }
+        }
+        self.memory.add(request.user, request.bytes());
+        self.last_id += 1;
+        self.by_deadline.insert((request.deadline, self.last_id));
+        self.requests.insert(self.last_id, request);
+        Ok(())
+    }
+
+    pub(super) fn pop(&mut self) -> Option<DeferredRequest> {
+        self.remove(*self.requests.keys().next()?)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.by_deadline.first().map(|&(deadline, _)| deadline)
+    }
+
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<DeferredRequest> {
+        let &(_, id) = self.by_deadline.first().filter(|(due, _)| *due <= now)?;
+        self.remove(id)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<DeferredRequest> {
+        let request = self.requests.remove(&id)?;
+        self.memory.remove(request.user, request.bytes());
+        self.by_deadline.remove(&(request.deadline, id));
+        Some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::num::NonZeroU64;
+
+    #[test]
+    fn user_with_a_large_budget_cannot_defer_many_requests() {
+        let mut queue = DeferredQueue::default();
+        let mut push = |user| {
+            let user = UserId(NonZeroU64::new(user).expect("not zero"));
+            let request = DeferredRequest {
+                socket: SocketId(1),
+                user: Some(user),
+                line: b"I k"[..].into(),
+                received: Time(0),
+                deadline: Time(1),
+            };
+            queue
+                .push(request, u64::MAX, Some((user, u64::MAX)))
+                .is_ok()
+        };
+        assert!((0..40_000).any(|_| !push(1)));
+        assert!(push(2));
+    }
+}

@@ -1,0 +1,696 @@
+//! Executes the requests of one authenticated connection.
+
+use super::context::SessionContext;
+use super::deferred::DeferredRequest;
+use super::listing::Listing;
+use super::members;
+use crate::acl::{CredentialHash, Login, Permission, User};
+use crate::cluster::ClusterInput;
+use crate::locks::{
+    AcquireResult, ClosedBy, ConnectionId, Deadlock, GrantOptions, PendingObserve, RejectReason,
+};
+use crate::raft::RaftStatus;
+use crate::record::{Owner, StaleRelease, UserId};
+use crate::reply::{Subject, holder};
+use crate::socket::SocketId;
+use crate::version;
+use fairlock_protocol::{
+    AddressList, ClusterId, ErrorCode, EscapedText, Hello, HelloReply, Key, KeyRef, MemberChange,
+    Millis, NameRef, Opcode, Reply, Request, StatusReply, Tag, Token, ValueRef, Wait,
+};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// How long a `try_acquire` waits for a failover (Clustering 11).
+const TRY_ACQUIRE_DEFERRAL: Millis = Millis(100);
+/// A closed connection with more postponed requests leaves it to another thread to drop them.
+const MAX_DROPPED_REQUESTS: usize = 4096;
+
+#[derive(Clone, Copy)]
+pub(super) struct Endpoint {
+    pub(super) socket: SocketId,
+    pub(super) remote: SocketAddr,
+    pub(super) local: SocketAddr,
+}
+
+/// The effect of reloaded users or secrets on a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UserChange {
+    None,
+    Updated,
+    Revoked,
+}
+
+/// The hellos that a connection has exchanged. A client that sent none gets no notifications.
+#[derive(Clone, Copy)]
+struct HelloExchange {
+    has_client_id: bool,
+    /// The cluster ID in the last reply.
+    reported_cluster: Option<ClusterId>,
+}
+
+/// A connection's identity and its unfinished listing.
+pub(super) struct Handler {
+    endpoint: Endpoint,
+    connection: ConnectionId,
+    user: Option<Arc<User>>,
+    /// Identifies the secret or password that the client sent, if the node requires one.
+    fingerprint: Option<CredentialHash>,
+    hello: Option<HelloExchange>,
+    listing: Option<Listing>,
+    /// Deferred requests that wait for the listing before them.
+    postponed: VecDeque<DeferredRequest>,
+}
+
+impl Handler {
+    pub(super) fn connect(cx: &mut SessionContext<'_>, endpoint: Endpoint, login: Login) -> Self {
+        let connection = cx.store.engine.connect(&endpoint.remote.to_string());
+        cx.sockets.insert(connection, endpoint.socket);
+        let handler = Self {
+            endpoint,
+            connection,
+            user: login.user,
+            fingerprint: login.fingerprint,
+            hello: None,
+            listing: None,
+            postponed: VecDeque::new(),
+        };
+        handler.apply_memory_limit(cx);
+        handler
+    }
+
+    fn user_max_memory(&self, cx: &SessionContext<'_>) -> Option<(UserId, u64)> {
+        let user = self.user.as_deref()?;
+        Some((user.id(), user.max_memory(cx.config.engine.max_memory)?))
+    }
+
+    fn apply_memory_limit(&self, cx: &mut SessionContext<'_>) {
+        let limit = self.user_max_memory(cx);
+        cx.store.engine.set_user_max_memory(self.connection, limit);
+    }
+
+    /// Detaches the connection's waiters.
+    pub(super) fn disconnect(
+        self,
+        cx: &mut SessionContext<'_>,
+        by: ClosedBy,
+    ) -> Option<Arc<Owner>> {
+        let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
+        cx.reply_to_waiters();
+        cx.sockets.remove(&self.connection);
+        if self.postponed.len() > MAX_DROPPED_REQUESTS {
+            cx.store.engine.discard(self.postponed);
+        }
+        owner
+    }
+
+    pub(super) fn owner(&self, cx: &SessionContext<'_>) -> Option<Arc<Owner>> {
+        cx.store.engine.connection_owner(self.connection)
+    }
+
+    pub(super) fn has_client_id(&self) -> bool {
+        self.hello.is_some_and(|hello| hello.has_client_id)
+    }
+
+    pub(super) fn hello(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
+        let user = self.user.as_deref();
+        let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
+        let name = hello.name.unwrap_or(NameRef::NONE);
+        let login = user.map(|user| (user.id(), user.name()));
+        cx.store.engine.hello(self.connection, client, login, name);
+        tracing::debug!(
+            address = %self.endpoint.remote,
+            user = user.map(User::name),
+            name = %name.encoded().escape_ascii(),
+            "client identified"
+        );
+        // `seen` cannot be verified and advances the tokens of every key (Authorization 8).
+        if let Some(seen) = hello.seen
+            && user.is_none_or(User::is_unrestricted)
+        {
+            cx.store
+                .notify_cluster(cx.now, ClusterInput::TokenSeen(seen));
+        }
+        self.send_hello(cx, hello.id.is_some());
+    }
+
+    /// Repeats the hello if the cluster ID has changed, so that a client never receives a result
+    /// or a redirect from a cluster that it has not seen.
+    #[inline(always)]
+    fn report_cluster(&mut self, cx: &mut SessionContext<'_>) {
+        if let Some(hello) = self.hello
+            && hello.reported_cluster != cx.store.cluster_id()
+        {
+            self.send_hello(cx, hello.has_client_id);
+        }
+    }
+
+    #[cold]
+    fn send_hello(&mut self, cx: &mut SessionContext<'_>, has_client_id: bool) {
+        let reported_cluster = cx.store.cluster_id();
+        self.hello = Some(HelloExchange {
+            has_client_id,
+            reported_cluster,
+        });
+        let node = self.node_address(cx);
+        let cluster = &cx.store.cluster;
+        let peers = cluster.has_peers().then(|| cluster.node_list());
+        let reply = Reply::Hello(HelloReply {
+            role: cluster.role(),
+            node: &node,
+            active: cx.store.active_address(Some(&node)),
+            peers: AddressList(peers.as_ref().unwrap_or(&node)),
+            server: version::RELEASE,
+            cluster: reported_cluster,
+            peers_hash: cluster.peers_hash(),
+        });
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    /// Handles `request`, which was parsed from `line`.
+    pub(super) fn handle(
+        &mut self,
+        cx: &mut SessionContext<'_>,
+        request: &Request<'_>,
+        line: &[u8],
+    ) {
+        self.report_cluster(cx);
+        if matches!(
+            request,
+            Request::Hello(_) | Request::Ping { .. } | Request::Status
+        ) {
+            self.execute(cx, request);
+        } else if cx.store.state().is_deferring() || !cx.deferred.is_empty() {
+            // Even the first line of a connection must not overtake deferred requests (Locks 2).
+            self.defer(cx, request, line);
+        } else {
+            self.dispatch(cx, request);
+        }
+    }
+
+    #[cold]
+    fn defer(&self, cx: &mut SessionContext<'_>, request: &Request<'_>, line: &[u8]) {
+        let cluster = &cx.store.cluster;
+        let may_fail_over = cluster.has_peers() && !cluster.is_handing_off();
+        let longest = cx.config.cluster.timing.failover_wait_timeout();
+        let timeout = match *request {
+            Request::Acquire { wait, .. } => match wait {
+                Wait::No if may_fail_over => TRY_ACQUIRE_DEFERRAL,
+                Wait::For(wait) => wait.min(longest),
+                _ => longest,
+            },
+            // These clients are prepared to wait, and a cancellation must not overtake its acquire.
+            Request::Cancel { .. } | Request::Observe { .. } => longest,
+            // Fail promptly in an outage. That also leaves the connection idle, so that a client
+            // behind a load balancer can replace it (Clients 16).
+            _ => match cluster.election_deadline() {
+                Some(deadline) => deadline.since(cx.now.time).min(longest),
+                None => longest,
+            },
+        };
+        let deferred = DeferredRequest {
+            socket: self.endpoint.socket,
+            user: self.user.as_deref().map(User::id),
+            line: line.into(),
+            received: cx.now.time,
+            deadline: cx.now.time.after(timeout),
+        };
+        let user_limit = self.user_max_memory(cx);
+        match cx
+            .deferred
+            .push(deferred, cx.config.engine.max_memory, user_limit)
+        {
+            Ok(()) => cx.counters.deferred += 1,
+            Err((limit, text)) => {
+                cx.record_limit(limit, self.owner(cx), Subject::of(request).key());
+                self.reply(cx, &Subject::of(request).error(ErrorCode::Busy, &text));
+            }
+        }
+    }
+
+    /// Handles a deferred request, because it has expired or the node has stopped deferring.
+    pub(super) fn resume(&mut self, cx: &mut SessionContext<'_>, deferred: DeferredRequest) {
+        // Like a new request, it must not overtake a listing on its connection.
+        if self.is_listing() {
+            self.postponed.push_back(deferred);
+        } else {
+            self.handle_deferred(cx, &deferred);
+        }
+    }
+
+    fn handle_deferred(&mut self, cx: &mut SessionContext<'_>, deferred: &DeferredRequest) {
+        self.report_cluster(cx);
+        let Ok(mut request) = Request::parse(&deferred.line) else {
+            return;
+        };
+        if let Request::Acquire {
+            key,
+            wait: Wait::For(ref mut wait),
+            tag,
+            ..
+        } = request
+        {
+            // The time for which the request was deferred counts against its wait (Clustering 11).
+            *wait = deferred.received.after(*wait).since(cx.now.time);
+            // Without an active node, a timeout would wrongly suggest that the key is held.
+            let has_active = !cx.store.state().is_deferring() || cx.store.cluster.is_handing_off();
+            if *wait == Millis(0) && has_active {
+                return cx.reply_with_timeout(
+                    self.endpoint.socket,
+                    self.connection,
+                    key,
+                    None,
+                    tag,
+                );
+            }
+        }
+        if cx.store.state().is_deferring() {
+            let error = cx.store.cluster.config_error();
+            let text = error.as_deref().or(cx.store.cluster.quorum_error());
+            let text = text.unwrap_or("timed out waiting for an active node");
+            self.reply(
+                cx,
+                &Subject::of(&request).error(ErrorCode::Unavailable, text),
+            );
+        } else {
+            self.dispatch(cx, &request);
+        }
+    }
+
+    /// Redirects, rejects or executes a request that needs the active node.
+    fn dispatch(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
+        let subject = || Subject::of(request);
+        let shutting_down =
+            || subject().error(ErrorCode::Unavailable, RejectReason::ShuttingDown.text());
+        if !cx.store.state().is_serving() {
+            return match cx.store.cluster.redirect_address() {
+                Some(_) => cx.redirect(self.endpoint.socket, subject()),
+                None => self.reply(cx, &shutting_down()),
+            };
+        }
+        if let Some(user) = &self.user
+            && let Err(text) = user.authorize(request, cx.store.engine.table())
+        {
+            cx.record_denial(self.connection, subject().key(), text);
+            return self.reply(cx, &subject().error(ErrorCode::Denied, text));
+        }
+        // The timer belongs to a client, and only an ID connects that with its other connections.
+        if request.enables_release_after_disconnect() && !self.has_client_id() {
+            let text = "release_after_disconnect requires a client ID in the hello";
+            return self.reply(cx, &subject().error(ErrorCode::Syntax, text));
+        }
+        if let Request::Acquire { lease, .. }
+        | Request::Renew { lease, .. }
+        | Request::Attach { lease, .. } = *request
+        {
+            let (field, longest) = match *request {
+                Request::Acquire {
+                    min_hold: Some(time),
+                    ..
+                } if time > lease => ("min_hold", time),
+                _ => ("lease", lease),
+            };
+            let (name, limit) = match self.user.as_deref().and_then(User::max_lease) {
+                Some(limit) if limit < cx.config.max_lease => ("the user's max_lease", limit),
+                _ => ("max_lease", cx.config.max_lease),
+            };
+            if longest > limit {
+                let [limit, got] = [limit, longest].map(|ms| ms.duration().as_secs_f64());
+                let text = format!("{field} exceeds {name} of {limit} seconds, got {got}");
+                return self.reply(cx, &subject().error(ErrorCode::Lease, &text));
+            }
+            // The gate would fail it too, but only after it has changed the table (Durability 6).
+            if cx.store.journal.rejects_grants() {
+                return self.reply(cx, &subject().journal_failure());
+            }
+        }
+        if matches!(request, Request::Acquire { .. }) && cx.store.state().is_leaving() {
+            return self.reply(cx, &shutting_down());
+        }
+        self.execute(cx, request);
+    }
+
+    fn execute(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
+        let (now, socket) = (cx.now.time, self.endpoint.socket);
+        let engine = &mut cx.store.engine;
+        match *request {
+            Request::Acquire {
+                key,
+                lease,
+                wait,
+                min_hold,
+                release_after_disconnect,
+                mode,
+                value,
+                campaign,
+                tag,
+            } => {
+                let options = GrantOptions {
+                    lease,
+                    min_hold: min_hold.unwrap_or_default(),
+                    release_after_disconnect: release_after_disconnect.unwrap_or_default(),
+                    mode,
+                    value: value.map(ValueRef::to_value),
+                    campaign,
+                };
+                let result = engine.acquire(now, self.connection, key, options, wait, tag);
+                cx.reply_to_waiters();
+                match result {
+                    AcquireResult::Granted(grant) => {
+                        cx.reply_with_grant(socket, key, grant, tag, None)
+                    }
+                    AcquireResult::WouldBlock => {
+                        cx.reply_with_timeout(socket, self.connection, key, None, tag)
+                    }
+                    AcquireResult::Rejected(reason) => {
+                        cx.reject(socket, self.connection, Subject::of(request), reason)
+                    }
+                    AcquireResult::Queued | AcquireResult::StaleRetry => {}
+                }
+            }
+            Request::Release {
+                key,
+                token,
+                force,
+                tag,
+            } => self.release(cx, key, token, force, tag),
+            Request::Renew {
+                key,
+                token,
+                lease,
+                release_after_disconnect,
+                tag,
+            } => {
+                let ok = engine.renew(now, key, token, lease);
+                if let Some(delay) = release_after_disconnect {
+                    engine.set_release_after_disconnect(self.connection, key, token, delay);
+                }
+                cx.reply_to_waiters();
+                if ok {
+                    self.reply_with_lease(cx, &Reply::Renewed { key, ok, tag });
+                } else {
+                    self.reply(cx, &Reply::Renewed { key, ok, tag });
+                }
+            }
+            Request::Attach {
+                key,
+                token,
+                lease,
+                tag,
+            } => match engine.attach(now, self.connection, key, token, lease, tag) {
+                Ok(token @ Some(_)) => {
+                    self.reply_with_lease(cx, &Reply::Attached { key, token, tag })
+                }
+                Ok(token @ None) => self.reply(cx, &Reply::Attached { key, token, tag }),
+                Err(reason) => cx.reject(socket, self.connection, Subject::of(request), reason),
+            },
+            Request::Cancel { key, tag } => {
+                let observer = engine
+                    .observers_mut()
+                    .remove(self.connection, key, tag.number);
+                // A cancellation is remembered in case it has overtaken its acquire. That changes
+                // replicated state, so it needs the permission for the acquire (Authorization 3).
+                let permitted = (self.user.as_ref())
+                    .is_none_or(|user| user.can(Permission::Lock, key))
+                    || engine.has_request(self.connection, key, tag);
+                let found = observer.is_some()
+                    || (permitted && engine.cancel(now, self.connection, key, tag));
+                cx.reply_to_waiters();
+                self.reply(cx, &Reply::Cancelled { key, found, tag });
+            }
+            Request::Inspect { key, tag } => self.inspect(cx, key, tag),
+            Request::List { .. } | Request::Holders { .. } | Request::Waiters { .. } => {
+                debug_assert!(self.listing.is_none(), "a request overtook a listing");
+                self.listing = Listing::start(request)
+            }
+            Request::Observe { key, known, tag } => self.observe(cx, key, known, tag),
+            Request::Hello(_) => {
+                let text = "hello is only allowed as the first request";
+                self.reply(cx, &Subject::HELLO.error(ErrorCode::Syntax, text));
+            }
+            Request::Ping { tag } => self.reply(cx, &Reply::Pong { tag }),
+            Request::Status => self.status(cx),
+            Request::Members { change, tag } => {
+                if let Some(MemberChange::Handoff(to)) = change {
+                    let (address, user) = (self.endpoint.remote, self.user.as_deref());
+                    tracing::info!(to, %address, user = user.map(User::name), "handoff requested");
+                }
+                members::execute(cx, socket, change, tag)
+            }
+        }
+    }
+
+    fn release(
+        &self,
+        cx: &mut SessionContext<'_>,
+        key: KeyRef<'_>,
+        token: Token,
+        force: bool,
+        tag: Option<Tag>,
+    ) {
+        let user = self.user.as_deref();
+        let only_user = user
+            .filter(|user| !user.can(Permission::ReleaseOthers, key))
+            .map(User::id);
+        let ok = if force {
+            cx.store
+                .engine
+                .force_release(cx.now.time, self.connection, key, token)
+        } else {
+            cx.store
+                .engine
+                .release(cx.now.time, self.connection, key, token)
+        };
+        // The other side of a split brain may have this grant. Its owner is unknown here, so the
+        // tombstone carries the sender's permission (Clustering 14, Authorization 7).
+        if !ok && cx.store.cluster.can_merge() {
+            let release = StaleRelease::new(key, only_user, force).sent_by(user.map(User::id));
+            cx.store
+                .engine
+                .remember_release(cx.now.time, token, release);
+        }
+        cx.reply_to_waiters();
+        self.reply(cx, &Reply::Released { key, ok, tag });
+    }
+
+    fn inspect(&self, cx: &mut SessionContext<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
+        let deadlock = cx
+            .store
+            .engine
+            .deadlock_of(key)
+            .filter(|_| self.hello.is_some());
+        let user = self.user.as_deref();
+        for wait in deadlock.into_iter().flat_map(Deadlock::waits) {
+            if user.is_none_or(|user| user.can(Permission::Inspect, wait.key)) {
+                let row = Reply::DeadlockRow {
+                    key: wait.key,
+                    waited: wait.waited,
+                    name: wait.waiter.name(),
+                    address: wait.waiter.address(),
+                    blocker_name: wait.blocker.name(),
+                    blocker_address: wait.blocker.address(),
+                    tag,
+                };
+                cx.gate
+                    .push(cx.store, cx.counters, self.endpoint.socket, &row);
+            }
+        }
+        let table = cx.store.engine.table();
+        let reply = match table.inspect(cx.now.time, key) {
+            Some(row) => Reply::Held {
+                holder: holder(&row),
+                tag,
+            },
+            None => Reply::Free {
+                key,
+                waiters: table.queue_length(key),
+                tag,
+            },
+        };
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    /// Replies with the leader of a key, unless the client knows it already (Observers 2).
+    fn observe(
+        &self,
+        cx: &mut SessionContext<'_>,
+        key: KeyRef<'_>,
+        known: Option<Option<Token>>,
+        tag: Tag,
+    ) {
+        let (connection, socket) = (self.connection, self.endpoint.socket);
+        let leader = cx
+            .store
+            .engine
+            .table()
+            .leader(key)
+            .map(|leader| leader.token);
+        let observers = cx.store.engine.observers_mut();
+        let is_retry = observers.remove(connection, key, tag.number).is_some();
+        if known != Some(leader) {
+            return cx.reply_with_leader(socket, key, tag);
+        }
+        // A retry replaces its observer, so it succeeds at the memory limit (Limits 8).
+        if !is_retry && let Err(reason) = cx.store.engine.check_memory(connection) {
+            return cx.reject(
+                socket,
+                connection,
+                Subject::new(Opcode::Observe, key, Some(tag)),
+                reason,
+            );
+        }
+        cx.store.engine.observers_mut().insert(PendingObserve {
+            connection,
+            user: self.user.as_deref().map(User::id),
+            key: key.to_key(),
+            tag,
+            known: leader,
+        });
+    }
+
+    #[cold]
+    fn status(&self, cx: &mut SessionContext<'_>) {
+        let node = self.node_address(cx);
+        let stats = cx.store.engine.stats();
+        let standbys = cx.store.cluster.standby_list();
+        let config_error = cx.store.cluster.config_error();
+        let config_error = config_error.as_deref().map(EscapedText::encode);
+        let reply = Reply::Status(StatusReply {
+            role: cx.store.cluster.role(),
+            node: &node,
+            active: cx.store.active_address(Some(&node)),
+            term: cx.store.cluster.term(&cx.store.engine),
+            held: stats.held,
+            waiting: stats.waiting,
+            connections: cx.connection_count,
+            standbys: AddressList(&standbys),
+            server: version::RELEASE,
+            cluster: cx.store.cluster_id(),
+            voters: cx.store.cluster.raft_status().map(RaftStatus::voters),
+            preemption_suspended: cx.store.cluster.is_preemption_suspended(),
+            config_error: config_error.as_deref().map(EscapedText),
+        });
+        cx.gate
+            .push(cx.store, cx.counters, self.endpoint.socket, &reply);
+    }
+
+    /// Returns whether a listing, or a request that waited for it, is unfinished.
+    pub(super) fn is_listing(&self) -> bool {
+        self.listing.is_some() || !self.postponed.is_empty()
+    }
+
+    pub(super) fn continue_listing(&mut self, cx: &mut SessionContext<'_>) {
+        if self.listing.is_none()
+            && let Some(deferred) = self.postponed.pop_front()
+        {
+            if self.postponed.is_empty() {
+                self.postponed.shrink_to_fit();
+            }
+            return self.handle_deferred(cx, &deferred);
+        }
+        let table = cx.store.engine.table();
+        let emit = |reply: &Reply<'_>| {
+            cx.gate
+                .push(cx.store, cx.counters, self.endpoint.socket, reply)
+        };
+        if let Some(listing) = &mut self.listing
+            && listing.step(cx.now.time, table, self.user.as_deref(), emit)
+        {
+            self.listing = None;
+        }
+    }
+
+    pub(super) fn pause_listing(&mut self) {
+        if let Some(listing) = &mut self.listing {
+            listing.pause();
+        }
+    }
+
+    /// Applies reloaded permissions (Authorization 10).
+    pub(super) fn refresh_user(&mut self, cx: &mut SessionContext<'_>) -> UserChange {
+        let Some(fingerprint) = &self.fingerprint else {
+            return UserChange::None;
+        };
+        let id = |user: &Option<Arc<User>>| user.as_deref().map(User::id);
+        // A shared secret can become a user's login, but a connection never changes its identity.
+        let login = cx.acl.login(fingerprint);
+        match login.filter(|login| id(&login.user) == id(&self.user)) {
+            None => UserChange::Revoked,
+            Some(login) if login.user == self.user => UserChange::None,
+            Some(login) => {
+                self.user = login.user;
+                self.apply_memory_limit(cx);
+                cx.store.engine.recheck_waiters(self.connection);
+                UserChange::Updated
+            }
+        }
+    }
+
+    /// After [`UserChange::Updated`], examines up to `limit` waiters and observers, and fails the
+    /// ones that are no longer permitted. `cursor` is the last observer examined. Returns the
+    /// number examined, which is below `limit` if none are left.
+    pub(super) fn deny_requests(
+        &self,
+        cx: &mut SessionContext<'_>,
+        cursor: &mut Option<(Key, u64)>,
+        limit: usize,
+    ) -> usize {
+        let (Some(user), connection) = (&self.user, self.connection) else {
+            return 0;
+        };
+        let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
+        let mut examined = (cx.store.engine).deny_waiters(cx.now.time, connection, allowed, limit);
+        cx.reply_to_waiters();
+        while examined < limit
+            && let Some(next) = cx
+                .store
+                .engine
+                .observers()
+                .next_of(connection, cursor.as_ref())
+        {
+            examined += 1;
+            let (key, number) = &*cursor.insert(next);
+            let (key, observers) = (key.as_ref(), cx.store.engine.observers_mut());
+            if !user.can(Permission::Inspect, key)
+                && let Some(PendingObserve { tag, .. }) = observers.remove(connection, key, *number)
+            {
+                let subject = Subject::new(Opcode::Observe, key, Some(tag));
+                let text = "no permission to inspect this key";
+                cx.record_denial(connection, subject.key(), text);
+                self.reply(cx, &subject.error(ErrorCode::Denied, text));
+            }
+        }
+        examined
+    }
+
+    pub(super) fn announce_active(&self, cx: &mut SessionContext<'_>, address: &str) {
+        if self.hello.is_some() {
+            self.reply(cx, &Reply::ActiveChanged { address });
+        }
+    }
+
+    /// Fails up to `limit` waiters because of a shutdown. Returns whether there are more.
+    pub(super) fn reject_waiters(&self, cx: &mut SessionContext<'_>, limit: usize) -> bool {
+        let (engine, reason) = (&mut cx.store.engine, RejectReason::ShuttingDown);
+        let more = engine.reject_waiters(cx.now.time, self.connection, reason, limit);
+        cx.reply_to_waiters();
+        more
+    }
+
+    fn node_address(&self, cx: &SessionContext<'_>) -> String {
+        let advertised = cx.config.advertise.clone();
+        advertised.unwrap_or_else(|| self.endpoint.local.to_string())
+    }
+
+    fn reply_with_lease(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
+        cx.gate
+            .push_lease(cx.store, self.endpoint.socket, reply, None);
+    }
+
+    fn reply(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
+        cx.reply(self.endpoint.socket, reply);
+    }
+}

@@ -1,0 +1,179 @@
+//! Multi-row replies (`L`, `W` and `B`), which are produced as fast as the client reads them.
+//!
+//! The table changes between two steps. Each cursor therefore names the last row by its value and
+//! not by its slot, so that no row that stays in the table is skipped or repeated.
+
+use crate::acl::{Permission, User};
+use crate::locks::{ListCursor, LockTable, QueueCursor};
+use crate::reply::{Subject, holder};
+use crate::time::Time;
+use fairlock_protocol::{ErrorCode, Key, Prefix, Reply, Request, Tag, Token};
+
+const ROWS_PER_STEP: u32 = 64;
+
+/// A multi-row reply in progress.
+pub(super) struct Listing {
+    source: RowSource,
+    limit: u32,
+    rows: u32,
+    tag: Option<Tag>,
+}
+
+enum RowSource {
+    Locks {
+        encoded_prefix: Box<[u8]>,
+        cursor: ListCursor,
+    },
+    Holders {
+        key: Key,
+        after: Option<Token>,
+    },
+    Waiters {
+        key: Key,
+        cursor: Option<QueueCursor>,
+    },
+}
+
+impl Listing {
+    /// Returns `None` unless the reply to `request` has several rows.
+    pub(super) fn start(request: &Request<'_>) -> Option<Self> {
+        let (source, limit, tag) = match *request {
+            Request::List {
+                prefix,
+                limit,
+                after,
+                tag,
+            } => {
+                let source = RowSource::Locks {
+                    encoded_prefix: prefix.encoded().into(),
+                    cursor: ListCursor::new(prefix, after),
+                };
+                (source, limit, tag)
+            }
+            Request::Holders {
+                key,
+                limit,
+                after,
+                tag,
+            } => {
+                let key = key.to_key();
+                (RowSource::Holders { key, after }, limit, tag)
+            }
+            Request::Waiters { key, limit, tag } => {
+                let (key, cursor) = (key.to_key(), None);
+                (RowSource::Waiters { key, cursor }, limit, tag)
+            }
+            _ => return None,
+        };
+        Some(Self {
+            source,
+            limit,
+            rows: 0,
+            tag,
+        })
+    }
+
+    /// Frees the cursor's cache while the client is not reading.
+    pub(super) fn pause(&mut self) {
+        if let RowSource::Locks { cursor, .. } = &mut self.source {
+            cursor.pause();
+        }
+    }
+
+    /// Emits a bounded number of rows. Returns whether it also emitted the final line.
+    pub(super) fn step(
+        &mut self,
+        now: Time,
+        table: &LockTable,
+        user: Option<&User>,
+        mut emit: impl FnMut(&Reply<'_>),
+    ) -> bool {
+        // A reload can withdraw the permission between two steps.
+        let request = self.request();
+        if let Some(Err(text)) = user.map(|user| user.authorize(&request, table)) {
+            emit(&Subject::of(&request).error(ErrorCode::Denied, text));
+            return true;
+        }
+        let tag = self.tag;
+        let batch = ROWS_PER_STEP.min(self.limit - self.rows) as usize;
+        let (more, last_line) = match &mut self.source {
+            RowSource::Locks {
+                encoded_prefix,
+                cursor,
+            } => {
+                let more = cursor.next_rows(table, now, batch, |row| {
+                    // A prefix can span keys that the user may not list. Those do not count.
+                    if user.is_none_or(|user| user.can(Permission::List, row.key)) {
+                        self.rows += 1;
+                        let holder = holder(&row);
+                        emit(&Reply::LockRow { holder, tag });
+                    }
+                });
+                let (prefix, count) = (Prefix::from_encoded(encoded_prefix), self.rows.into());
+                (more, Reply::Listed { prefix, count, tag })
+            }
+            RowSource::Holders { key, after } => {
+                let key = Key::as_ref(key);
+                let mut holders = table.holders(now, key, *after);
+                for row in holders.by_ref().take(batch) {
+                    self.rows += 1;
+                    *after = Some(row.token);
+                    let holder = holder(&row);
+                    emit(&Reply::HolderRow { holder, tag });
+                }
+                // Unlike in `L`, this is the total, so a client can see that rows were cut off.
+                let count = table.holder_count(key);
+                (holders.next().is_some(), Reply::Holders { key, count, tag })
+            }
+            RowSource::Waiters { key, cursor } => {
+                let key = Key::as_ref(key);
+                let mut waiters = table.waiters(now, key, *cursor);
+                for row in waiters.by_ref().take(batch) {
+                    self.rows += 1;
+                    *cursor = Some(row.cursor);
+                    emit(&Reply::WaiterRow {
+                        key,
+                        position: row.position,
+                        waited: row.waited,
+                        name: row.owner.name(),
+                        address: row.owner.address(),
+                        mode: row.mode,
+                        user: row.owner.user_name(),
+                        tag,
+                    });
+                }
+                let count = table.queue_length(key);
+                (waiters.next().is_some(), Reply::Waiters { key, count, tag })
+            }
+        };
+        let done = !more || self.rows == self.limit;
+        if done {
+            emit(&last_line);
+        }
+        done
+    }
+
+    /// Rebuilds the request, as far as authorization and an error reply need it.
+    fn request(&self) -> Request<'_> {
+        let (limit, tag) = (self.limit, self.tag);
+        match &self.source {
+            RowSource::Locks { encoded_prefix, .. } => Request::List {
+                prefix: Prefix::from_encoded(encoded_prefix),
+                limit,
+                after: None,
+                tag,
+            },
+            RowSource::Holders { key, after } => Request::Holders {
+                key: key.as_ref(),
+                limit,
+                after: *after,
+                tag,
+            },
+            RowSource::Waiters { key, .. } => Request::Waiters {
+                key: key.as_ref(),
+                limit,
+                tag,
+            },
+        }
+    }
+}

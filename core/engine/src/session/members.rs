@@ -1,0 +1,160 @@
+//! Membership requests and handoffs (`G`).
+//!
+//! A handoff request follows the active role: the old node redirects it, and only the target
+//! confirms it. The reply therefore shows that the target serves, and a retry changes nothing.
+
+use super::context::SessionContext;
+use super::table::Sessions;
+use crate::cluster::{ChangeError, HandoffError};
+use crate::locks::RejectReason;
+use crate::raft::MembershipChange;
+use crate::reply::Subject;
+use crate::socket::SocketId;
+use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, Reply, Request, Tag};
+
+type Refusal = (ErrorCode, String);
+
+/// The request that is in progress. A node executes one at a time.
+pub(crate) struct PendingChange {
+    socket: SocketId,
+    change: MemberChange<String>,
+    tag: Option<Tag>,
+}
+
+impl PendingChange {
+    fn handoff_target(&self) -> Option<&str> {
+        match &self.change {
+            MemberChange::Handoff(address) => Some(address),
+            MemberChange::Add(_) | MemberChange::Remove(_) => None,
+        }
+    }
+}
+
+pub(super) fn execute(
+    cx: &mut SessionContext<'_>,
+    socket: SocketId,
+    change: Option<MemberChange<&str>>,
+    tag: Option<Tag>,
+) {
+    let owned = change.map(|change| change.map(str::to_owned));
+    let started = match (change, &*cx.pending_change) {
+        // This may be a retry. Clients repeat it after this error, and so get the result.
+        (Some(_), Some(pending)) if Some(&pending.change) == owned.as_ref() => {
+            Err((ErrorCode::Unavailable, "this change is in progress".into()))
+        }
+        (Some(_), Some(_)) => {
+            let text = "another handoff or membership change is in progress";
+            Err((ErrorCode::Busy, text.into()))
+        }
+        (Some(MemberChange::Handoff(address)), None) => start_handoff(cx, address),
+        (Some(MemberChange::Add(address)), None) => {
+            start_change(cx, Some(MembershipChange::Add(address.to_owned())))
+        }
+        (Some(MemberChange::Remove(address)), None) => {
+            start_change(cx, Some(MembershipChange::Remove(address.to_owned())))
+        }
+        (None, _) => start_change(cx, None),
+    };
+    match (started, owned) {
+        (Ok(()), Some(change)) => {
+            *cx.pending_change = Some(PendingChange {
+                socket,
+                change,
+                tag,
+            })
+        }
+        (result, _) => reply(cx, socket, tag, &result),
+    }
+}
+
+fn start_change(
+    cx: &mut SessionContext<'_>,
+    change: Option<MembershipChange>,
+) -> Result<(), Refusal> {
+    let started = cx.store.cluster.change_members(change);
+    started.map_err(|text| (ErrorCode::Member, text))
+}
+
+fn start_handoff(cx: &mut SessionContext<'_>, address: &str) -> Result<(), Refusal> {
+    let refuse = |text: String| (ErrorCode::Member, text);
+    if !cx.store.cluster.has_peers() {
+        return Err(refuse("a single node cannot hand off".into()));
+    }
+    if cx.store.state().is_leaving() {
+        let text = RejectReason::ShuttingDown.text();
+        return Err((ErrorCode::Unavailable, text.into()));
+    }
+    cx.store
+        .with_cluster(cx.now, |cluster, cx| cluster.hand_off(cx, address))
+        .map_err(refuse)
+}
+
+/// Answers the client that requested a change.
+pub(crate) fn changed(cx: &mut SessionContext<'_>, result: Result<(), ChangeError>) {
+    let result = result.map_err(|error| match error {
+        ChangeError::Refused(text) => (ErrorCode::Member, text),
+        // Clients repeat the request after this error, and so learn the outcome.
+        ChangeError::Interrupted => (ErrorCode::Unavailable, error.to_string()),
+    });
+    if let Some(PendingChange { socket, tag, .. }) = cx.pending_change.take() {
+        reply(cx, socket, tag, &result);
+    }
+}
+
+/// Answers a handoff request that has failed, or whose target is this node.
+pub(crate) fn handoff_ended(cx: &mut SessionContext<'_>, result: Result<(), HandoffError>) {
+    let pending = cx.pending_change.as_ref();
+    if let Some(target) = pending.and_then(PendingChange::handoff_target) {
+        let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
+        changed(cx, result);
+    }
+}
+
+/// Treats a handoff request like a new one once this node is not active, which redirects it.
+pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+    let is_due = |pending: &mut PendingChange| {
+        pending.handoff_target().is_some() && !cx.store.engine.is_active()
+    };
+    let Some(pending) = cx.pending_change.take_if(is_due) else {
+        return;
+    };
+    let request = Request::Members {
+        change: pending.handoff_target().map(MemberChange::Handoff),
+        tag: pending.tag,
+    };
+    // The handler needs the line to defer the request while the successor is unknown.
+    let mut line = Vec::new();
+    request.encode(&mut line);
+    sessions.update(pending.socket, |session| {
+        if let Some(handler) = session.handler() {
+            handler.handle(cx, &request, line.trim_ascii_end());
+        }
+    });
+}
+
+fn reply(
+    cx: &mut SessionContext<'_>,
+    socket: SocketId,
+    tag: Option<Tag>,
+    result: &Result<(), Refusal>,
+) {
+    if let Err((code, text)) = result {
+        let subject = Subject::of(&Request::Members { change: None, tag });
+        return cx.reply(socket, &subject.error(*code, text));
+    }
+    let mut count = 0;
+    let status = cx.store.cluster.raft_status();
+    for member in status.into_iter().flat_map(|status| &status.members) {
+        let row = Reply::MemberRow {
+            address: &member.address,
+            id: member.id,
+            role: member.role,
+            health: member.health.unwrap_or(MemberHealth::Unreachable),
+            lag: member.lag.unwrap_or(0),
+            tag,
+        };
+        cx.gate.push(cx.store, cx.counters, socket, &row);
+        count += 1;
+    }
+    cx.reply(socket, &Reply::Members { count, tag });
+}

@@ -1,0 +1,102 @@
+//! Replies between the commit gate and the socket.
+
+use crate::buffer;
+use crate::commit::UnsentGrant;
+use crate::locks::{GrantId, Histogram};
+use crate::time::Time;
+use bytes::{Bytes, BytesMut};
+use std::collections::VecDeque;
+
+// An empty buffer keeps enough memory for a client that sends one request at a time.
+const RETAINED_BYTES: usize = 128;
+const RETAINED_GRANTS: usize = 4;
+/// A new buffer starts with the size of the previous send, up to this limit.
+const MAX_INITIAL_BYTES: usize = 4096;
+
+/// A connection's unsent replies.
+#[derive(Default)]
+pub(super) struct OutputBuffer {
+    /// Bytes that the driver does not have yet.
+    queued: BytesMut,
+    /// The size of the driver's incomplete send, and how much of it remains.
+    send_len: usize,
+    send_remaining: usize,
+    blocked: bool,
+    /// The number of bytes sent since the connection opened.
+    sent: u64,
+    /// Unsent grants, each with the stream offset at which its line ends.
+    grants: VecDeque<(u64, UnsentGrant)>,
+}
+
+impl OutputBuffer {
+    pub(super) fn push(&mut self, line: &[u8], delivery: Option<UnsentGrant>) {
+        if self.unsent() == 0 && !line.is_empty() {
+            self.queued.reserve(self.send_len.min(MAX_INITIAL_BYTES));
+        }
+        self.queued.extend_from_slice(line);
+        if let Some(delivery) = delivery {
+            self.grants
+                .push_back((self.sent + self.unsent() as u64, delivery));
+        }
+    }
+
+    /// Takes the queued bytes, unless the previous send is incomplete.
+    pub(super) fn start_send(&mut self) -> Option<Bytes> {
+        if self.send_remaining > 0 || self.queued.is_empty() {
+            return None;
+        }
+        self.send_len = self.queued.len();
+        self.send_remaining = self.send_len;
+        Some(buffer::take(&mut self.queued, RETAINED_BYTES))
+    }
+
+    pub(super) fn mark_sent(&mut self, now: Time, len: usize, delivery_times: &mut Histogram) {
+        self.sent += len as u64;
+        self.send_remaining = self.send_remaining.saturating_sub(len);
+        self.blocked &= self.send_remaining > 0;
+        while let Some(&(end, delivery)) = self.grants.front()
+            && end <= self.sent
+        {
+            self.grants.pop_front();
+            if let Some(start) = delivery.dequeued_at {
+                delivery_times.record(now.0.saturating_sub(start.0));
+            }
+        }
+        if self.grants.is_empty() {
+            self.grants.shrink_to(RETAINED_GRANTS);
+        }
+    }
+
+    pub(super) fn mark_blocked(&mut self) {
+        self.blocked = self.send_remaining > 0;
+    }
+
+    pub(super) fn unsent(&self) -> usize {
+        self.send_remaining + self.queued.len()
+    }
+
+    /// Returns the memory in use if the socket is blocked.
+    pub(super) fn blocked_bytes(&self) -> Option<usize> {
+        self.blocked.then_some(self.send_len + self.queued.len())
+    }
+
+    /// Returns whether replies have piled up behind a blocked send. A single send is exempt,
+    /// because backpressure already bounds the replies to a client's own requests.
+    pub(super) fn exceeds(&self, limit: u64) -> bool {
+        self.blocked && !self.queued.is_empty() && self.unsent() as u64 > limit
+    }
+
+    pub(super) fn has_grants(&self) -> bool {
+        !self.grants.is_empty()
+    }
+
+    /// Drops the unsent bytes, and removes up to `limit` grants whose lines were among them.
+    pub(super) fn discard(&mut self, limit: usize) -> impl Iterator<Item = GrantId> {
+        *self = Self {
+            grants: std::mem::take(&mut self.grants),
+            ..Self::default()
+        };
+        let grants = self.grants.drain(..limit.min(self.grants.len()));
+        grants.map(|(_, delivery)| delivery.grant)
+    }
+}

@@ -1,0 +1,99 @@
+//! The lock engine, together with the components that persist and replicate it.
+
+use crate::cluster::auth::NonceSource;
+use crate::cluster::{ClusterContext, ClusterInput, ServingState};
+use crate::config::Config;
+use crate::journal::{Journal, Recovered};
+use crate::locks::Engine;
+use crate::log::Log;
+use crate::replication::Replication;
+use crate::time::Now;
+use fairlock_protocol::{ClusterId, Role};
+
+/// A log entry or a Raft batch exceeds this size by at most the records of one call to the engine.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+
+/// The state that requests operate on. Callers borrow the fields separately, so they are visible.
+pub(crate) struct Store {
+    pub(crate) engine: Engine,
+    pub(crate) log: Log,
+    pub(crate) journal: Journal,
+    pub(crate) cluster: Replication,
+}
+
+impl Store {
+    pub(crate) fn new(
+        config: &Config,
+        now: Now,
+        recovered: Recovered,
+        hash_seed: u64,
+        incarnation: u64,
+        nonces: NonceSource,
+    ) -> Self {
+        let mut engine = Engine::new(config.engine.clone(), hash_seed);
+        engine.install(recovered.table);
+        let has_peers = config.cluster.membership.peers().next().is_some();
+        let backlog_bytes = if has_peers { config.backlog_bytes } else { 0 };
+        let mut log = Log::new(recovered.position, backlog_bytes);
+        let cluster = Replication::new(
+            config,
+            incarnation,
+            nonces,
+            recovered.term.unwrap_or(0),
+            recovered.journal.durability().stores_log(),
+            &mut ClusterContext {
+                now,
+                engine: &mut engine,
+                log: &mut log,
+            },
+        );
+        Self {
+            engine,
+            log,
+            journal: recovered.journal,
+            cluster,
+        }
+    }
+
+    /// Lends the engine and the log to the cluster.
+    pub(crate) fn with_cluster<T>(
+        &mut self,
+        now: Now,
+        call: impl FnOnce(&mut Replication, &mut ClusterContext<'_>) -> T,
+    ) -> T {
+        let (engine, log) = (&mut self.engine, &mut self.log);
+        call(&mut self.cluster, &mut ClusterContext { now, engine, log })
+    }
+
+    pub(crate) fn notify_cluster(&mut self, now: Now, input: ClusterInput<'_>) {
+        self.with_cluster(now, |cluster, cx| cluster.handle(cx, input));
+    }
+
+    /// Returns the index of the log entry that has, or will have, the latest change.
+    pub(crate) fn latest_index(&self) -> u64 {
+        self.cluster.latest_index(&self.engine, &self.log)
+    }
+
+    /// Returns whether requests and expirations must wait until the pending records have been
+    /// sealed or proposed.
+    pub(crate) fn is_batch_full(&self) -> bool {
+        self.engine.record_bytes() >= MAX_BATCH_BYTES
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster.cluster_id(&self.engine)
+    }
+
+    pub(crate) fn state(&self) -> ServingState {
+        self.cluster.serving_state(&self.engine)
+    }
+
+    /// Returns the active node's address. `own` is the address of a node without peers.
+    pub(crate) fn active_address<'a>(&'a self, own: Option<&'a str>) -> Option<&'a str> {
+        if self.cluster.has_peers() {
+            self.cluster.active_address()
+        } else {
+            own.filter(|_| self.cluster.role() == Role::Active)
+        }
+    }
+}

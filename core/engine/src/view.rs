@@ -1,0 +1,174 @@
+//! Owned copies of a node's state, for the admin API.
+
+pub use crate::cluster::NodeView;
+use crate::locks::{Deadlock, EngineStats, Histogram, LockRow, WaiterRow};
+use crate::metrics::Counters;
+pub use crate::raft::{MemberStatus, RaftStatus};
+use fairlock_protocol::{GrantState, Mode, Role, Token, ValueRef};
+use std::time::Duration;
+
+/// A point-in-time copy of a node's status and counters.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The current role.
+    pub role: Role,
+    /// The advertised address, if there is one.
+    pub node: Option<String>,
+    /// The advertised address of the active node, if known.
+    pub active: Option<String>,
+    /// The highest known fencing token term.
+    pub term: u32,
+    /// The reason the node is not ready. `None` if it is active or a synced standby.
+    pub not_ready: Option<String>,
+    /// Whether an administrator's handoff keeps higher-priority nodes from taking over.
+    pub preemption_suspended: bool,
+    /// Whether the journal is enabled and writable.
+    pub journal_healthy: bool,
+    /// Set if the journal is enabled but failing.
+    pub journal_error: Option<&'static str>,
+    /// The number of open client connections.
+    pub connections: u64,
+    /// The number of requests waiting for a node to become active.
+    pub deferred: u64,
+    /// Lock table statistics. A standby reports its replica.
+    pub stats: EngineStats,
+    /// Counters since startup.
+    pub counters: Counters,
+    /// Time from acquire to grant, including immediate grants.
+    pub wait_times: Histogram,
+    /// Time from grant to release or expiry.
+    pub hold_times: Histogram,
+    /// All cluster members in priority order. Empty without peers. A Raft follower omits the other
+    /// followers.
+    pub nodes: Vec<NodeView>,
+    /// Set in Raft mode.
+    pub raft: Option<RaftStatus>,
+    /// The possible deadlocks. Only the active node knows them.
+    pub deadlocks: Vec<DeadlockView>,
+}
+
+/// A held key and one of its holders.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LockView {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The fencing token of its grant.
+    pub token: Token,
+    /// The remaining lease.
+    pub remaining: Duration,
+    /// Time since the grant, or since the last renewal if another node made the grant.
+    pub held_for: Duration,
+    /// The number of waiters.
+    pub waiters: u64,
+    /// Whether the grant is still valid.
+    pub state: GrantState,
+    /// The holder's authenticated user.
+    pub user: Option<String>,
+    /// The holder's client name.
+    pub name: Option<Vec<u8>>,
+    /// The holder's remote address.
+    pub address: String,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key.
+    pub holders: u64,
+    /// The sum of the weights of those holders.
+    pub held_weight: u64,
+    /// The value that the holder published.
+    pub value: Option<Vec<u8>>,
+}
+
+impl From<LockRow<'_>> for LockView {
+    fn from(row: LockRow<'_>) -> Self {
+        Self {
+            key: row.key.decode(),
+            token: row.token,
+            remaining: row.remaining.duration(),
+            held_for: row.held_for.duration(),
+            state: row.state,
+            waiters: row.waiters,
+            mode: row.mode,
+            holders: row.holders,
+            held_weight: row.held_weight,
+            value: row.value.map(ValueRef::decode),
+            user: row.owner.user_name().map(str::to_owned),
+            name: row.owner.name().decode(),
+            address: row.owner.address().to_owned(),
+        }
+    }
+}
+
+/// A waiting request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct WaiterView {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// Time spent in the queue.
+    pub waited: Duration,
+    /// The requested mode.
+    pub mode: Mode,
+    /// The authenticated user.
+    pub user: Option<String>,
+    /// The client name.
+    pub name: Option<Vec<u8>>,
+    /// The client's remote address.
+    pub address: String,
+}
+
+impl From<WaiterRow<'_>> for WaiterView {
+    fn from(row: WaiterRow<'_>) -> Self {
+        Self {
+            position: row.position,
+            waited: row.waited.duration(),
+            mode: row.mode,
+            user: row.owner.user_name().map(str::to_owned),
+            name: row.owner.name().decode(),
+            address: row.owner.address().to_owned(),
+        }
+    }
+}
+
+/// A cycle of clients that have each waited at least 5 s for one another.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DeadlockView {
+    /// The waits in the order of the cycle: each blocker is the next waiter.
+    pub waits: Vec<DeadlockWaitView>,
+}
+
+/// One wait of a possible deadlock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DeadlockWaitView {
+    /// The requested key.
+    pub key: Vec<u8>,
+    /// Time spent in the queue, when the cycle was last confirmed.
+    pub waited: Duration,
+    /// The waiting client's name.
+    pub name: Option<Vec<u8>>,
+    /// The waiting client's remote address.
+    pub address: String,
+    /// The name of a holder of the key, or of the writer that a reader is queued behind.
+    pub blocker_name: Option<Vec<u8>>,
+    /// That client's remote address.
+    pub blocker_address: String,
+}
+
+impl From<Deadlock<'_>> for DeadlockView {
+    fn from(deadlock: Deadlock<'_>) -> Self {
+        let waits = deadlock.waits().map(|wait| DeadlockWaitView {
+            key: wait.key.decode(),
+            waited: wait.waited.duration(),
+            name: wait.waiter.name().decode(),
+            address: wait.waiter.address().to_owned(),
+            blocker_name: wait.blocker.name().decode(),
+            blocker_address: wait.blocker.address().to_owned(),
+        });
+        Self {
+            waits: waits.collect(),
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! An active engine with a manual clock, and the imports that all tests need.
+
+pub(crate) use fairlock_engine::locks::AcquireResult::{
+    Granted, Queued, Rejected, StaleRetry, WouldBlock,
+};
+pub(crate) use fairlock_engine::locks::*;
+pub(crate) use fairlock_engine::record::*;
+pub(crate) use fairlock_engine::time::Time;
+pub(crate) use fairlock_protocol::{
+    ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
+};
+
+pub(crate) const LEASE: u64 = 30_000;
+pub(crate) const GRACE: u64 = 500;
+pub(crate) const FAILOVER_GRACE: u64 = 2000;
+/// The sender of a request for which the sender does not matter.
+pub(crate) const CLOSED: ConnectionId = ConnectionId {
+    index: 0,
+    generation: 0,
+};
+
+/// Checks the invariants after each operation. Durations are in milliseconds.
+pub(crate) struct Fixture {
+    pub(crate) engine: Engine,
+    pub(crate) now: Time,
+}
+
+/// Returns a fixture with a connection for each of the clients 1 to `N`.
+pub(crate) fn setup<const N: usize>() -> (Fixture, [ConnectionId; N]) {
+    setup_with(|_| {})
+}
+
+pub(crate) fn setup_with<const N: usize>(
+    configure: impl FnOnce(&mut EngineConfig),
+) -> (Fixture, [ConnectionId; N]) {
+    let mut config = EngineConfig::default();
+    configure(&mut config);
+    let mut f = Fixture {
+        engine: Engine::new(config, 1),
+        now: Time(86_400_000_000),
+    };
+    f.promote(Leases::Restart);
+    let connections = std::array::from_fn(|index| f.connect(index as u8 + 1));
+    (f, connections)
+}
+
+impl Fixture {
+    pub(crate) fn promote(&mut self, leases: Leases) {
+        let term = term(self.engine.highest_term() + 1);
+        self.engine
+            .promote(self.now, term, leases, Millis(FAILOVER_GRACE))
+            .unwrap();
+        self.engine.check_invariants();
+    }
+
+    /// Returns a new standby that has applied all records so far.
+    pub(crate) fn standby(&mut self) -> Fixture {
+        let mut standby = Fixture {
+            engine: Engine::new(EngineConfig::default(), 2),
+            now: self.now,
+        };
+        self.replicate_to(&mut standby);
+        standby
+    }
+
+    pub(crate) fn replicate_to(&mut self, standby: &mut Fixture) {
+        let payload = self.engine.take_records().unwrap_or_default();
+        standby.now = self.now;
+        standby.engine.apply(self.now, &payload).unwrap();
+        standby.engine.check_invariants();
+    }
+
+    pub(crate) fn contents(&self) -> Vec<Record> {
+        self.engine.table().to_records(self.now)
+    }
+
+    pub(crate) fn connect(&mut self, client: u8) -> ConnectionId {
+        let connection = self.engine.connect(&format!("host:{client}"));
+        let (id, name) = (ClientId([client; 16]), NameRef::parse(b"worker").unwrap());
+        assert!(self.engine.hello(connection, Some(id), login(client), name));
+        connection
+    }
+
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId, unsent: &[GrantId]) {
+        let owner = self
+            .engine
+            .disconnect(self.now, connection, ClosedBy::Client)
+            .unwrap();
+        for &grant in unsent {
+            self.engine.revoke_undelivered(self.now, &owner, grant);
+        }
+        self.engine.check_invariants();
+    }
+
+    pub(crate) fn acquire(
+        &mut self,
+        from: ConnectionId,
+        name: &str,
+        lease: u64,
+        wait: Wait,
+        tag: Option<Tag>,
+    ) -> AcquireResult {
+        let result = self
+            .engine
+            .acquire(self.now, from, key(name), Millis(lease), wait, tag);
+        self.checked(result)
+    }
+
+    /// Acquires with the default lease and an unlimited wait.
+    pub(crate) fn request(
+        &mut self,
+        from: ConnectionId,
+        name: &str,
+        tag: Option<Tag>,
+    ) -> AcquireResult {
+        self.acquire(from, name, LEASE, Wait::Forever, tag)
+    }
+
+    pub(crate) fn try_acquire(&mut self, from: ConnectionId, name: &str) -> AcquireResult {
+        self.acquire(from, name, LEASE, Wait::No, None)
+    }
+
+    #[track_caller]
+    pub(crate) fn hold(&mut self, from: ConnectionId, name: &str) -> GrantId {
+        granted(self.try_acquire(from, name))
+    }
+
+    #[track_caller]
+    pub(crate) fn queue(&mut self, from: ConnectionId, name: &str, tag: Option<Tag>) {
+        assert_eq!(self.request(from, name, tag), Queued);
+    }
+
+    /// Requests the keys `k0`, `k1` and so on.
+    pub(crate) fn request_many(&mut self, from: ConnectionId, count: usize) {
+        for name in (0..count).map(|number| format!("k{number}")) {
+            self.engine.acquire(
+                self.now,
+                from,
+                key(&name),
+                Millis(LEASE),
+                Wait::Forever,
+                None,
+            );
+        }
+    }
+
+    pub(crate) fn release(&mut self, name: &str, grant: GrantId) -> bool {
+        let released = self
+            .engine
+            .release(self.now, CLOSED, key(name), grant.token);
+        self.checked(released)
+    }
+
+    pub(crate) fn release_holder(&mut self, name: &str) {
+        let token = self.row(name).token;
+        assert!(self.engine.release(self.now, CLOSED, key(name), token));
+        self.engine.check_invariants();
+    }
+
+    pub(crate) fn renew(&mut self, name: &str, grant: GrantId, lease: u64) -> bool {
+        let renewed = self
+            .engine
+            .renew(self.now, key(name), grant.token, Millis(lease));
+        self.checked(renewed)
+    }
+
+    pub(crate) fn cancel(&mut self, from: ConnectionId, name: &str, tag: Option<Tag>) -> bool {
+        let found = self.engine.cancel(self.now, from, key(name), tag.unwrap());
+        self.checked(found)
+    }
+
+    /// Denies the waiters for keys that are not `allowed`, and returns the number examined.
+    pub(crate) fn deny(&mut self, from: ConnectionId, allowed: fn(KeyRef<'_>) -> bool) -> usize {
+        self.engine.recheck_waiters(from);
+        let examined = self
+            .engine
+            .deny_waiters(self.now, from, allowed, usize::MAX);
+        self.checked(examined)
+    }
+
+    pub(crate) fn merge(&mut self, grant: &Grant) {
+        self.engine.merge(self.now, Record::Granted(grant.clone()));
+        assert_eq!(self.engine.finish_merge(self.now, 0, usize::MAX), None);
+        self.engine.check_invariants();
+    }
+
+    /// Advances the clock from one deadline to the next, as a driver would.
+    pub(crate) fn advance(&mut self, duration: u64) {
+        let end = self.now.after(Millis(duration));
+        while let Some(deadline) = self.engine.poll_timeout().filter(|&next| next <= end) {
+            self.now = self.now.max(deadline);
+            self.handle_timeout(1000);
+        }
+        self.now = end;
+    }
+
+    pub(crate) fn handle_timeout(&mut self, budget: usize) -> bool {
+        let more = self.engine.handle_timeout(self.now, budget);
+        self.checked(more)
+    }
+
+    #[track_caller]
+    pub(crate) fn row(&self, name: &str) -> LockRow<'_> {
+        self.engine.table().inspect(self.now, key(name)).unwrap()
+    }
+
+    pub(crate) fn completions(&mut self) -> Vec<(ConnectionId, WaitOutcome)> {
+        std::iter::from_fn(|| self.engine.poll_completion())
+            .map(|done| (done.connection, done.outcome))
+            .collect()
+    }
+
+    pub(crate) fn ended(&mut self) -> Vec<(Token, EndCause)> {
+        std::iter::from_fn(|| self.engine.poll_ended_grant())
+            .map(|ended| (ended.token, ended.cause))
+            .collect()
+    }
+
+    /// Asserts that the only completion is a grant to `expected`.
+    #[track_caller]
+    pub(crate) fn expect_grant(&mut self, expected: ConnectionId) -> GrantId {
+        match self.completions()[..] {
+            [(to, WaitOutcome::Granted(grant))] if to == expected => grant,
+            ref other => panic!("expected a grant to {expected:?}, got {other:?}"),
+        }
+    }
+
+    /// Asserts that `expected` receives a grant after exactly `delay`.
+    #[track_caller]
+    pub(crate) fn expect_grant_after(&mut self, delay: u64, expected: ConnectionId) {
+        self.advance(delay - 1);
+        self.handle_timeout(1000);
+        assert_eq!(self.completions(), []);
+        self.advance(1);
+        self.expect_grant(expected);
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_empty(&mut self) {
+        assert_eq!(self.completions(), []);
+        let stats = self.engine.stats();
+        assert_eq!((stats.keys, stats.dedup_entries), (0, 0));
+        assert_eq!(self.engine.poll_timeout(), None);
+    }
+
+    fn checked<T>(&self, result: T) -> T {
+        self.engine.check_invariants();
+        result
+    }
+}
+
+pub(crate) fn key(name: &str) -> KeyRef<'_> {
+    KeyRef::parse(name.as_bytes()).unwrap()
+}
+
+pub(crate) fn tag(number: u64, attempt: u32) -> Option<Tag> {
+    Some(Tag { number, attempt })
+}
+
+pub(crate) fn wait(millis: u64) -> Wait {
+    Wait::For(Millis(millis))
+}
+
+pub(crate) fn user(client: u8) -> Option<UserId> {
+    u64::from(client).try_into().ok().map(UserId)
+}
+
+fn login(client: u8) -> Option<(UserId, &'static str)> {
+    user(client).map(|id| (id, "user"))
+}
+
+pub(crate) fn term(number: u32) -> Term {
+    Term {
+        number,
+        node: 0,
+        first_counter: 0,
+    }
+}
+
+/// Returns a grant that node 1 issued in term 1 for request 1 of `client`.
+pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
+    let id = Some(ClientId([client; 16]));
+    Grant {
+        key: key(name).to_key(),
+        token: Token::new(1 << 32 | 1 << 28 | counter).unwrap(),
+        owner: Owner::new(id, login(client), NameRef::NONE, "far:1").into(),
+        tag: tag(1, 0),
+        lease: Millis(LEASE),
+        remaining: Millis(20_000),
+        age: Millis(10_000),
+        min_hold: Millis(0),
+        retained: None,
+        mode: Mode::Exclusive,
+        value: None,
+    }
+}
+
+#[track_caller]
+pub(crate) fn granted(result: AcquireResult) -> GrantId {
+    let Granted(grant) = result else {
+        panic!("expected a grant, got {result:?}")
+    };
+    grant
+}
