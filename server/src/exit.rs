@@ -1,10 +1,9 @@
 //! Exit codes and error reporting.
 
-use crate::text;
+use crate::{stderr, text};
 use fairlock::{Error, ErrorCode, ErrorKind, ServerError};
 use std::fmt::Display;
-use std::io::{self, Write};
-use std::thread::{self, JoinHandle};
+use std::io;
 
 pub(crate) const OK: u8 = 0;
 /// Any error without a more specific code.
@@ -108,28 +107,5 @@ impl From<io::Error> for Failure {
 /// message may quote a server.
 pub(crate) fn report(message: impl Display) {
     let message = text::sanitize(&message.to_string());
-    let _ = writeln!(io::stderr(), "fairlock: {message}");
-}
-
-/// Prints a few diagnostics in order, without waiting for stderr.
-#[derive(Default)]
-pub(crate) struct Reporter(Option<JoinHandle<()>>);
-
-impl Reporter {
-    /// Like [`report`], but on a new thread. The message is dropped if none can be started.
-    pub(crate) fn report(&mut self, message: impl Display) {
-        let (earlier, message) = (std::mem::take(self), message.to_string());
-        let print = move || {
-            earlier.flush();
-            report(message);
-        };
-        self.0 = thread::Builder::new().spawn(print).ok();
-    }
-
-    /// Waits until every message has been printed.
-    pub(crate) fn flush(self) {
-        if let Some(thread) = self.0 {
-            let _ = thread.join();
-        }
-    }
+    stderr::write(format!("fairlock: {message}\n"));
 }

@@ -1,5 +1,6 @@
 //! The server's log on standard error.
 
+use crate::stderr;
 use fairlock::__internal::engine::logging::RateLimiter;
 use fairlock::__internal::engine::time::Time;
 use fairlock::__internal::{escape_json, escape_line, lease_clock};
@@ -31,10 +32,10 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
         .with_target("fairlock", level)
         .with_target(OPENRAFT, debug.then_some(Level::INFO));
     let log = tracing_subscriber::fmt()
-        .with_writer(move || EscapingWriter(format, io::stderr()))
+        .with_writer(move || EscapingWriter(format))
         .with_ansi(false)
         .with_target(debug)
-        // Reporting a failed write to stderr on stderr would panic.
+        // These would bypass the queue.
         .log_internal_errors(false)
         .with_max_level(level);
     let limits = OpenraftLimits::default();
@@ -63,22 +64,28 @@ impl<S: Subscriber> Layer<S> for OpenraftLimits {
 }
 
 /// Escapes whole events, so that no field can forge a line or manipulate a terminal.
-struct EscapingWriter<W>(LogFormat, W);
+struct EscapingWriter(LogFormat);
 
-impl<W: Write> Write for EscapingWriter<W> {
-    /// The subscriber passes each event in one call.
-    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+impl EscapingWriter {
+    fn escape(&self, event: &[u8]) -> String {
         let line = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
         let line = match self.0 {
             LogFormat::Text => escape_line(&line),
             LogFormat::Json => escape_json(&line),
         };
-        self.1.write_all((line + "\n").as_bytes())?;
+        line + "\n"
+    }
+}
+
+impl Write for EscapingWriter {
+    /// The subscriber passes each event in one call.
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        stderr::write(self.escape(event));
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.1.flush()
+        Ok(())
     }
 }
 
@@ -92,9 +99,8 @@ mod tests {
             (LogFormat::Text, "a\\u{a}\\u{9b}\\u{202e}\n"),
             (LogFormat::Json, "a\\u000a\\u009b\\u202e\n"),
         ] {
-            let mut log = EscapingWriter(format, Vec::new());
-            log.write_all("a\n\u{9b}\u{202e}\n".as_bytes()).unwrap();
-            assert_eq!(log.1, expected.as_bytes());
+            let line = EscapingWriter(format).escape("a\n\u{9b}\u{202e}\n".as_bytes());
+            assert_eq!(line, expected);
         }
     }
 }

@@ -17,6 +17,7 @@ mod recover;
 mod run;
 mod serve;
 mod settings;
+mod stderr;
 mod suggest;
 mod sys;
 mod text;
@@ -37,15 +38,14 @@ fn main() -> ExitCode {
         Ok(Parsed::Text(text)) => text.print().map(|()| exit::OK).map_err(Failure::from),
         Err(failure) => Err(failure),
     };
-    match outcome {
-        Ok(code) => code.into(),
-        Err(failure) => {
-            if !failure.message.is_empty() {
-                report(&failure.message);
-            }
-            failure.code.into()
+    let code = outcome.unwrap_or_else(|failure| {
+        if !failure.message.is_empty() {
+            report(&failure.message);
         }
-    }
+        failure.code
+    });
+    stderr::flush();
+    code.into()
 }
 
 fn execute(command: CliCommand) -> Result<u8, Failure> {

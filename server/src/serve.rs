@@ -4,21 +4,24 @@ use crate::admin::Admin;
 use crate::exit::{self, Failure, report};
 use crate::logging;
 use crate::settings::Given;
+use crate::stderr;
 use crate::suggest;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
 use crate::text;
 use fairlock::__internal::server::view;
 use fairlock::__internal::server::warn_if_world_accessible;
-use fairlock::Server;
 use fairlock::server::Settings;
+use fairlock::{Server, ServerError};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::thread;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::configure_allocator();
     let loaded = options.load()?;
     let settings = loaded.settings;
+    stderr::start_queue().map_err(ServerError::System)?;
     logging::init(settings.log_format, settings.log_level);
     for line in loaded.overrides {
         tracing::info!("{line}");
@@ -39,11 +42,16 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
     let cluster = addresses(settings.peers.as_deref());
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
-    let mut server = Server::builder().settings(settings).start().await?;
+    let builder = Server::builder().settings(settings).log_directly();
+    let mut server = builder.start().await?;
     let node = view(&server);
     memory::start_trimming(move || Some(node.status()?.stats.memory_used));
     let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
-    announce(server.address(), admin, &cluster, &auth);
+    let address = server.address();
+    // Standard output may be a full pipe, which must not delay the handling of signals.
+    let announcement =
+        thread::Builder::new().spawn(move || announce(address, admin, &cluster, &auth));
+    announcement.map_err(ServerError::System)?;
     notify_systemd("READY=1");
     loop {
         tokio::select! {
@@ -57,6 +65,7 @@ async fn run(settings: Settings) -> Result<u8, Failure> {
         stopped = server.stop() => Ok(stopped.map(|()| exit::OK)?),
         signal = stop.next() => {
             report("received a second signal, exiting immediately");
+            stderr::flush();
             // Returning would wait for the node's thread.
             std::process::exit(exit::signal_code(signal).into());
         }

@@ -4,10 +4,10 @@
 
 use super::command::{CommandSender, DriverCommand};
 use super::error::ServerError;
-use super::listener;
 use super::settings::{ClientAuth, Settings};
 use super::startup::{self, ServerChannels};
 use super::view::ServerView;
+use super::{listener, log};
 use crate::client::runtime::block;
 use crate::sys::fork;
 use fairlock_engine::secret::Secret;
@@ -21,7 +21,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// A lock server running on a background thread of this process.
 ///
 /// Dropping it shuts it down gracefully and blocks until the thread exits. In async code, call
-/// [`stop`](Self::stop) instead. It logs through `tracing`.
+/// [`stop`](Self::stop) instead.
+///
+/// It logs through `tracing`. A subscriber that is installed before the server starts is called on
+/// another thread, so it may block: once 1,024 events are waiting, the server drops and counts them.
 ///
 /// # Examples
 ///
@@ -45,6 +48,7 @@ impl Server {
     pub fn builder() -> ServerBuilder {
         ServerBuilder {
             settings: Settings::default(),
+            log_directly: false,
         }
     }
 
@@ -184,6 +188,7 @@ pub fn view(server: &Server) -> ServerView {
 #[must_use]
 pub struct ServerBuilder {
     settings: Settings,
+    log_directly: bool,
 }
 
 impl ServerBuilder {
@@ -295,6 +300,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Calls the subscriber on the server's threads, for a subscriber that never blocks.
+    #[doc(hidden)]
+    pub fn log_directly(mut self) -> Self {
+        self.log_directly = true;
+        self
+    }
+
     /// Starts the server and waits until it accepts connections.
     ///
     /// A cluster may not have elected an active node by then. Dropping the future stops the server.
@@ -305,7 +317,7 @@ impl ServerBuilder {
     /// configured file cannot be used. See [`ServerError`].
     pub async fn start(self) -> Result<Server, ServerError> {
         let (sender, started) = oneshot::channel();
-        let thread = ServerThread::spawn(self.settings, move |view| drop(sender.send(view)))?;
+        let thread = ServerThread::spawn(self, move |view| drop(sender.send(view)))?;
         thread.into_server(started.await.ok())
     }
 
@@ -316,7 +328,7 @@ impl ServerBuilder {
     /// The same as for [`start`](Self::start).
     pub fn start_blocking(self) -> Result<Server, ServerError> {
         let (sender, started) = oneshot::channel();
-        let thread = ServerThread::spawn(self.settings, move |view| drop(sender.send(view)))?;
+        let thread = ServerThread::spawn(self, move |view| drop(sender.send(view)))?;
         thread.into_server(block(async { Ok(started.await.ok()) }).unwrap_or_default())
     }
 }
@@ -335,7 +347,7 @@ struct ServerThread {
 
 impl ServerThread {
     fn spawn(
-        settings: Settings,
+        builder: ServerBuilder,
         on_started: impl FnOnce(ServerView) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, commands) = mpsc::unbounded_channel();
@@ -346,10 +358,12 @@ impl ServerThread {
             commands,
             reloads,
         };
+        let log = (!builder.log_directly).then(log::deferred).flatten();
         let handle = crate::sys::thread::spawn("fairlock-node", move || {
             // Dropped last, so that joining after `stopped()` returns does not block.
             let _exit = exit;
-            startup::run(settings, channels, on_started)
+            let _log = log.as_ref().map(tracing::dispatcher::set_default);
+            startup::run(builder.settings, channels, on_started)
         })?;
         Ok(Self {
             commands: Some(sender),

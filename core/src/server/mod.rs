@@ -17,6 +17,7 @@ mod driver;
 mod error;
 pub(crate) mod handle;
 mod listener;
+mod log;
 pub(crate) mod password;
 #[cfg_attr(not(feature = "raft"), path = "raft/disabled.rs")]
 pub(crate) mod raft;

@@ -369,6 +369,11 @@ impl Metrics {
             counters.accept_errors,
         )?;
         out.counter(
+            "fairlock_log_lines_dropped",
+            "Log lines that were dropped because standard error was not read in time.",
+            crate::stderr::dropped_lines(),
+        )?;
+        out.counter(
             "fairlock_admin_auth_failures",
             "Admin requests with invalid credentials.",
             self.auth_failures,

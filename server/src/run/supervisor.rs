@@ -9,8 +9,9 @@ use super::watchdog::{End, Instruction, WatchOptions, WatchdogReport};
 use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, RunArgs};
 use crate::connect;
-use crate::exit::{self, Failure, Reporter};
+use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
+use crate::stderr;
 use crate::sys::signal::{self, SIGINT, Signal};
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
@@ -33,8 +34,6 @@ pub(super) struct Supervisor {
     wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
     watchdog: Option<Watchdog>,
-    /// A write to stderr can block, so this thread makes none while it holds the lock.
-    reporter: Reporter,
     loss_reported: bool,
     /// The last SIGINT that `run` received.
     interrupt: Option<Signal>,
@@ -60,7 +59,6 @@ impl Supervisor {
             wait_notice_at: None,
             lock: None,
             watchdog: None,
-            reporter: Reporter::default(),
             loss_reported: false,
             interrupt: None,
         }
@@ -85,13 +83,13 @@ impl Supervisor {
     }
 
     fn finish(self, code: u8) -> u8 {
-        self.reporter.flush();
         // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
         let was_fatal = code == exit::signal_code(SIGINT);
         if self
             .interrupt
             .is_some_and(|signal| signal.sent_to_group || was_fatal)
         {
+            stderr::flush();
             signal::reraise_interrupt();
         }
         code
@@ -152,17 +150,17 @@ impl Supervisor {
         })
     }
 
-    fn watchdog_event(&mut self, report: WatchdogReport) -> Option<RunEvent> {
-        match report {
+    fn watchdog_event(&mut self, event: WatchdogReport) -> Option<RunEvent> {
+        match event {
             WatchdogReport::Started(_) => None,
             WatchdogReport::Refused(pid) => {
-                self.reporter.report(format_args!(
+                report(format_args!(
                     "not permitted to signal process {pid}; it can keep running without the lock"
                 ));
                 None
             }
             WatchdogReport::Draining => {
-                self.reporter.report(
+                report(
                     "command exited; holding the lock until its background processes exit \
                      (see --close)",
                 );
@@ -179,8 +177,7 @@ impl Supervisor {
             }
             WatchdogReport::Ended(End::SpawnFailed { code, error }) => {
                 let name = self.arguments.command[0].display();
-                self.reporter
-                    .report(format_args!("cannot run {name}: {error}"));
+                report(format_args!("cannot run {name}: {error}"));
                 Some(RunEvent::NotStarted { code })
             }
         }
@@ -226,8 +223,7 @@ impl Supervisor {
     fn report_loss(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.loss_reported, true) {
             let key = connect::any_of(&self.arguments.keys);
-            self.reporter
-                .report(format_args!("lost lock {key}: {reason}"));
+            report(format_args!("lost lock {key}: {reason}"));
         }
     }
 
@@ -242,9 +238,9 @@ impl Supervisor {
             RunAction::Start(deadlines) => return self.start(deadlines),
             RunAction::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),
             RunAction::Forward(signal) => self.instruct(Instruction::Forward(signal)),
-            RunAction::ReportLossIgnored => self
-                .reporter
-                .report("command continues without the lock (--on-lost ignore)"),
+            RunAction::ReportLossIgnored => {
+                report("command continues without the lock (--on-lost ignore)")
+            }
             RunAction::Release => self.release(),
             RunAction::Exit(_) => {}
         }
@@ -283,12 +279,15 @@ impl Supervisor {
             close: *close,
         };
         let reports = self.inbox.sender();
-        let report = move |report| reports.send(SupervisorMessage::Watchdog(report));
-        match Watchdog::start(command, &environment, options, report) {
+        let notify = move |report| reports.send(SupervisorMessage::Watchdog(report));
+        // While the job runs, a blocked write would keep this thread from reacting to a loss.
+        match stderr::start_queue()
+            .and_then(|()| Watchdog::start(command, &environment, options, notify))
+        {
             Ok(watchdog) => {
                 self.watchdog = Some(watchdog);
                 if super::sys::lacks_subreaper() {
-                    self.reporter.report(
+                    report(
                         "this system has no subreapers; a background process whose parent exits \
                          will run without the lock",
                     );
@@ -296,8 +295,7 @@ impl Supervisor {
                 None
             }
             Err(error) => {
-                self.reporter
-                    .report(format_args!("cannot start the watchdog: {error}"));
+                report(format_args!("cannot start the watchdog: {error}"));
                 Some(RunEvent::NotStarted { code: exit::FAILED })
             }
         }
@@ -322,7 +320,7 @@ impl Supervisor {
                 Released::AlreadyLost
             }
             Err(error) => {
-                self.reporter.report(error);
+                report(error);
                 Released::Unconfirmed
             }
         }

@@ -251,7 +251,7 @@ fn loss_stops_background_process_despite_close() {
 }
 
 #[test]
-fn blocked_stderr_does_not_delay_sigterm() {
+fn blocked_stderr_delays_neither_sigterm_nor_exit() {
     let server = Server::start();
     let (mut stderr, _unread) = UnixStream::pair().expect("socket pair");
     stderr.set_nonblocking(true).expect("set mode");
@@ -268,6 +268,7 @@ fn blocked_stderr_does_not_delay_sigterm() {
     assert_eq!(process.line(), "terminated");
     // Without help from `run`, the watchdog would act after 7/8 of the lease.
     assert!(released.elapsed() < Duration::from_secs(7));
+    assert_eq!(process.status().code(), Some(74));
 }
 
 #[test]

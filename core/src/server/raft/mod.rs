@@ -28,6 +28,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 
 const MAX_PENDING_EVENTS: usize = 16;
 const MAX_PENDING_CONNECTIONS: usize = 64;
@@ -102,7 +104,10 @@ impl RaftThread {
             }
             replica.await?
         };
+        let log = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
+            // An embedded server logs through a dispatcher of its own.
+            let _log = (!log.is::<NoSubscriber>()).then(|| tracing::dispatcher::set_default(&log));
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;

@@ -1,14 +1,17 @@
 //! Logging under abuse.
 
 use fairlock_test_support::{Node, RawClient, TIMEOUT, TempDir, serve, until};
+use rustix::process::Signal;
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{PipeReader, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::Instant;
 
 /// A cluster whose other node never runs.
 const PEERS: &str = "127.0.0.1:1,127.0.0.1:2";
+
+const FORCED_RELEASES: u64 = 10_000;
 
 /// A node whose log goes to a file.
 struct LoggedNode {
@@ -148,4 +151,45 @@ fn log_level_filters_events() {
     let log = quiet.log();
     assert!(log.contains("rejected peer connection"), "{log}");
     assert!(log.lines().all(|line| line.contains(" ERROR ")), "{log}");
+}
+
+/// Starts a node whose log is a pipe, and logs more than fits in that and in the queue.
+fn node_with_full_log() -> (Node, PipeReader) {
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let mut command = serve();
+    command.args(["--ephemeral", "--listen", "127.0.0.1:0"]);
+    command.stderr(writer);
+    let node = Node::spawn_with_metrics(command);
+    let (mut holder, mut breaker) = (node.connect(), node.connect());
+    for _ in 0..FORCED_RELEASES {
+        let token = holder.acquire("A k 60 -");
+        assert_eq!(breaker.request(&format!("R k {token} force=1")), "R k ok");
+    }
+    (node, reader)
+}
+
+#[test]
+fn unread_log_drops_and_counts_lines() {
+    let (mut node, log) = node_with_full_log();
+    let dropped = node.metric("fairlock_log_lines_dropped_total");
+    assert!(dropped > 0);
+    let reader = std::thread::spawn(|| std::io::read_to_string(log).expect("read log"));
+    node.signal(Signal::TERM);
+    assert!(node.status().success());
+    let log = reader.join().expect("the reader");
+    let counts = log.lines().filter_map(|line| {
+        let (_, count) = line.split_once("log lines were dropped count=")?;
+        count.parse::<u64>().ok()
+    });
+    let reported: u64 = counts.sum();
+    let written = log.matches("released by force").count() as u64;
+    assert!(reported >= dropped);
+    assert_eq!(written + reported, FORCED_RELEASES);
+}
+
+#[test]
+fn unread_log_does_not_prevent_exit() {
+    let (mut node, _log) = node_with_full_log();
+    node.signal(Signal::TERM);
+    assert!(node.status().success());
 }
