@@ -197,14 +197,22 @@ impl Incident {
     fn source(&self, seed: u64) -> u64 {
         let mut hasher = SipHasher13::new_with_keys(seed, 0);
         if let Some(client) = self.by.as_ref().or(self.client.as_ref()) {
-            let host = client.address().rsplit_once(':').map(|(host, _)| host);
-            (client.user, host).hash(&mut hasher);
-            // The name separates the services on a host. A refused client could vary it at will.
-            if self.kind.concerns_holder() {
-                client.name().encoded().hash(&mut hasher);
+            client.user.hash(&mut hasher);
+            // A user could vary its host and name at will. A failed login proves no user.
+            if client.user.is_none() || self.kind == IncidentKind::LoginFailed {
+                let host = client.address().rsplit_once(':').map(|(host, _)| host);
+                // The name separates the services on a host, unless the client was refused.
+                let name = self.kind.concerns_holder().then(|| client.name().encoded());
+                (host, name).hash(&mut hasher);
             }
         }
         hasher.finish()
+    }
+
+    /// Returns whether a user has released a lock of its own, which needs no privilege.
+    fn is_own_release(&self) -> bool {
+        let user = |client: &Option<Arc<Owner>>| client.as_ref()?.user;
+        user(&self.by).is_some() && user(&self.by) == user(&self.client)
     }
 
     fn log(&self) {
@@ -314,7 +322,7 @@ impl Incidents {
             // The cluster logs this itself, with more detail.
             IncidentKind::RoleChanged => {}
             // This is the audit trail of a privileged operation.
-            IncidentKind::ForcedRelease => incident.log(),
+            IncidentKind::ForcedRelease if !incident.is_own_release() => incident.log(),
             _ if history.allows_line(now, source, kind.log_rate()) => incident.log(),
             _ => {
                 history.omitted += 1;

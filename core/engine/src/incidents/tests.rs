@@ -1,4 +1,5 @@
 use super::*;
+use crate::record::UserId;
 use IncidentKind::{Denied, Expired, ForcedRelease, LoginFailed};
 use fairlock_protocol::NameRef;
 
@@ -7,6 +8,18 @@ fn incident(kind: IncidentKind, key: &str, name: &str, address: &str) -> Inciden
     Incident {
         key: Key::encode(key.as_bytes()).ok(),
         client: Some(Arc::new(Owner::new(None, None, name, address))),
+        ..Incident::new(Time(1), kind)
+    }
+}
+
+/// Returns an incident of a user's lock, whose client has a new name and host each time.
+fn of_user(kind: IncidentKind, user: &str, n: usize) -> Incident {
+    let (name, address) = (format!("name-{n}"), format!("host-{n}:1"));
+    let name = NameRef::parse(name.as_bytes()).expect("a name");
+    let login = std::num::NonZeroU64::new(user.len() as u64).map(|id| (UserId(id), user));
+    Incident {
+        key: Key::encode(user.as_bytes()).ok(),
+        client: Some(Arc::new(Owner::new(None, login, name, &address))),
         ..Incident::new(Time(1), kind)
     }
 }
@@ -39,7 +52,9 @@ fn keeps_the_latest_of_many_sources() {
 #[test]
 fn flood_displaces_only_itself() {
     type Flood = fn(usize) -> Incident;
-    let floods: [Flood; 3] = [
+    let floods: [Flood; 5] = [
+        |n| of_user(Expired, "flood", n),
+        |n| of_user(Denied, "flood", n),
         |n| incident(Expired, "flood", "batch", &format!("a:{n}")),
         |n| incident(Denied, "flood", &format!("name-{n}"), &format!("b:{n}")),
         |n| incident(LoginFailed, "flood", "app", &format!("host-{n}:1")),
@@ -72,4 +87,18 @@ fn logs_every_forced_release_and_summarizes_the_rest() {
     incidents.handle_timeout(due);
     assert_eq!(omitted(&incidents, Expired), 0);
     assert_eq!(incidents.poll_timeout(), None);
+}
+
+#[test]
+fn limits_forced_releases_only_of_a_users_own_locks() {
+    for (releaser, expected) in [("holder", 1900), ("admin", 0)] {
+        let mut incidents = Incidents::new(1);
+        for n in 0..2000 {
+            incidents.record(Incident {
+                by: of_user(ForcedRelease, releaser, n).client,
+                ..of_user(ForcedRelease, "holder", n)
+            });
+        }
+        assert_eq!(omitted(&incidents, ForcedRelease), expected);
+    }
 }
