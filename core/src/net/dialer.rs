@@ -83,7 +83,7 @@ impl Dialer {
     pub(crate) async fn reload(&self, timeout: Duration) {
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
-            tls.reload_in_background(false, timeout).await;
+            tls.reload_in_background(false, timeout, || Ok(())).await;
         }
     }
 

@@ -94,11 +94,15 @@ impl Credentials {
             let read = move || this.read_users(&path).map(Some);
             self.users.reload_in_background(force, timeout, read).await;
         }
+        let this = self.clone();
+        let check = move || tls::check_own_certificate(&this.settings);
         if let Some(acceptor) = &self.acceptor {
-            acceptor.reload_in_background(force, timeout).await;
+            acceptor
+                .reload_in_background(force, timeout, check.clone())
+                .await;
         }
         if let Some(connector) = &self.connector {
-            connector.reload_in_background(force, timeout).await;
+            connector.reload_in_background(force, timeout, check).await;
         }
     }
 

@@ -10,6 +10,7 @@ use crate::net::tls::{
 use crate::sys::socket::Socket;
 use fairlock_engine::log_rate_limited;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
@@ -25,9 +26,12 @@ const PLAINTEXT_REPLY: &[u8] = b"E ? - syntax this port requires TLS\n";
 
 /// Loads the configuration for incoming connections, if TLS is enabled.
 pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, ConfigError> {
-    let Some((certificate, key)) = settings.tls_cert.clone().zip(settings.tls_key.clone()) else {
-        return Ok(None);
-    };
+    let acceptor = server_files(settings).map(Acceptor::new).transpose()?;
+    Ok(acceptor.map(Arc::new))
+}
+
+fn server_files(settings: &Settings) -> Option<ServerFiles> {
+    let (certificate, key) = settings.tls_cert.clone().zip(settings.tls_key.clone())?;
     let clients = settings
         .tls_client_ca
         .clone()
@@ -36,12 +40,27 @@ pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, Con
             root_certs,
             required: settings.requires_client_certificates(),
         });
-    let files = ServerFiles {
+    Some(ServerFiles {
         certificate,
         key,
         clients,
-    };
-    Ok(Some(Arc::new(Acceptor::new(files)?)))
+    })
+}
+
+fn peer_roots(settings: &Settings) -> Option<&Path> {
+    settings
+        .tls_ca
+        .as_deref()
+        .or(settings.tls_client_ca.as_deref())
+}
+
+/// Fails if this node has peers, and they would reject its certificate. Open connections would
+/// hide that mistake until the next failure.
+pub(super) fn check_own_certificate(settings: &Settings) -> Result<(), ConfigError> {
+    match (server_files(settings), &settings.peers, &settings.node) {
+        (Some(files), Some(_), Some(node)) => files.verify_as_peer(peer_roots(settings), node),
+        _ => Ok(()),
+    }
 }
 
 /// Loads the configuration for dialing peers, which presents this node's own certificate.
@@ -51,9 +70,8 @@ pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, Config
     if identity.is_none() || (settings.peers.is_none() && settings.tls_ca.is_none()) {
         return Ok(None);
     }
-    let root_certs = settings.tls_ca.clone().or(settings.tls_client_ca.clone());
     let files = ClientFiles {
-        root_certs,
+        root_certs: peer_roots(settings).map(Path::to_owned),
         identity,
     };
     Ok(Some(Connector::new(ClientTls::load(files, None)?)))

@@ -2,9 +2,12 @@
 
 use crate::support::Fixture;
 use fairlock::__internal::Block;
+use fairlock::__internal::server::view;
 use fairlock::server::{Secret, Settings};
 use fairlock::{Client, Role, Server};
+use fairlock_test_support::certificates::{Authority, CertOptions};
 use fairlock_test_support::{TIMEOUT, eventually};
+use std::fs;
 use std::time::Duration;
 
 const DISCOVERY: Duration = Duration::from_millis(500);
@@ -90,6 +93,40 @@ fn untrusted_peer_does_not_serve() {
     serves_alone(&first_client);
     first.stop_blocking().unwrap();
     serves_alone(&second_client);
+}
+
+#[test]
+fn refuses_to_reload_a_certificate_that_peers_would_reject() {
+    let fixture = Fixture::new();
+    let node = node(&fixture, &addresses(), 0, "server");
+    let read = |name| fs::read_to_string(fixture.dir.join(name)).unwrap();
+    let errors = || {
+        let files = view(&node).reload_status().into_iter();
+        Vec::from_iter(files.filter_map(|(_, file)| file.error))
+    };
+    let [certificate, key] = fixture.identity("server");
+    let authority = Authority::new("new ca");
+    authority.write(&fixture.dir.join("new-ca.pem"));
+    let issue = |options| authority.issue(options, &certificate, &key);
+    let assert_refused = |reason: &str| {
+        eventually(reason, || {
+            let errors = errors();
+            errors.len() == 2 && errors.iter().all(|error| error.contains(reason))
+        });
+        assert!(fixture.peer(&node, "ca.pem").is_ok());
+    };
+    issue(CertOptions::default());
+    node.reload();
+    assert_refused("peers would reject");
+    issue(CertOptions {
+        names: vec!["elsewhere".into()],
+        ..CertOptions::default()
+    });
+    (fixture.dir).write("ca.pem", &(read("ca.pem") + &read("new-ca.pem")));
+    assert_refused("elsewhere");
+    issue(CertOptions::default());
+    eventually("the reload", || errors().is_empty());
+    assert!(fixture.peer(&node, "new-ca.pem").is_ok());
 }
 
 #[test]

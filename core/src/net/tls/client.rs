@@ -27,10 +27,7 @@ pub(crate) struct ClientFiles {
 
 impl ClientFiles {
     fn load(&self) -> Result<Arc<ClientConfig>, ConfigError> {
-        let roots = match &self.root_certs {
-            Some(path) => pem::root_certs(path)?,
-            None => pem::system_root_certs()?,
-        };
+        let roots = pem::trusted_roots(self.root_certs.as_deref())?;
         let builder = ClientConfig::builder_with_provider(pem::provider())
             .with_protocol_versions(&[&TLS13])
             .expect("ring supports TLS 1.3")
@@ -88,9 +85,15 @@ impl Connector {
         }
     }
 
-    pub(crate) async fn reload_in_background(&self, force: bool, timeout: Duration) {
+    /// Reloads the files. They are used only if `check` also accepts them.
+    pub(crate) async fn reload_in_background(
+        &self,
+        force: bool,
+        timeout: Duration,
+        check: impl Fn() -> Result<(), ConfigError> + Send + 'static,
+    ) {
         let files = self.files.clone();
-        let read = move || files.load();
+        let read = move || files.load().and_then(|loaded| check().map(|()| loaded));
         self.config.reload_in_background(force, timeout, read).await;
     }
 
@@ -104,15 +107,9 @@ impl Connector {
         address: &str,
         socket: Socket,
     ) -> io::Result<TlsStream<Socket>> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = match &self.server_name {
             Some(name) => name.clone(),
-            None => {
-                ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
-                    let option = option("server_name");
-                    io::Error::other(format!("{host:?} is not a valid TLS name; set {option}"))
-                })?
-            }
+            None => server_name(address)?,
         };
         let connector = TlsConnector::from(self.config.get());
         connector.connect(name, socket).await
@@ -125,4 +122,13 @@ impl Connector {
             None => message,
         }
     }
+}
+
+/// Returns the name that the certificate of the server at `address` (`host:port`) must have.
+pub(super) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
+        let option = option("server_name");
+        io::Error::other(format!("{host:?} is not a valid TLS name; set {option}"))
+    })
 }

@@ -56,7 +56,12 @@ pub(super) fn root_certs(path: &Path) -> Result<RootCertStore, ConfigError> {
     Ok(roots)
 }
 
-pub(super) fn system_root_certs() -> Result<RootCertStore, ConfigError> {
+/// Returns the CAs in the file or, without one, those of the system.
+pub(super) fn trusted_roots(path: Option<&Path>) -> Result<RootCertStore, ConfigError> {
+    path.map_or_else(system_root_certs, root_certs)
+}
+
+fn system_root_certs() -> Result<RootCertStore, ConfigError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
@@ -124,7 +129,7 @@ fn verify_without_roots(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), 
 }
 
 /// Returns the certificates in a file; there is at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates = CertificateDer::pem_slice_iter(&read(path)?)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| ConfigError::file(path, "malformed PEM file"))?;

@@ -1,13 +1,18 @@
 //! TLS for incoming connections.
 
+use super::client::server_name;
+use super::diagnostics::describe_certificate_error;
 use super::pem::{self, CertUsage, ConfigError};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
-use rustls::ServerConfig;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
-use std::path::PathBuf;
+use rustls::{Error, ServerConfig};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +43,39 @@ impl ServerFiles {
             config: Arc::new(config),
             not_after,
         })
+    }
+
+    /// Verifies the certificate as a peer with the same files would: one that trusts `root_certs`
+    /// and dials `address`, or one that this node dials.
+    pub(crate) fn verify_as_peer(
+        &self,
+        root_certs: Option<&Path>,
+        address: &str,
+    ) -> Result<(), ConfigError> {
+        let rejected = |reason: String| {
+            let problem = format!("peers would reject this certificate: {reason}");
+            ConfigError::file(&self.certificate, problem)
+        };
+        let describe = |error| match error {
+            Error::InvalidCertificate(error) => rejected(describe_certificate_error(&error)),
+            error => rejected(error.to_string()),
+        };
+        let chain = pem::certificates(&self.certificate)?;
+        let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
+        let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
+        let roots = Arc::new(pem::trusted_roots(root_certs)?);
+        WebPkiServerVerifier::builder_with_provider(roots, pem::provider())
+            .build()
+            .map_err(|error| rejected(error.to_string()))?
+            .verify_server_cert(leaf, intermediates, &name, &[], now)
+            .map_err(describe)?;
+        if let Some(clients) = &self.clients {
+            let verifier = clients.verifier()?;
+            verifier
+                .verify_client_cert(leaf, intermediates, now)
+                .map_err(describe)?;
+        }
+        Ok(())
     }
 }
 
@@ -88,9 +126,15 @@ impl Acceptor {
         self.tls.get().config
     }
 
-    pub(crate) async fn reload_in_background(&self, force: bool, timeout: Duration) {
+    /// Reloads the files. They are used only if `check` also accepts them.
+    pub(crate) async fn reload_in_background(
+        &self,
+        force: bool,
+        timeout: Duration,
+        check: impl Fn() -> Result<(), ConfigError> + Send + 'static,
+    ) {
         let files = self.files.clone();
-        let read = move || files.load();
+        let read = move || files.load().and_then(|loaded| check().map(|()| loaded));
         self.tls.reload_in_background(force, timeout, read).await;
     }
 
