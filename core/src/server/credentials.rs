@@ -6,7 +6,7 @@ use super::tls;
 use super::users::{self, ServerSecrets};
 use crate::net::tls::{Acceptor, Connector};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
-use crate::secret_file::read_secrets;
+use crate::secret_file::{read_secrets, read_text};
 use crate::sys;
 use fairlock_engine::acl::User;
 use fairlock_engine::secret::Secret;
@@ -138,8 +138,9 @@ impl Credentials {
     }
 
     fn read_users(&self, path: &Path) -> Result<Vec<User>, ServerError> {
-        // `command > file` leaves the file empty for as long as the command runs.
-        if path.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+        // `command > file` leaves the file empty for as long as the command runs, and a template
+        // that renders nothing leaves a line break.
+        if read_text(path).is_ok_and(|text| text.trim().is_empty()) {
             return Err(ServerError::UsersFile {
                 path: path.to_owned(),
                 line: None,

@@ -35,7 +35,8 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
     for (name, contents, expected) in [
         ("secret", "", "between 1 and 512"),
         ("secret", "old\na:of-a", "login of user a"),
-        ("users", "", "file is empty"),
+        ("users", " \n", "file is empty"),
+        ("secret", " \n", "between 1 and 512"),
     ] {
         dir.write(name, contents);
         assert_reload_fails(&server, expected);
