@@ -39,6 +39,7 @@ pub mod __internal {
     pub use crate::client::url::{ServerList, parse_servers};
     pub use crate::error::InvalidDuration;
     pub use crate::option_name::spell_options_with;
+    pub use crate::secret_file::secret_lines;
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
     pub use crate::sys::thread::{at_exit, without_cancellation};

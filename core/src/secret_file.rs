@@ -25,8 +25,13 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|_| io::Error::other("file is not valid UTF-8 text"))
 }
 
+/// Returns the secrets in the text of a file or a variable: the lines that are not blank.
+pub fn secret_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| !line.trim().is_empty())
+}
+
 fn parse(text: &str) -> Result<Vec<String>, String> {
-    let lines: Vec<_> = text.lines().filter(|l| !l.trim().is_empty()).collect();
+    let lines: Vec<_> = secret_lines(text).collect();
     if lines.is_empty() || lines.iter().any(|line| line.len() > SECRET_BYTES) {
         Err(format!(
             "a secret must be between 1 and {SECRET_BYTES} bytes long"

@@ -5,6 +5,7 @@ use crate::exit::Failure;
 use crate::suggest;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
+use fairlock::__internal::secret_lines;
 use fairlock::__internal::server::{SETTINGS, Setting, SettingKind};
 use fairlock::server::{SettingError, Settings};
 use std::collections::HashMap;
@@ -238,16 +239,21 @@ fn secrets_from_env() -> Result<Vec<GivenValue>, Failure> {
         let Some(text) = std::env::var_os(variable(setting.name)) else {
             continue;
         };
-        let text = text.into_string().map_err(|_| {
+        let invalid = |problem| {
             Failure::usage(format_args!(
-                "{} is not valid UTF-8; put the secret in a file and set {}",
+                "{} {problem}; put the secret in a file and set {}",
                 variable(setting.name),
                 variable(&format!("{}_file", setting.name)),
             ))
-        })?;
+        };
+        let mut lines = secret_lines(text.to_str().ok_or_else(|| invalid("is not valid UTF-8"))?);
+        let secret = lines.next().unwrap_or_default();
+        if lines.next().is_some() {
+            return Err(invalid("has several lines"));
+        }
         values.push(GivenValue {
             name: setting.name,
-            text,
+            text: secret.to_owned(),
             source: SettingSource::Environment,
         });
     }

@@ -153,7 +153,7 @@ class Cluster:
                 "secret": "s1\n",
                 "cluster_secret": "c1\n",
                 "admin_secret": "a1\n",
-                "metrics_token": "a1\n",
+                "metrics_token": "a1",
             },
             "fairlock-users": {
                 "users.toml": '[[user]]\nname = "app"\nsecret = "one"\nkey_prefixes = ["app:"]\n'

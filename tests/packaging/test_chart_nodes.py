@@ -169,15 +169,14 @@ class Prometheus:
         ]
         names = {"sourceLabels": "source_labels", "targetLabel": "target_label"}
         credentials = endpoint["authorization"]["credentials"]
-        token = cluster.directory / "token"
-        token.write_text(cluster.secrets[credentials["name"]][credentials["key"]])
         scrape = {
             "job_name": service["metadata"]["name"],
             "scheme": endpoint["scheme"],
             "metrics_path": endpoint["path"],
             "authorization": {
                 "type": endpoint["authorization"]["type"],
-                "credentials_file": str(token),
+                # Like the Prometheus Operator. Prometheus trims a file, but not this value.
+                "credentials": cluster.secrets[credentials["name"]][credentials["key"]],
             },
             "static_configs": [
                 {

@@ -12,7 +12,7 @@ use crate::net::{Address, Dialer};
 use crate::option_name::option;
 use crate::protocol::limits;
 use crate::reload::Loaded;
-use crate::secret_file::read_secrets;
+use crate::secret_file::{read_secrets, secret_lines};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -228,7 +228,8 @@ fn resolve_secret(
             return Err(Error::invalid_argument(message));
         }
         (None, None) => (
-            env.string("FAIRLOCK_SECRET")?.map(String::into_bytes),
+            env.string("FAIRLOCK_SECRET")?
+                .map(|text| secret_lines(&text).next().unwrap_or_default().into()),
             env.path("FAIRLOCK_SECRET_FILE"),
         ),
         explicit => explicit,

@@ -248,3 +248,25 @@ fn secrets_are_never_printed() {
     let total: usize = transcript.0.iter().map(|(_, text)| text.len()).sum();
     assert!(total > 5000, "only {total} bytes of output were checked");
 }
+
+#[test]
+fn variables_are_trimmed_like_files() {
+    let serve = |secret| {
+        let mut command = fairlock(["serve", "--ephemeral", "--listen", "127.0.0.1:0"]);
+        command.env("FAIRLOCK_SECRET", secret);
+        command
+    };
+    let node = fairlock_test_support::Node::spawn(serve("sesame \n"));
+    for (secret, code) in [("sesame ", 0), ("\nsesame \r\nnext\n", 0), ("sesame\n", 77)] {
+        let mut locks = fairlock(["locks", "--servers", &node.address().to_string()]);
+        locks.env("FAIRLOCK_SECRET", secret);
+        assert_eq!(outcome(locks).code, code, "{secret:?}");
+    }
+    for (secret, error) in [("\n", "512"), ("a\nb", "FAIRLOCK_SECRET_FILE")] {
+        let result = outcome(serve(secret));
+        assert!(
+            result.code == 64 && result.err.contains(error),
+            "{result:?}"
+        );
+    }
+}
