@@ -6,7 +6,8 @@
 //!
 //! The search examines a bounded part of the graph, and assumes that the rest makes progress. It
 //! can therefore miss a cycle. It treats a client as blocked if any of its requests is, so a cycle
-//! is only a possible deadlock.
+//! is only a possible deadlock. Waits for permits are left out: a client whose threads share a
+//! semaphore both holds and awaits it all the time.
 
 use super::collections::Slot;
 use super::connections::Connections;
@@ -40,18 +41,12 @@ struct ClientNode<'a> {
     /// Requests, with the indexes of their keys.
     waits: Vec<(Slot, usize)>,
     grants: Vec<(Slot, usize)>,
-    /// The number of `waits` for keys that are stuck.
-    stuck_waits: usize,
 }
 
 #[derive(Default)]
 struct KeyNode {
-    waiters: Vec<usize>,
     /// Grants, with the indexes of their clients.
     holders: Vec<(Slot, usize)>,
-    /// The weight that stuck clients must release before the first waiter is granted. The key is
-    /// stuck while this is positive.
-    excess: i64,
 }
 
 /// The long waits and old grants that are reachable from one client.
@@ -91,7 +86,6 @@ impl<'a> WaitGraph<'a> {
             graph.add_waits(next);
             next += 1;
         }
-        graph.prune_unblocked();
         graph
     }
 
@@ -107,7 +101,6 @@ impl<'a> WaitGraph<'a> {
                 owner,
                 waits: Vec::new(),
                 grants: Vec::new(),
-                stuck_waits: 0,
             });
             self.clients.len() - 1
         })
@@ -129,8 +122,6 @@ impl<'a> WaitGraph<'a> {
                 && let Some(key) = self.add_key(self.table.request(slot).lock)
             {
                 self.clients[client].waits.push((slot, key));
-                self.clients[client].stuck_waits += 1;
-                self.keys[key].waiters.push(client);
             }
         }
     }
@@ -145,11 +136,7 @@ impl<'a> WaitGraph<'a> {
         if self.examined >= SEARCH_BUDGET || table.grantable_waiter(lock).is_some() {
             return None;
         }
-        let first = table.request(table.locks()[lock].queue.first()?);
-        let mut node = KeyNode {
-            excess: -spare_capacity(first.mode()),
-            ..KeyNode::default()
-        };
+        let mut node = KeyNode::default();
         for grant in table.grants_of(lock, None).take(MAX_FAN_OUT) {
             self.examined += 1;
             let (request, owner) = (table.request(grant.slot), table.owner(grant.slot));
@@ -160,7 +147,6 @@ impl<'a> WaitGraph<'a> {
                 let client = self.add_client(connection, owner);
                 self.clients[client].grants.push((grant.slot, key));
                 node.holders.push((grant.slot, client));
-                node.excess += weight(request.mode());
             }
         }
         self.keys.push(node);
@@ -173,34 +159,11 @@ impl<'a> WaitGraph<'a> {
     }
 
     fn is_long_wait(&self, slot: Slot) -> bool {
-        self.connections.is_blocked(slot) && self.is_old(slot)
+        let is_permit = matches!(self.table.request(slot).mode(), Mode::Permit(_));
+        self.connections.is_blocked(slot) && !is_permit && self.is_old(slot)
     }
 
-    /// Lets every client that is not stuck release its grants, until only stuck ones remain.
-    ///
-    /// A cycle through a semaphore is no deadlock if another holder can return its permit.
-    fn prune_unblocked(&mut self) {
-        let (clients, keys) = (&mut self.clients, &mut self.keys);
-        let mut running: Vec<_> = (0..clients.len())
-            .filter(|&client| clients[client].stuck_waits == 0)
-            .collect();
-        let mut freed: Vec<_> = (0..keys.len())
-            .filter(|&key| keys[key].excess <= 0)
-            .collect();
-        while !running.is_empty() || !freed.is_empty() {
-            for &client in freed.drain(..).flat_map(|key| &keys[key].waiters) {
-                clients[client].stuck_waits -= 1;
-                running.extend((clients[client].stuck_waits == 0).then_some(client));
-            }
-            for &(slot, key) in running.drain(..).flat_map(|client| &clients[client].grants) {
-                let was_stuck = keys[key].excess > 0;
-                keys[key].excess -= weight(self.table.request(slot).mode());
-                freed.extend((was_stuck && keys[key].excess <= 0).then_some(key));
-            }
-        }
-    }
-
-    /// Returns a shortest cycle of stuck clients through the root and at least one other client.
+    /// Returns a shortest cycle through the root and at least one other client.
     pub(super) fn find_cycle(&self) -> Option<Vec<Edge>> {
         let root_grants: BTreeMap<_, _> = (self.clients[ROOT].grants.iter())
             .map(|&(slot, key)| (key, slot))
@@ -210,8 +173,7 @@ impl<'a> WaitGraph<'a> {
         let mut visited_keys = vec![false; self.keys.len()];
         let mut queue = VecDeque::from([(ROOT, 1)]);
         while let Some((client, len)) = queue.pop_front() {
-            let waits = self.clients[client].waits.iter();
-            for &(waiter, key) in waits.filter(|&&(_, key)| self.keys[key].excess > 0) {
+            for &(waiter, key) in &self.clients[client].waits {
                 if let Some(&grant) = root_grants.get(&key) {
                     if client != ROOT {
                         let path = std::iter::successors(parents[client], |&(at, _)| parents[at]);
@@ -260,14 +222,4 @@ impl<'a> WaitGraph<'a> {
             blocker: identify(blocker),
         }
     }
-}
-
-fn weight(mode: Mode) -> i64 {
-    mode.weight().into()
-}
-
-/// Returns the weight that may stay held when a blocked waiter with `mode` is granted.
-fn spare_capacity(mode: Mode) -> i64 {
-    mode.limit()
-        .map_or(0, |limit| i64::from(limit.get()) - weight(mode))
 }

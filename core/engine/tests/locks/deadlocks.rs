@@ -3,14 +3,6 @@
 use crate::fixture::*;
 use Mode::{Exclusive, Shared};
 
-fn permit(limit: u32) -> Mode {
-    weighted(1, limit)
-}
-
-fn weighted(weight: u32, limit: u32) -> Mode {
-    Mode::Permit(fairlock_protocol::Permits::new(weight, limit).unwrap())
-}
-
 fn send(f: &mut Fixture, from: ConnectionId, name: &str, mode: Mode, campaign: bool) {
     let options = GrantOptions {
         mode,
@@ -217,47 +209,11 @@ fn shared_locks() {
 }
 
 #[test]
-fn semaphore_is_stuck_only_if_no_permit_can_return() {
-    let (mut f, [a, b, c]) = setup();
-    script(
-        &mut f,
-        &[
-            (a, "s", permit(2)),
-            (b, "s", permit(2)),
-            (c, "x", Exclusive),
-            (c, "s", permit(2)),
-            (a, "x", Exclusive),
-        ],
-    );
-    assert_eq!(
-        search(&mut f, 10_000).1,
-        0,
-        "client 2 can return its permit"
-    );
-    f.acquire(b, "x", LEASE, wait(8_000), None);
-    search(&mut f, 7_000);
-    assert_eq!(report(&f), ["1>x>3 3>s>1", "2>x>3 3>s>2"]);
-    f.advance(1_010);
-    search(&mut f, 1_000);
-    assert_eq!(report(&f), [""; 0]);
-}
-
-#[test]
-fn weight_decides_whether_a_semaphore_is_stuck() {
-    for (weight, deadlocks) in [(2, 0), (3, 1)] {
-        let (mut f, [a, b, c]) = setup();
-        script(
-            &mut f,
-            &[
-                (a, "s", weighted(2, 4)),
-                (b, "s", weighted(2, 4)),
-                (c, "x", Exclusive),
-                (c, "s", weighted(weight, 4)),
-                (a, "x", Exclusive),
-            ],
-        );
-        assert_eq!(search(&mut f, 10_000).1, deadlocks);
-    }
+fn waits_for_permits_are_not_reported() {
+    let permit = Mode::Permit(fairlock_protocol::Permits::new(1, 2).unwrap());
+    let (mut f, [a, b]) = setup();
+    script(&mut f, &[(a, "s", permit), (b, "s", permit)].repeat(2));
+    assert_eq!(search(&mut f, 20_000).1, 0);
 }
 
 #[test]

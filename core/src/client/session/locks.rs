@@ -7,7 +7,7 @@ use super::types::{
 };
 use crate::client::maps;
 use crate::error::{Error, LockEnd, LostReason};
-use crate::protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
+use crate::protocol::{Key, KeyRef, Millis, Tag, Token};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -66,9 +66,6 @@ pub(super) struct TrackedLock {
     pub(super) has_handle: bool,
     /// Whether the application has asked to release the lock.
     pub(super) release_called: bool,
-    /// Whether the session has warned that one of its own requests waits for the lock.
-    pub(super) wait_reported: bool,
-    mode: Mode,
     /// Whether the acquire was logged, and the end of the hold has not been.
     pub(super) logs_release: bool,
     /// The calls that wait for the lock to end.
@@ -106,8 +103,6 @@ impl TrackedLock {
             verification: None,
             has_handle: true,
             release_called: false,
-            wait_reported: false,
-            mode: options.mode,
             logs_release: false,
             waits: Vec::new(),
             renew_until: options.keep_alive.then_some(hold_until),
@@ -271,34 +266,14 @@ impl TrackedLocks {
         ids.rfind(|id| self.locks[id].key.as_ref() == key)
     }
 
-    /// Returns the oldest lock on `key`, if the locks that have been held since `since` are enough
-    /// to block a request with `mode`. A reader that has to wait is queued behind a writer, which
-    /// waits for the earlier readers. Returns `None` if that lock has already been reported.
-    pub(super) fn find_blocking(
-        &self,
-        key: &Key,
-        mode: Mode,
-        since: Micros,
-        now: Micros,
-    ) -> Option<LockId> {
+    /// Returns whether a lock on `key` has been held since `since`.
+    pub(super) fn has_held_since(&self, key: &Key, since: Micros, now: Micros) -> bool {
         let hash = KeyHash::of(key);
         let range = (hash, LockId(0))..=(hash, LockId(u64::MAX));
-        let locks = self.keys.range(range).map(|(_, id)| (*id, &self.locks[id]));
-        // IDs increase with time. Many requests can wait for one key, so skip all that is known.
-        let earlier = locks.take_while(|(_, lock)| lock.acquired_at <= since);
-        let mut own = earlier.filter(|(_, lock)| lock.key == *key && lock.is_held(now));
-        let (oldest, lock) = own.next().filter(|(_, lock)| !lock.wait_reported)?;
-        let Some(limit) = mode.limit() else {
-            return Some(oldest);
-        };
-        let mut weight = u64::from(mode.weight());
-        [lock]
-            .into_iter()
-            .chain(own.map(|(_, lock)| lock))
-            .find_map(|lock| {
-                weight += u64::from(lock.mode.weight());
-                (weight > u64::from(limit.get())).then_some(oldest)
-            })
+        let locks = self.keys.range(range).map(|(_, id)| &self.locks[id]);
+        // IDs increase with time.
+        let mut earlier = locks.take_while(|lock| lock.acquired_at <= since);
+        earlier.any(|lock| lock.key == *key && lock.is_held(now))
     }
 
     pub(super) fn insert(&mut self, lock: TrackedLock) -> LockId {

@@ -57,6 +57,8 @@ pub(super) struct OpContext {
     pub(super) replay: ReplayLog,
     pub(super) scheduler: Scheduler<dyn Operation>,
     pub(super) events: VecDeque<ClientEvent>,
+    /// The earliest time for another `self_wait` warning.
+    pub(super) next_self_wait_warning: Micros,
 }
 
 impl OpContext {
@@ -69,6 +71,7 @@ impl OpContext {
             replay: ReplayLog::default(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
+            next_self_wait_warning: now,
         }
     }
 

@@ -30,6 +30,7 @@ const REPLY_GRACE: Micros = SECOND;
 
 /// How long a request waits for a lock of its own client before a warning is logged (Locks 7).
 const SELF_WAIT_WARNING: Micros = 5 * SECOND;
+const SELF_WAIT_INTERVAL: Micros = 60 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -220,15 +221,17 @@ impl AcquireOp {
     }
 
     /// Warns if this client has held the key since before the wait, as it does when a scope is
-    /// nested in another for the same key. Many tasks can wait for one lock, so each warns once.
+    /// nested in another for the same key. A client's tasks routinely wait for each other's permits.
     fn check_self_wait(&self, wait_start: Micros, cx: &mut OpContext) {
-        let mode = self.options.mode;
         if self.unconfirmed.is_none()
-            && let Some(lock) = cx.locks.find_blocking(&self.key, mode, wait_start, cx.now)
+            && self.options.mode.limit().is_none()
+            && cx.next_self_wait_warning <= cx.now
+            && cx.locks.has_held_since(&self.key, wait_start, cx.now)
         {
-            cx.locks.update(lock, |lock| lock.wait_reported = true);
-            let message = "a request has waited 5s for a lock that its own client holds; \
-                           locks are not reentrant, so a nested acquire waits for itself";
+            cx.next_self_wait_warning = cx.now + SELF_WAIT_INTERVAL;
+            let message = "a request has waited 5s for a lock that its own client holds; this is \
+                           harmless if another thread or task holds it, but locks are not \
+                           reentrant, so a nested acquire waits for itself";
             cx.log(LogLevel::Warn, "self_wait", &self.key, message);
         }
     }

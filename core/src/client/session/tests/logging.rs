@@ -65,7 +65,7 @@ fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
 }
 
 #[test]
-fn wait_for_own_lock_warns_once() {
+fn wait_for_own_lock_warns_once_a_minute() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 600_000, false);
     for key in ["k", "k", "other"] {
@@ -73,7 +73,11 @@ fn wait_for_own_lock_warns_once() {
     }
     assert_eq!(self_waits_after(&mut h, 4), 0);
     assert_eq!(self_waits_after(&mut h, 1), 1);
-    assert_eq!(self_waits_after(&mut h, 20), 0);
+    h.hold("second", 600_000, false);
+    h.acquire("second", Wait::Forever);
+    assert_eq!(self_waits_after(&mut h, 55), 0);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(self_waits_after(&mut h, 5), 1);
 }
 
 #[test]
@@ -89,21 +93,17 @@ fn campaign_for_own_key_does_not_warn() {
 }
 
 #[test]
-fn wait_for_permit_warns_only_if_own_permits_block_it() {
-    for (held, warnings) in [(1, 0), (2, 1)] {
-        let mut h = Harness::connected(&["a:1"]);
-        let mut command = acquire("k", 600_000, Wait::Forever);
-        if let Command::Acquire { options, .. } = &mut command {
-            options.mode = crate::Mode::Permit(crate::protocol::Permits::new(1, 2).unwrap());
-        }
-        for token in 1..=held {
-            h.submit(command.clone());
-            let (slot, line) = h.all_lines().pop().unwrap();
-            h.reply(slot, &format!("A k {token} {}", tag(&line)));
-        }
-        h.submit(command);
-        assert_eq!(self_waits_after(&mut h, 10), warnings);
+fn wait_for_permit_does_not_warn() {
+    let mut h = Harness::connected(&["a:1"]);
+    let mut command = acquire("k", 600_000, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.mode = crate::Mode::Permit(crate::protocol::Permits::new(1, 1).unwrap());
     }
+    h.submit(command.clone());
+    let (slot, line) = h.all_lines().pop().unwrap();
+    h.reply(slot, &format!("A k 1 {}", tag(&line)));
+    h.submit(command);
+    assert_eq!(self_waits_after(&mut h, 10), 0);
 }
 
 impl Harness {
