@@ -54,6 +54,13 @@ pub(crate) struct Responder {
     pub(crate) standing: Standing,
 }
 
+impl Responder {
+    /// Returns whether the node is in Raft mode, which has no incarnations.
+    pub(crate) fn is_raft(self) -> bool {
+        self.incarnation == 0
+    }
+}
+
 /// The answer to a [`PeerHandshake`]. Displays in its wire form.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandshakeVerdict {

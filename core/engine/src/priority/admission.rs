@@ -51,9 +51,10 @@ impl<'a> Admission<'a> {
                     .joining
                     .then_some(AdmissionError::DialedSelf { peer, node }),
                 _ if responder.standing != Standing::Active => None,
-                HandshakeResult::Rejected(_, reason) => {
-                    (!self.is_accepted()).then_some(AdmissionError::Rejected { peer, reason })
-                }
+                // A Raft leader never yields, however many nodes accept this one.
+                HandshakeResult::Rejected(_, reason) => (responder.is_raft()
+                    || !self.is_accepted())
+                .then_some(AdmissionError::Rejected { peer, reason }),
                 HandshakeResult::Accepted(_) => (self.joining && link.is_one_way())
                     .then_some(AdmissionError::Unreachable { peer, node }),
             }

@@ -211,6 +211,34 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
         assert_fails(&outcome(raft.command(2)), "the recovery is not needed");
     }
     assert_held(&client, &locks);
+
+    // The refusal also holds while the others are unreachable.
+    (0..2).for_each(|index| cluster.kill(index));
+    assert_fails(&outcome(raft.command(2)), "the recovery is not needed");
+    recover(&raft.data_dir(2), &raft.servers()[2]);
+    raft.start_node(2);
+    raft.until(2, |status| field(status, "role") == "active");
+}
+
+#[test]
+fn priority_nodes_stop_beside_a_raft_leader() {
+    let mut old = stopped_with_lock(Mode::Priority);
+    let addresses = (0..3).map(|index| old.address(index)).collect();
+    let mut raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
+    fs::rename(old.data_dir(0), raft.data_dir(0)).expect("move the directory");
+    recover(&raft.data_dir(0), &raft.servers()[0]);
+    raft.start_node(0);
+    raft.until(0, |status| field(status, "role") == "active");
+    raft.kill(0);
+    old.start_node(1);
+    old.start_node(2);
+    old.until_synced(1);
+    raft.start_node(0);
+    for index in [1, 2] {
+        old.until(index, |status| {
+            field(status, "role") != "active" && status.contains("mixed%20cluster%20modes")
+        });
+    }
 }
 
 #[test]
