@@ -47,6 +47,10 @@ pub trait Host: Send + Sync {
     /// timeout. The error is [`io::ErrorKind::InvalidData`] if a running peer rejects this node.
     fn connect(&self, address: &str) -> Connecting;
 
+    /// Returns whether the peer at `address` is active or knows a leader, in either cluster mode.
+    /// The caller applies a timeout.
+    fn is_serving(&self, address: &str) -> Pin<Box<dyn Future<Output = bool> + Send>>;
+
     /// Builds the chunks of a snapshot from a history. Runs on a thread that may block.
     ///
     /// # Errors

@@ -4,12 +4,14 @@
 //! log        the member ID, the vote and the entries; appended to, and replaced when it is purged
 //! snapshot   the last snapshot; replaced
 //! synced     the number of the log's last fsynced frame (u64 LE); overwritten
+//! refused    why a recovered node must never start; only present then
 //!
 //! file = "fairlock raft, version 1\n", frames as in the journal
 //! body = `FramePosition` (postcard), list of records (postcard)
 //! ```
 //!
-//! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. All three always exist.
+//! A file is replaced by writing and fsyncing `NAME.tmp`, and renaming it. The first three always
+//! exist.
 //!
 //! # Damage or a torn write
 //!
@@ -35,6 +37,7 @@ use tokio::time::Instant;
 pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(crate) const SYNCED: &str = "synced";
+const REFUSED: &str = "refused";
 
 const KIND: &str = "raft";
 const BUFFER_BYTES: usize = 256 << 10;
@@ -122,6 +125,18 @@ impl Files {
 
     pub(crate) fn write_snapshot<T: Serialize>(&self, records: &[T]) -> io::Result<()> {
         self.replace(SNAPSHOT, 0, records).map(drop)
+    }
+
+    pub(crate) fn read_refusal(&self) -> io::Result<Option<String>> {
+        let mut reason = None;
+        if let Some(bytes) = self.read(REFUSED)? {
+            parse_whole(REFUSED, &bytes, |text| reason = Some(text))?;
+        }
+        Ok(reason)
+    }
+
+    pub(crate) fn write_refusal(&self, reason: &str) -> io::Result<()> {
+        self.replace(REFUSED, 0, &[reason]).map(drop)
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {

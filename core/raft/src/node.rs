@@ -96,7 +96,7 @@ impl RaftNode {
         };
         // A single voter elects itself at once, and its first probe makes the old members exit.
         if is_unused_recovery {
-            survivor::check_peers_stopped(&network).await?;
+            survivor::check_peers_stopped(&network, &storage.files).await?;
         }
         let raft = Raft::new(
             network.id,

@@ -139,7 +139,8 @@ impl Storage {
     ///
     /// # Errors
     /// A file is missing, damaged or cannot be read or written, and the message names it. Or the
-    /// files belong to a node with another `address`. Damaged files are left unchanged.
+    /// files belong to a node with another `address`, or to a recovery that was refused. Damaged
+    /// files are left unchanged.
     pub fn open(
         directory: &Path,
         sync_directory: fn(&Path) -> io::Result<()>,
@@ -152,6 +153,9 @@ impl Storage {
 
     pub(crate) fn recover(disk: Arc<dyn RaftDisk>, address: &str, new_id: u64) -> io::Result<Self> {
         let files = Arc::new(Files::new(disk));
+        if let Some(reason) = files.read_refusal()? {
+            return Err(io::Error::other(reason));
+        }
         let owner = Write::Owner {
             id: new_id,
             address: address.to_owned(),

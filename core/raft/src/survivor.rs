@@ -11,12 +11,13 @@ use crate::types::{
     Vote,
 };
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use openraft::vote::leader_id_adv::LeaderId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::time::timeout;
 
 /// The state in the files of a stopped member.
 pub struct Survivor {
@@ -108,12 +109,16 @@ impl Storage {
 
 /// Fails if a configured peer may still be serving the cluster that this node would replace. Such a
 /// peer has newer locks, and would exit or, in priority mode, keep granting beside this node.
-pub(crate) async fn check_peers_stopped(network: &Network) -> io::Result<()> {
+///
+/// If the peer is serving, the refusal is stored. Otherwise a supervisor's retry could succeed during
+/// a network fault, and replace a healthy cluster.
+pub(crate) async fn check_peers_stopped(network: &Network, files: &Files) -> io::Result<()> {
     let config = &network.config;
+    let limit = config.failure_timeout * 2;
     let own_id = network.cluster.get().map(|cluster| cluster.id);
     let peers = config.peers.iter().filter(|peer| **peer != config.address);
     let checks = peers.map(|peer| async move {
-        let problem = match network.identify(peer, config.failure_timeout * 2).await {
+        let problem = match network.identify(peer, limit).await {
             Ok(identity) if identity.cluster.map(|cluster| cluster.id) == own_id => {
                 "is still running in the same cluster".to_owned()
             }
@@ -122,13 +127,26 @@ pub(crate) async fn check_peers_stopped(network: &Network) -> io::Result<()> {
             }
             // An unreachable peer is taken to be stopped. If it is not, it exits when a probe shows
             // it the higher generation.
-            _ => return Ok(()),
+            _ => return None,
         };
-        Err(io::Error::other(format!(
+        let is_serving = timeout(limit, network.host.is_serving(peer)).await;
+        Some((is_serving.unwrap_or(false), peer, problem))
+    });
+    match join_all(checks).await.into_iter().flatten().max() {
+        None => Ok(()),
+        Some((true, peer, _)) => {
+            let reason = format!(
+                "this node was recovered, but {peer} was still serving when it started, so the \
+                 recovery is not needed: empty this node's data directory, and let it rejoin. To \
+                 replace that cluster anyway, stop all its nodes and run `fairlock recover` again"
+            );
+            files.write_refusal(&reason)?;
+            Err(io::Error::other(reason))
+        }
+        Some((false, peer, problem)) => Err(io::Error::other(format!(
             "this node was recovered, but {peer} {problem}. If the other nodes have kept serving, \
              the recovery is not needed: empty this node's data directory, and let it rejoin. \
              Otherwise, stop {peer}, empty its data directory, and start this node again"
-        )))
-    });
-    try_join_all(checks).await.map(drop)
+        ))),
+    }
 }

@@ -70,6 +70,11 @@ pub struct HandshakeVerdict {
 }
 
 impl HandshakeVerdict {
+    /// Returns whether the node is active or, in Raft mode, knows a leader.
+    pub fn is_serving(&self) -> bool {
+        self.responder.standing == Standing::Active
+    }
+
     pub(super) fn parse(fields: &str) -> Option<Self> {
         let standing = field(fields, "standing")?;
         let responder = Responder {

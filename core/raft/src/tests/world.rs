@@ -117,6 +117,10 @@ impl Host for TestHost {
         })
     }
 
+    fn is_serving(&self, _: &str) -> std::pin::Pin<Box<dyn Future<Output = bool> + Send>> {
+        Box::pin(async { false })
+    }
+
     fn compact(&self, history: &History) -> io::Result<Vec<Bytes>> {
         let list = restore(history);
         let chunk = |numbers| [&encode(&numbers), CHUNK_MARKER].concat().into();

@@ -8,13 +8,14 @@ use crate::server::{clock, dial};
 use bytes::Bytes;
 use fairlock_engine::cluster::DialError;
 use fairlock_engine::cluster::auth::{HandshakeStep, Nonce, OutboundHandshake};
-use fairlock_engine::cluster::handshake::PeerHandshake;
+use fairlock_engine::cluster::handshake::{HandshakeVerdict, PeerHandshake};
 use fairlock_engine::locks::{LockTable, SnapshotCursor, SnapshotLoader};
 use fairlock_engine::log_rate_limited;
 use fairlock_engine::record::RecordError;
 use fairlock_engine::time::Time;
-use fairlock_raft::{Connecting, History, Host};
+use fairlock_raft::{Connecting, History, Host, Stream};
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -37,7 +38,16 @@ impl LockHost {
         }
     }
 
-    async fn dial(self, address: &str) -> io::Result<fairlock_raft::Stream> {
+    async fn dial(self, address: &str) -> io::Result<Stream> {
+        let (verdict, stream) = self.handshake(address).await?;
+        match verdict.outcome {
+            Err(reason) => Err(io_error(DialError::Rejected(reason))),
+            // There is only one message format so far, so the version is unused.
+            Ok(_) => Ok(stream),
+        }
+    }
+
+    async fn handshake(self, address: &str) -> io::Result<(HandshakeVerdict, Stream)> {
         let mut stream = match dial::dial(self.dialer, address.to_owned(), 0).await {
             ConnectOutcome::Connected(stream) => stream,
             ConnectOutcome::DialFailed(error) => return Err(io_error(error)),
@@ -58,11 +68,7 @@ impl LockHost {
                     stream.flush().await?;
                 }
                 HandshakeStep::Done(verdict) => {
-                    return match verdict.outcome {
-                        Err(reason) => Err(io_error(DialError::Rejected(reason))),
-                        // There is only one message format so far, so the version is unused.
-                        Ok(_) => Ok(Revocable::wrap(stream, revocations)),
-                    };
+                    return Ok((verdict, Revocable::wrap(stream, revocations)));
                 }
             }
             step = match stream.read(&mut buffer).await? {
@@ -97,6 +103,14 @@ impl Host for LockHost {
                     log_rate_limited!(now, warn, peer, reason, "cannot connect to peer");
                 }
             })
+        })
+    }
+
+    fn is_serving(&self, address: &str) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+        let (host, peer) = (self.clone(), address.to_owned());
+        Box::pin(async move {
+            let answer = host.handshake(&peer).await;
+            answer.is_ok_and(|(verdict, _)| verdict.is_serving())
         })
     }
 

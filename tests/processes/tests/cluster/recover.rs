@@ -204,7 +204,7 @@ fn needless_recovery_leaves_the_running_cluster_alone(mode: Mode) {
     locks.push(client.acquire("newer").lease(LEASE).block().expect("free"));
 
     let addresses = (0..3).map(|index| cluster.address(index)).collect();
-    let raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
+    let mut raft = Cluster::at(addresses, &[Mode::Raft.argument()], |_| Vec::new());
     fs::rename(cluster.data_dir(2), raft.data_dir(2)).expect("move the directory");
     // A service manager tries again.
     for _ in 0..2 {
