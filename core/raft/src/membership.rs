@@ -2,11 +2,12 @@
 
 use crate::network::NodeIdentity;
 use crate::node::RaftNode;
-use crate::types::{ClusterIdentity, RaftMember, lock};
+use crate::types::{ClusterIdentity, RaftMember, Types, lock};
 use fairlock_engine::cluster::ChangeError;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftStatus};
-use openraft::ChangeMembers;
+use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::{io, mem};
 use tokio::time::{sleep, timeout};
 
@@ -193,9 +194,23 @@ pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes>
 }
 
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
-    let commit = node.raft.change_membership(changes, false);
+    // A leader that has removed itself remains the leader until its successor takes over, but
+    // openraft does not expect another change from it.
+    let membership = node.metrics().membership_config;
+    if membership.get_node(&node.network.id).is_none() {
+        return Err(ChangeError::Interrupted);
+    }
+    let commit = async {
+        let entry = Some(node.raft.change_membership(changes, false).await?.log_id);
+        // The status comes from the metrics, which can lag behind the response.
+        let wait = node.raft.wait(None);
+        let is_current =
+            |metrics: &RaftMetrics<Types>| *metrics.committed_membership_config.log_id() >= entry;
+        wait.metrics(is_current, "committed membership").await?;
+        Ok::<_, Box<dyn Error + Send + Sync>>(())
+    };
     let error = match timeout(node.config().failure_timeout * 4, commit).await {
-        Ok(Ok(_)) => None,
+        Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some("timed out waiting for the commit".to_owned()),
     };

@@ -252,8 +252,14 @@ impl RaftNode {
             };
             Some((health, lag))
         };
-        let mut members: Vec<_> = membership.nodes().collect();
-        if probes.is_removed(membership) {
+        // Until a change has committed, a quorum still needs the old voters. A new cluster has no
+        // earlier membership.
+        let committed = Some(&metrics.committed_membership_config)
+            .filter(|committed| committed.nodes().next().is_some())
+            .unwrap_or(membership);
+        let voters = committed.get_joint_config().first();
+        let mut members: Vec<_> = committed.nodes().collect();
+        if probes.is_removed(committed) {
             members.retain(|(id, _)| **id != metrics.id);
         }
         members.sort_by_key(|(_, member)| member.rank);
@@ -270,7 +276,7 @@ impl RaftNode {
             };
             let role = if contact.is_some() || (is_self && leads_quorum) {
                 MemberRole::Leader
-            } else if membership.voter_ids().any(|voter| voter == id) {
+            } else if voters.is_some_and(|voters| voters.contains(&id)) {
                 MemberRole::Follower
             } else {
                 MemberRole::Learner

@@ -62,10 +62,6 @@ fn grow(cluster: &mut Cluster, leader: usize) {
         assert_eq!(result.code, 0, "{result:?}");
     }
     cluster.until_synced(leader);
-    // A new voter is counted as soon as its promotion starts, but a quorum needs the old voters
-    // until it ends. Changes run in order, so repeating one waits for that.
-    let result = add(cluster, leader, &cluster.servers()[leader]);
-    assert_eq!(result.code, 0, "{result:?}");
 }
 
 fn hold(cluster: &Cluster, count: usize) -> (Client, Vec<Lock>) {
