@@ -136,6 +136,7 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
     /order:1[^]*127\.0\.0\.1:\d+[^]*(\d s|\d ms)[^]*9 min \d+ s/,
   )
   await waitForText(page, 'queues', 'order:2')
+  assert.match(await text(page, 'queues'), /order:2\s+[\d.]+ (s|ms|µs)\s+1/)
   assert.equal(await tile(page, 'Keys held').innerText(), '2')
   assert.equal(await tile(page, 'Requests waiting').innerText(), '1')
 
@@ -479,7 +480,9 @@ test('shows the quorum in Raft mode', { timeout: TIMEOUT }, async (t) => {
   }
   const { page, problems } = await open(nodes[0])
   await waitForText(page, 'cluster-hint', 'Raft mode, 3 voters: 2 of 2 standbys synced.')
-  await Promise.all([nodes[1].kill(), nodes[2].kill()])
+  await nodes[2].kill()
+  await waitForText(page, 'banners', `Cannot reach ${addresses[2]}.`)
+  await nodes[1].kill()
   await waitForText(page, 'live', 'no quorum')
   assert.match(await page.locator('.banner.critical').innerText(), /^No quorum/)
   assert.doesNotMatch(await text(page, 'nodes'), /syncing|entries/)

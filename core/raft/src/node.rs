@@ -287,6 +287,7 @@ impl RaftNode {
                 address: member.address.clone(),
                 advertise: advertise.clone(),
                 is_self,
+                is_reachable: is_self || probes.report(id).is_some(),
                 role,
                 health,
                 lag,

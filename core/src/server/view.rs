@@ -69,8 +69,8 @@ pub struct IncidentView {
 /// The longest queues and the oldest locks.
 #[derive(Clone, Debug)]
 pub struct TopKeys {
-    /// Keys and their queue lengths, longest first.
-    pub queues: Vec<(Vec<u8>, u64)>,
+    /// Keys, their queue lengths and the ages of their oldest holders, longest queue first.
+    pub queues: Vec<(Vec<u8>, u64, Option<Duration>)>,
     /// Held locks other than those of leaders, oldest first.
     pub oldest: Vec<LockView>,
     /// Whether every key has been scanned at least once.
@@ -257,10 +257,19 @@ impl ServerView {
         })?;
         let (scan, top) = view.query(|node| {
             let table = node.engine().table();
+            let now = clock::time();
             let queues = scan.longest_queues(table, TOP_KEYS).into_iter();
-            let oldest = scan.oldest_grants(table, clock::time(), TOP_KEYS);
+            let queues = queues.map(|(key, length)| {
+                let holder = table.holders(now, key.as_ref(), None).next();
+                (
+                    key.decode(),
+                    length,
+                    holder.map(|row| row.held_for.duration()),
+                )
+            });
+            let oldest = scan.oldest_grants(table, now, TOP_KEYS);
             let top = TopKeys {
-                queues: queues.map(|(key, length)| (key.decode(), length)).collect(),
+                queues: queues.collect(),
                 oldest: oldest.into_iter().map(LockView::from).collect(),
                 complete: scan.rounds() > 0,
             };

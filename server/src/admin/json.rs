@@ -115,6 +115,8 @@ struct QueueLength {
     #[serde(flatten)]
     key: KeyJson,
     waiters: u64,
+    /// In seconds. `None` while the key is reserved for a waiter.
+    holder_age: Option<f64>,
 }
 
 /// `/locks.json`
@@ -172,10 +174,14 @@ impl StatusBody {
         uptime: Duration,
         since_split_brain: Option<Duration>,
     ) -> StatusBody {
-        let queues = top_keys.queues.iter().map(|(key, waiters)| QueueLength {
-            key: key.as_slice().into(),
-            waiters: *waiters,
-        });
+        let queues = top_keys
+            .queues
+            .iter()
+            .map(|(key, waiters, age)| QueueLength {
+                key: key.as_slice().into(),
+                waiters: *waiters,
+                holder_age: age.map(|age| age.as_secs_f64()),
+            });
         StatusBody {
             version: env!("CARGO_PKG_VERSION"),
             role: node.role.to_string(),

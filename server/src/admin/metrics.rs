@@ -247,7 +247,7 @@ impl Metrics {
         out.gauge(
             "fairlock_longest_queue_requests",
             "Length of the longest wait queue. Large tables are scanned over several scrapes.",
-            longest.map_or(0, |(_, length)| *length),
+            longest.map_or(0, |(_, length, _)| *length),
         )?;
         out.single(
             "fairlock_longest_timeout_streak",

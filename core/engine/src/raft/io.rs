@@ -99,7 +99,7 @@ pub struct RaftStatus {
     pub preemption_suspended: bool,
     /// The advertised address of the leader, if it is another node.
     pub leader: Option<String>,
-    /// The members in priority order. Empty until this node has joined.
+    /// The committed members in priority order. Empty until this node has joined.
     pub members: Vec<MemberStatus>,
     /// The time to write and fsync each group of log entries and votes.
     pub fsync_times: Box<Histogram>,
@@ -126,6 +126,8 @@ pub struct MemberStatus {
     pub role: MemberRole,
     /// Whether it is this node.
     pub is_self: bool,
+    /// Whether it has recently answered or sent a probe.
+    pub is_reachable: bool,
     /// Known only on the leader.
     pub health: Option<MemberHealth>,
     /// How many entries it has not acknowledged. Known only on the leader.

@@ -454,7 +454,8 @@ impl Raft {
         Vec::from_iter(members.map(|member| member.advertise.as_str())).join(",")
     }
 
-    /// A follower has no contact with other followers, so it omits them.
+    /// Only the leader knows whether a follower is synced, so others list it only if it is down, or
+    /// if there is no leader.
     pub(crate) fn nodes(&self, engine: &Engine) -> Vec<NodeView> {
         let view = |member: &MemberStatus| {
             let active = member.role == MemberRole::Leader;
@@ -469,7 +470,8 @@ impl Raft {
                     health == MemberHealth::Synced,
                 ),
                 None if active => (true, true),
-                None => return None,
+                None if member.is_reachable && self.status.has_quorum => return None,
+                None => (member.is_reachable, false),
             };
             Some(NodeView {
                 address: member.advertise.clone(),

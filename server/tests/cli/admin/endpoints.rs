@@ -183,10 +183,14 @@ fn longest_queues_and_oldest_locks() {
             && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
     });
     assert_eq!(status["scan_complete"], true);
-    assert_eq!(
-        status["longest_queues"],
-        json!([{"key": "middle", "waiters": 2}, {"key": "young", "waiters": 1}])
-    );
+    for (index, waiters) in [2, 1].into_iter().enumerate() {
+        let queue = &status["longest_queues"][index];
+        assert_eq!(queue["waiters"], waiters);
+        assert_eq!(
+            queue["holder_age"],
+            status["oldest_locks"][index + 1]["age"]
+        );
+    }
     let oldest = &status["oldest_locks"][0];
     assert_eq!(
         (&oldest["token"], &oldest["name"]),

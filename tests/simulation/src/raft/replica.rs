@@ -124,6 +124,7 @@ impl Thread {
                 false => MemberRole::Follower,
             },
             is_self: index == node,
+            is_reachable: true,
             health: (view.leader == Some(node)).then_some(
                 match index == node || view.followers[index] {
                     true => MemberHealth::Synced,

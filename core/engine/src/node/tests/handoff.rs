@@ -94,6 +94,7 @@ fn raft_leader_refuses_learners_and_reports_failures() {
         advertise: format!("public:{id}"),
         role,
         is_self: false,
+        is_reachable: true,
         health: None,
         lag: None,
     };

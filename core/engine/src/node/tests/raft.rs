@@ -311,6 +311,33 @@ fn snapshot_keeps_deadlines() {
 }
 
 #[test]
+fn follower_lists_voters_that_are_down_and_all_without_a_quorum() {
+    let member = |id, is_reachable| MemberStatus {
+        id,
+        address: format!("node:{id}"),
+        advertise: format!("node:{id}"),
+        role: MemberRole::Follower,
+        is_self: false,
+        is_reachable,
+        health: None,
+        lag: None,
+    };
+    for (has_quorum, expected) in [(true, &[false][..]), (false, &[true, false])] {
+        let mut node = follower();
+        node.input(Input::Raft(RaftEvent::Status(RaftStatus {
+            has_quorum,
+            members: vec![member(1, true), member(2, false)],
+            ..RaftStatus::default()
+        })));
+        let nodes = node.node.status().nodes;
+        assert_eq!(
+            Vec::from_iter(nodes.iter().map(|node| node.alive)),
+            expected
+        );
+    }
+}
+
+#[test]
 fn new_voter_keeps_min_hold_in_failover() {
     let (mut old, mut log) = leader_with_deadlines();
     let status = RaftStatus {
@@ -321,6 +348,7 @@ fn new_voter_keeps_min_hold_in_failover() {
             advertise: "b:1".into(),
             role: MemberRole::Follower,
             is_self: false,
+            is_reachable: true,
             health: Some(MemberHealth::Synced),
             lag: Some(0),
         }],
