@@ -25,7 +25,7 @@ jobs:
       # Together, these are `tests/run nightly`.
       matrix:
         include:
-          - suites: seed-search simulation-search
+          - suites: seed-search simulation-search raft-search
           - suites: mutants
           - suites: fuzz
           - suites: upgrade oldest-rust oldest-python

@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use fairlock_engine::raft::RaftEvent;
+use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The settings of one replica.
@@ -78,6 +80,9 @@ pub struct History {
     pub payloads: Vec<Payload>,
 }
 
+/// Shows, by being dropped, that the application is making progress.
+pub type Barrier = oneshot::Sender<Infallible>;
+
 /// A message to the application.
 #[derive(Debug)]
 pub enum Update {
@@ -87,4 +92,6 @@ pub enum Update {
     Apply(Vec<Payload>),
     /// Any other message. It never carries state, because only the application can decode that.
     Event(RaftEvent),
+    /// Drop this once the earlier updates have been handled.
+    Barrier(Barrier),
 }

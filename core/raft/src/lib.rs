@@ -27,9 +27,12 @@ mod survivor;
 #[cfg(test)]
 mod tests;
 mod types;
+mod watchdog;
 mod wire;
 
-pub use api::{Connecting, History, Host, Payload, PeerTransport, ReplicaConfig, Stream, Update};
+pub use api::{
+    Barrier, Connecting, History, Host, Payload, PeerTransport, ReplicaConfig, Stream, Update,
+};
 pub use replica::{ReplicaChannels, spawn};
 pub use storage::Storage;
 pub use survivor::Survivor;

@@ -168,7 +168,7 @@ async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
             && voter.is_synced()
             && let Ok(identity) = identify(node, &voter.address).await
         {
-            synced += usize::from(identity.id == voter.id && !identity.leaving);
+            synced += usize::from(identity.id == voter.id && !identity.unavailable);
         }
     }
     match members.filter(remains).count() {

@@ -91,7 +91,8 @@ pub(crate) struct NodeIdentity {
     pub(crate) address: String,
     pub(crate) advertise: String,
     pub(crate) peers: Vec<String>,
-    pub(crate) leaving: bool,
+    /// Whether it is shutting down, or its application does not respond.
+    pub(crate) unavailable: bool,
 }
 
 pub(crate) struct PeerConnection(Stream);

@@ -1,6 +1,6 @@
 //! The local Raft node: the openraft instance, the calls that it serves, and its status.
 
-use crate::api::{Connecting, Host, ReplicaConfig};
+use crate::api::{Connecting, Host, ReplicaConfig, Update};
 use crate::backoff::Backoff;
 use crate::files::Files;
 use crate::log::RaftLog;
@@ -18,11 +18,10 @@ use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, mem};
-use tokio::sync::{Notify, OnceCell, mpsc};
+use tokio::sync::{Notify, OnceCell, mpsc, oneshot};
 use tokio::task::{self, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -49,6 +48,17 @@ struct CommitSamples {
     sampled_at: Instant,
 }
 
+/// Why a node stays out of the leadership.
+#[derive(Default)]
+pub(crate) struct Abstention {
+    /// It is shutting down.
+    pub(crate) leaving: bool,
+    /// It is the leader, but cannot commit.
+    pub(crate) resigning: bool,
+    /// Its application does not respond.
+    pub(crate) stalled: bool,
+}
+
 pub(crate) struct RaftNode {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) machine: Machine,
@@ -57,7 +67,10 @@ pub(crate) struct RaftNode {
     pub(crate) leader_changed: Notify,
     pub(crate) probes: Mutex<Probes>,
     pub(crate) backoff: Mutex<Backoff>,
-    /// The latest time at which the log was synced and whose commits the application has applied.
+    pub(crate) updates: mpsc::Sender<Update>,
+    /// The latest time at which the log was synced and whose commits have been sent to `updates`.
+    pub(crate) delivered_at: Mutex<Option<Instant>>,
+    /// The latest `delivered_at` whose commits the application has applied.
     pub(crate) applied_at: Mutex<Option<Instant>>,
     /// The error of the last membership change, if it failed.
     pub(crate) change_error: Mutex<Option<String>>,
@@ -69,7 +82,7 @@ pub(crate) struct RaftNode {
     commits: Mutex<CommitSamples>,
     /// When a misdirected message was last logged.
     warned_at: Mutex<Option<Instant>>,
-    leaving: AtomicBool,
+    abstention: Mutex<Abstention>,
 }
 
 impl RaftNode {
@@ -77,6 +90,7 @@ impl RaftNode {
         config: ReplicaConfig,
         storage: Storage,
         host: Arc<dyn Host>,
+        updates: mpsc::Sender<Update>,
     ) -> io::Result<Self> {
         let raft_config = Arc::new(
             openraft_config(&config)
@@ -110,6 +124,8 @@ impl RaftNode {
             machine,
             probes: Mutex::new(Probes::new(network.id, network.config.failure_timeout)),
             backoff: Mutex::new(Backoff::new(network.config.failure_timeout)),
+            updates,
+            delivered_at: Mutex::default(),
             applied_at: Mutex::default(),
             change_error: Mutex::default(),
             network,
@@ -124,7 +140,7 @@ impl RaftNode {
                 sampled_at: Instant::now(),
             }),
             warned_at: Mutex::default(),
-            leaving: AtomicBool::new(false),
+            abstention: Mutex::default(),
         })
     }
 
@@ -136,13 +152,23 @@ impl RaftNode {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    pub(crate) fn leave(&self) {
-        self.leaving.store(true, Ordering::Relaxed);
-        self.raft.runtime_config().elect(false);
+    /// Changes the reasons to abstain, and enables heartbeats and elections accordingly.
+    pub(crate) fn abstain(&self, change: impl FnOnce(&mut Abstention)) {
+        let (mut reasons, config) = (lock(&self.abstention), self.raft.runtime_config());
+        change(&mut reasons);
+        config.heartbeat(!reasons.resigning && !reasons.stalled);
+        config.elect(!reasons.leaving && !reasons.stalled);
+    }
+
+    /// Waits until the application has handled every update that has been sent.
+    pub(crate) async fn barrier(&self) {
+        let (barrier, dropped) = oneshot::channel();
+        let _ = self.updates.send(Update::Barrier(barrier)).await;
+        let _ = dropped.await;
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
+        lock(&self.abstention).leaving
     }
 
     pub(crate) fn identity(&self) -> NodeIdentity {
@@ -152,7 +178,7 @@ impl RaftNode {
             address: self.config().address.clone(),
             advertise: self.config().advertise.clone(),
             peers: self.config().peers.clone(),
-            leaving: self.is_leaving(),
+            unavailable: self.is_leaving(),
         }
     }
 
@@ -343,7 +369,14 @@ impl RaftNode {
         let mut chunks = Vec::new();
         loop {
             let response = match decode(&connection.read().await?)? {
-                PeerMessage::Identify => encode(&self.identity()),
+                PeerMessage::Identify => {
+                    // This precedes a handoff, and probes reveal a stall only after a second.
+                    let barrier = timeout(self.config().failure_timeout / 4, self.barrier());
+                    let is_stalled = barrier.await.is_err();
+                    let mut identity = self.identity();
+                    identity.unavailable |= is_stalled;
+                    encode(&identity)
+                }
                 PeerMessage::Probe(request) => encode(&probe::answer(self, request)),
                 PeerMessage::Call(header, call) => {
                     let response = self.handle(header, *call, &mut chunks).await;

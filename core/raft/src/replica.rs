@@ -18,6 +18,7 @@ use crate::node::RaftNode;
 use crate::probe;
 use crate::storage::Storage;
 use crate::types::{LogCommand, Types, lock};
+use crate::watchdog;
 use fairlock_engine::cluster::{ChangeError, HandoffError};
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberHealth, MemberRole};
@@ -69,22 +70,20 @@ pub fn spawn(
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let files = storage.files.clone();
-        let node = RaftNode::start(config, storage, host).await;
+        let node = RaftNode::start(config, storage, host, channels.events).await;
         let node = Arc::new(node.map_err(|error| files.root_cause(error))?);
         let replica = Replica {
             role_changes: node.raft.server_metrics(),
             node: node.clone(),
             requests: channels.requests,
-            events: channels.events,
             ticks,
             status: RaftStatus::default(),
             queued_change: None,
             change: JoinSet::new(),
             synced_since: BTreeMap::new(),
             faulty_since: None,
-            stalled: false,
+            commit_timed_out: false,
             pinned: false,
-            barrier_sent_at: None,
         };
         let result = tokio::select! {
             () = node.clone().listen(channels.inbound) => Ok(()),
@@ -92,6 +91,7 @@ pub fn spawn(
             error = probe::run(&node) => Err(error),
             // Openraft would notice a failed purge only at its next write.
             error = node.log.failure() => Err(error),
+            never = watchdog::run(&node) => match never {},
             result = replica.run() => result,
         };
         let _ = node.raft.shutdown().await;
@@ -102,7 +102,6 @@ pub fn spawn(
 struct Replica {
     node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<RaftRequest>,
-    events: mpsc::Sender<Update>,
     role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     ticks: Interval,
     /// The status that the application has.
@@ -114,11 +113,9 @@ struct Replica {
     /// Since when this node has been the leader although it has a fault.
     faulty_since: Option<Instant>,
     /// Set when a commit has timed out, until this node has resigned.
-    stalled: bool,
+    commit_timed_out: bool,
     /// Whether an administrator has chosen this leader, which suspends preemption.
     pinned: bool,
-    /// Set while the application has not answered [`RaftEvent::Barrier`].
-    barrier_sent_at: Option<Instant>,
 }
 
 impl Replica {
@@ -145,7 +142,7 @@ impl Replica {
                 self.refresh().await?;
                 self.send(RaftEvent::SteppedDown).await;
             }
-            if mem::take(&mut self.stalled) {
+            if mem::take(&mut self.commit_timed_out) {
                 self.resign().await?;
             }
         }
@@ -157,12 +154,12 @@ impl Replica {
         tracing::warn!("cannot commit, giving up the leadership");
         let node = self.node.clone();
         let deadline = Instant::now() + node.config().failure_timeout * RESIGN_TIMEOUT_FACTOR;
-        node.raft.runtime_config().heartbeat(false);
+        node.abstain(|reasons| reasons.resigning = true);
         while node.raft.is_leader() && Instant::now() < deadline {
             self.deliver().await;
             self.next_request().await?;
         }
-        node.raft.runtime_config().heartbeat(true);
+        node.abstain(|reasons| reasons.resigning = false);
         lock(&node.backoff).extend();
         Ok(())
     }
@@ -219,7 +216,7 @@ impl Replica {
                 }
             }
             // The leader's application is ahead of its log.
-            *lock(&self.node.applied_at) = Some(Instant::now());
+            *lock(&self.node.delivered_at) = Some(Instant::now());
             match self.next_request().await? {
                 Some(RaftRequest::Propose { epoch, data }) if epoch == current => {
                     // The application has made this change already and cannot undo it, so a
@@ -270,7 +267,7 @@ impl Replica {
                 COMMIT_TIMEOUT_FACTOR
             };
             if start.elapsed() >= timeout * factor {
-                self.stalled = true;
+                self.commit_timed_out = true;
                 break;
             }
             tokio::select! {
@@ -316,7 +313,7 @@ impl Replica {
             {
                 // Openraft cannot cancel a transfer, so check that the target is still running.
                 match network.identify_member(member.id, &member.address).await {
-                    Ok(identity) if identity.id == member.id && !identity.leaving => {
+                    Ok(identity) if identity.id == member.id && !identity.unavailable => {
                         return Some(member.clone());
                     }
                     _ => self.synced_since.remove(&member.id),
@@ -362,8 +359,7 @@ impl Replica {
         tokio::select! {
             Some(request) = self.requests.recv() => match request {
                 RaftRequest::Change(change) => self.queued_change = Some(change),
-                RaftRequest::Leave => self.node.leave(),
-                RaftRequest::Applied => *lock(&self.node.applied_at) = self.barrier_sent_at.take(),
+                RaftRequest::Leave => self.node.abstain(|reasons| reasons.leaving = true),
                 RaftRequest::Propose { .. } | RaftRequest::Frozen { .. } | RaftRequest::Handoff { .. } => {
                     return Ok(Some(request));
                 }
@@ -475,22 +471,20 @@ impl Replica {
         !self.status.members.iter().any(|member| member.is_self)
     }
 
-    /// Passes on the commits, and periodically measures how far the application is behind them.
+    /// Passes on the commits.
     async fn deliver(&mut self) {
+        let now = Instant::now();
         if let Some(update) = self.node.machine.take_update() {
-            let _ = self.events.send(update).await;
+            let _ = self.node.updates.send(update).await;
         }
-        let interval = self.node.config().heartbeat_interval;
-        let is_due = lock(&self.node.applied_at).is_none_or(|time| time.elapsed() >= interval);
-        if is_due && self.status.synced && self.barrier_sent_at.is_none() {
-            self.barrier_sent_at = Some(Instant::now());
-            self.send(RaftEvent::Barrier).await;
+        if self.status.synced {
+            *lock(&self.node.delivered_at) = Some(now);
         }
     }
 
     async fn send(&self, event: RaftEvent) {
         // The application closes the channel only when it stops the replica.
-        let _ = self.events.send(Update::Event(event)).await;
+        let _ = self.node.updates.send(Update::Event(event)).await;
     }
 }
 

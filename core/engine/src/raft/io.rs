@@ -32,8 +32,6 @@ pub enum RaftEvent {
     MembershipChanged(Result<(), ChangeError>),
     /// Answers [`RaftRequest::Handoff`], unless the epoch ends first.
     HandoffEnded(Result<(), HandoffError>),
-    /// Asks for [`RaftRequest::Applied`], which shows that the node has handled the earlier events.
-    Barrier,
 }
 
 /// A message to the log.
@@ -60,8 +58,6 @@ pub enum RaftRequest {
         /// The voter's ID.
         target: u64,
     },
-    /// Answers [`RaftEvent::Barrier`].
-    Applied,
     /// The node is shutting down. Transfer the leadership, now and whenever it is gained again.
     Leave,
 }

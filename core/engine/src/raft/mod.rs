@@ -172,7 +172,6 @@ impl Raft {
                 leader_changed = status.leader != self.status.leader;
                 self.set_status(cx, status);
             }
-            RaftEvent::Barrier => self.requests.push_back(RaftRequest::Applied),
             RaftEvent::MembershipChanged(result) => self
                 .outputs
                 .push_back(ClusterOutput::MembershipChanged(result)),

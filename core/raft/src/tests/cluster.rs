@@ -99,6 +99,75 @@ async fn leader_that_cannot_commit_resigns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stalled_leader_is_replaced() {
+    for (seed, idle) in (0..4).zip([false, true].into_iter().cycle()) {
+        let mut world = World::running(3, seed).await;
+        world.nodes[0].app.idle = idle;
+        world.run_for(1000).await;
+        world.nodes[0].app.stalled = true;
+        let start = Instant::now();
+        world.until(|world| world.leader().is_some()).await;
+        // Votes can split, because the latencies are far above those of a real network.
+        assert!(start.elapsed().as_secs() < 7, "{:?}", start.elapsed());
+        world.settle(1, 2).await;
+        let epoch = world.nodes[1].app.epoch;
+        world.run_for(20_000).await;
+        assert_eq!(world.nodes[1].app.epoch, epoch);
+        world.nodes[0].app.stalled = false;
+        world.settle(0, 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
+    for seed in 0..6 {
+        let mut world = World::running(3, seed).await;
+        let term = world.nodes[0].app.status.term;
+        world.nodes[1].app.stalled = true;
+        if seed == 0 {
+            world.request(0, RaftRequest::Leave);
+        } else {
+            world.run_for(3000).await;
+            assert!(!world.nodes[0].app.status.members[1].is_synced());
+            world.kill(0).await;
+        }
+        world.until(|world| world.leader() == Some(2)).await;
+        assert_eq!(world.nodes[2].app.status.term, term + 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
+    for size in [1, 3] {
+        let mut world = World::running(size, 0).await;
+        let epoch = world.nodes[0].app.epoch;
+        world.nodes[0].app.idle = true;
+        world.nodes[0].app.stalled = size == 1;
+        world.run_for(20_000).await;
+        world.nodes[0].app.stalled = false;
+        world.run_for(1000).await;
+        assert_eq!(world.nodes[0].app.epoch, epoch);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reported_voter_can_replace_the_leader() {
+    for seed in 0..4 {
+        let mut world = World::running(2, seed).await;
+        world.add_node();
+        world.start(2);
+        let add = MembershipChange::Add("2".into());
+        world.change(0, add).await.unwrap();
+        assert_eq!(world.nodes[0].app.status.members.len(), 3);
+        world
+            .until(|world| world.nodes[0].app.status.voters() == 3)
+            .await;
+        world.kill(0).await;
+        world.until(|world| world.leader().is_some()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn resigned_leader_resumes_if_no_other_can_win() {
     let mut world = World::running(2, 0).await;
     lock(&world.network).filter = Some(|packet| packet.len > 3000);
@@ -483,32 +552,4 @@ async fn failed_purge_stops_idle_follower() {
     world.nodes[0].app.padding = 10_000;
     let error = world.failure(1).await.to_string();
     assert_eq!(error, "cannot write `log`: disk is full");
-}
-
-#[tokio::test(start_paused = true)]
-async fn random_faults() {
-    for seed in fairlock_test_seeds::seeds(0..2) {
-        println!("FAIRLOCK_SEED={seed}");
-        let size = [3, 5][seed as usize % 2];
-        let mut world = World::running(size, seed).await;
-        for _ in 0..20 {
-            let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
-            match world.rng.u8(..9) {
-                0 => world.kill(node).await,
-                1 => world.kill(world.leader().unwrap_or(node)).await,
-                2 => world.isolate(world.leader().unwrap_or(node)),
-                3 | 4 => lock(&world.network).cut.extend([(node, other)]),
-                5 | 6 => world.heal(),
-                _ => (0..size).for_each(|index| world.start(index)),
-            }
-            let millis = world.rng.u64(..2500);
-            world.run_for(millis).await;
-        }
-        world.heal();
-        (0..size).for_each(|index| world.start(index));
-        world.settle(0, size).await;
-        for index in 0..size {
-            world.kill(index).await;
-        }
-    }
 }

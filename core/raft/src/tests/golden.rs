@@ -189,7 +189,7 @@ fn messages_and_records_are_unchanged() {
         address: NODE.to_owned(),
         advertise: advertise(),
         peers: vec![NODE.to_owned(), "b:2".to_owned()],
-        leaving: true,
+        unavailable: true,
     });
     samples.add_enum("AppendResponse", [
         AppendResponse::Success,

@@ -2,6 +2,7 @@ mod cluster;
 mod disk;
 mod golden;
 mod network;
+mod random;
 mod recovery;
 mod storage;
 mod survivor;

@@ -142,7 +142,9 @@ pub(super) struct Application {
     pub(super) idle: bool,
     /// Delays the answer to a barrier, as a backlog of commits does.
     pub(super) busy: bool,
-    barrier: bool,
+    barriers: Vec<Barrier>,
+    /// Stops the application, as a blocked event loop does.
+    pub(super) stalled: bool,
     pub(super) handoff: Option<Result<(), HandoffError>>,
     proposing: bool,
     changed: Option<Result<(), ChangeError>>,
@@ -163,7 +165,6 @@ impl Application {
             RaftEvent::Status(status) => self.status = status,
             RaftEvent::MembershipChanged(result) => self.changed = Some(result),
             RaftEvent::HandoffEnded(result) => self.handoff = Some(result),
-            RaftEvent::Barrier => self.barrier = true,
         }
     }
 }
@@ -260,6 +261,7 @@ impl World {
         lock(&self.network).listeners.remove(&index);
         self.nodes[index].app = Application::default();
         if let Some(process) = self.nodes[index].process.take() {
+            drop(process.events);
             process.task.await.unwrap().unwrap();
         }
         // Virtual time advances only after the pending writes.
@@ -302,6 +304,7 @@ impl World {
         index: usize,
         change: MembershipChange,
     ) -> Result<(), ChangeError> {
+        self.nodes[index].app.changed = None;
         self.request(index, RaftRequest::Change(change));
         self.until(|world| world.nodes[index].app.changed.is_some())
             .await;
@@ -323,7 +326,8 @@ impl World {
     }
 
     pub(super) fn leader(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| node.app.epoch.is_some())
+        let leads = |node: &Node| node.app.epoch.is_some() && !node.app.stalled;
+        self.nodes.iter().position(leads)
     }
 
     /// Waits until `leader` leads, and `voters` nodes vote and have applied a new commit.
@@ -365,7 +369,9 @@ impl Node {
         let (Some(process), app) = (&mut self.process, &mut self.app) else {
             return;
         };
-
+        if app.stalled {
+            return;
+        }
         while let Ok(update) = process.events.try_recv() {
             let is_committed = matches!(
                 update,
@@ -379,6 +385,7 @@ impl Node {
                 }
                 Update::Apply(payloads) => apply(&mut app.list, &payloads),
                 Update::Event(event) => app.handle(event),
+                Update::Barrier(barrier) => app.barriers.push(barrier),
             }
             if is_committed {
                 let common = committed.len().min(app.list.len());
@@ -386,8 +393,8 @@ impl Node {
                 committed.extend(&app.list[common..]);
             }
         }
-        if !app.busy && std::mem::take(&mut app.barrier) {
-            let _ = process.requests.send(RaftRequest::Applied);
+        if !app.busy {
+            app.barriers.clear();
         }
         let has_work = !app.idle || app.padding > 0 || app.freezing;
         if let Some(epoch) = app.epoch.filter(|_| has_work && !app.proposing) {

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use fairlock_engine::raft::{RaftEvent, RaftRequest, RaftStatus};
 use fairlock_engine::secret::Secret;
 use fairlock_engine::time::Time;
-use fairlock_raft::{Connecting, Host, Payload, ReplicaChannels, ReplicaConfig, Storage, Update};
+use fairlock_raft::{
+    Barrier, Connecting, Host, Payload, ReplicaChannels, ReplicaConfig, Storage, Update,
+};
 use host::{LockHost, local_time, restore};
 use revocable::{PeerSecret, Revocable};
 use std::collections::VecDeque;
@@ -42,12 +44,18 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const REJECTED: &str = "a peer has rejected this node, whose log has the reason";
 
+/// A message from the log's thread to the driver.
+enum Message {
+    Event(RaftEvent),
+    Barrier(Barrier),
+}
+
 /// The driver's handle to the log. Dropping it stops the thread and unlocks the data directory.
 pub(super) struct RaftThread {
     requests: mpsc::UnboundedSender<RaftRequest>,
     inbound: mpsc::Sender<Connecting>,
     secret: PeerSecret,
-    events: mpsc::Receiver<RaftEvent>,
+    events: mpsc::Receiver<Message>,
     /// Committed payloads that the node has yet to apply. They precede the events in the channel.
     unapplied: VecDeque<(Time, Bytes)>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -175,7 +183,13 @@ impl RaftThread {
     }
 
     fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<RaftEvent, ServerError>> {
-        let event = ready!(self.events.poll_recv(cx));
+        let event = loop {
+            match ready!(self.events.poll_recv(cx)) {
+                Some(Message::Event(event)) => break Some(event),
+                Some(Message::Barrier(barrier)) => drop(barrier),
+                None => break None,
+            }
+        };
         Poll::Ready(
             event.ok_or_else(|| match self.thread.take().map(JoinHandle::join) {
                 Some(Ok(Err(source))) => ServerError::DataDir {
@@ -196,8 +210,8 @@ impl Drop for RaftThread {
 }
 
 /// Builds the table of a reset on another thread, because that takes time linear in its size.
-async fn decode(update: Update) -> io::Result<RaftEvent> {
-    Ok(match update {
+async fn decode(update: Update) -> io::Result<Message> {
+    Ok(Message::Event(match update {
         Update::Reset(history) => {
             let table = tokio::task::spawn_blocking(move || restore(&history)).await?;
             RaftEvent::Reset(Box::new(table.map_err(io::Error::other)?))
@@ -207,7 +221,8 @@ async fn decode(update: Update) -> io::Result<RaftEvent> {
             RaftEvent::Apply(payloads.into_iter().map(timed).collect())
         }
         Update::Event(event) => event,
-    })
+        Update::Barrier(barrier) => return Ok(Message::Barrier(barrier)),
+    }))
 }
 
 fn config(settings: &Settings) -> ReplicaConfig {
@@ -246,14 +261,14 @@ async fn await_peer(
     config: &ReplicaConfig,
     host: &LockHost,
     inbound: &mpsc::Receiver<Connecting>,
-    to_node: &mpsc::Sender<RaftEvent>,
+    to_node: &mpsc::Sender<Message>,
 ) {
     let report = |fault| {
-        to_node.send(RaftEvent::Status(RaftStatus {
+        to_node.send(Message::Event(RaftEvent::Status(RaftStatus {
             needs_membership: true,
             fault,
             ..RaftStatus::default()
-        }))
+        })))
     };
     let _ = report(None).await;
     let dial = async {

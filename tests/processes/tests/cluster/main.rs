@@ -30,6 +30,8 @@ mod partitions;
 mod recover;
 mod resync;
 mod rotation;
+#[cfg(target_os = "linux")]
+mod stalls;
 mod upgrade;
 
 use fairlock_processes::history::FaultWindow;

@@ -1,0 +1,132 @@
+//! Clusters under seeded faults, membership changes and handoffs.
+//!
+//! [`World`] checks at every step that all nodes see prefixes of one committed list. This adds two
+//! checks of liveness, each of which fails by timing out.
+
+use super::world::World;
+use crate::types::lock;
+use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
+
+const FAULTS: usize = 20;
+
+#[test]
+fn random_faults() {
+    for seed in fairlock_test_seeds::seeds(0..50) {
+        println!("FAIRLOCK_SEED={seed}");
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(run(seed));
+    }
+}
+
+async fn run(seed: u64) {
+    let size = [3, 4, 5][seed as usize % 3];
+    let mut world = World::running(size, seed).await;
+    for _ in 0..FAULTS {
+        inject(&mut world).await;
+        // Short pauses put the next fault inside an election, a handoff or a membership change.
+        let limit = if world.rng.bool() { 300 } else { 2500 };
+        let millis = world.rng.u64(..limit);
+        world.run_for(millis).await;
+    }
+    repair(&mut world).await;
+    survive_loss_of_leader(&mut world).await;
+}
+
+async fn inject(world: &mut World) {
+    let size = world.nodes.len();
+    let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
+    let leader = world.leader();
+    let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
+    let choice = world.rng.u8(..16);
+    println!("fault {choice}: node {node}, other {other}, leader {leader:?}, victim {victim}");
+    match (choice, leader) {
+        (0, _) => world.kill(victim).await,
+        (1, _) => {
+            world.kill(victim).await;
+            world.start(victim);
+        }
+        (2, _) => world.isolate(victim),
+        (3, _) => lock(&world.network).cut.extend([(node, other)]),
+        (4, _) => world.nodes[victim].app.stalled = true,
+        (5, Some(leader)) => {
+            world.request(leader, RaftRequest::Leave);
+            let millis = world.rng.u64(..500);
+            world.run_for(millis).await;
+            world.kill(leader).await;
+            world.start(leader);
+        }
+        (6 | 7, Some(leader)) => {
+            let app = &world.nodes[leader].app;
+            if let (Some(epoch), Some(member)) = (app.epoch, app.status.members.get(node)) {
+                let target = member.id;
+                world.request(leader, RaftRequest::Handoff { epoch, target });
+            }
+        }
+        (8 | 9, Some(leader)) => {
+            let change = MembershipChange::Remove(victim.to_string());
+            world.request(leader, RaftRequest::Change(change));
+        }
+        (10 | 11, Some(leader)) => {
+            let change = MembershipChange::Add(outsider(world, leader).unwrap_or(node).to_string());
+            world.request(leader, RaftRequest::Change(change));
+        }
+        _ => end_faults(world),
+    }
+}
+
+fn end_faults(world: &mut World) {
+    world.heal();
+    for index in 0..world.nodes.len() {
+        world.nodes[index].app.stalled = false;
+        world.start(index);
+    }
+}
+
+/// Returns a node that the leader does not list as a member.
+fn outsider(world: &World, leader: usize) -> Option<usize> {
+    let members = &world.nodes[leader].app.status.members;
+    let is_member = |index: &usize| members.iter().any(|m| m.address == index.to_string());
+    (0..world.nodes.len()).find(|index| !is_member(index))
+}
+
+/// Once all faults have ended, the cluster commits again, and every node can become a voter.
+async fn repair(world: &mut World) {
+    end_faults(world);
+    // Lets the requests of the last faults finish.
+    world.run_for(6000).await;
+    for _ in 0..5 * world.nodes.len() {
+        let length = world.committed.len();
+        world
+            .until(|world| world.committed.len() > length && world.leader().is_some())
+            .await;
+        let leader = world.leader().unwrap();
+        let Some(node) = outsider(world, leader) else {
+            break;
+        };
+        // A preemption can interrupt it.
+        let add = MembershipChange::Add(node.to_string());
+        let _ = world.change(leader, add).await;
+    }
+    world
+        .until(|world| {
+            let is_ready = |member: &&MemberStatus| member.is_voter() && member.is_synced();
+            world.leader().is_some_and(|leader| {
+                let members = world.nodes[leader].app.status.members.iter();
+                members.filter(is_ready).count() == world.nodes.len()
+            })
+        })
+        .await;
+}
+
+/// As soon as the leader reports all voters, the others can do without it.
+async fn survive_loss_of_leader(world: &mut World) {
+    let leader = world.leader().unwrap();
+    if world.rng.bool() {
+        world.kill(leader).await;
+    } else {
+        world.nodes[leader].app.stalled = true;
+    }
+    let length = world.committed.len() + 2;
+    world.until(|world| world.committed.len() > length).await;
+}

@@ -1,0 +1,46 @@
+//! Measures whether the application keeps up, and keeps a node whose application has stalled from
+//! leading (Raft mode 7).
+//!
+//! Heartbeats come from this thread, so the followers would never notice such a leader. This is a
+//! task of its own, because the replica's task waits whenever the application does.
+
+use crate::node::RaftNode;
+use crate::types::lock;
+use std::convert::Infallible;
+use std::pin::pin;
+use tokio::time::{sleep, timeout};
+
+pub(crate) async fn run(node: &RaftNode) -> Infallible {
+    let config = node.config();
+    loop {
+        let delivered_at = *lock(&node.delivered_at);
+        let mut barrier = pin!(node.barrier());
+        if timeout(config.failure_timeout, &mut barrier).await.is_err() {
+            abstain_until(node, barrier).await;
+        }
+        *lock(&node.applied_at) = delivered_at;
+        sleep(config.heartbeat_interval).await;
+    }
+}
+
+/// Sends no heartbeats and starts no election until `barrier` completes. The node still votes and
+/// stores entries, so it counts towards the next leader's quorum.
+async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + Unpin) {
+    let mut has_led = false;
+    loop {
+        let is_replaceable = node.metrics().membership_config.voter_ids().count() > 1;
+        node.abstain(|reasons| reasons.stalled = is_replaceable);
+        if is_replaceable && !has_led && node.raft.is_leader() {
+            has_led = true;
+            tracing::warn!("the event loop has stalled, giving up the leadership");
+        }
+        let interval = node.config().heartbeat_interval;
+        if timeout(interval, &mut barrier).await.is_ok() {
+            break;
+        }
+    }
+    node.abstain(|reasons| reasons.stalled = false);
+    if has_led && !node.raft.is_leader() {
+        lock(&node.backoff).extend();
+    }
+}
