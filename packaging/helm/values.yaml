@@ -34,7 +34,8 @@ tls:
   requireClientCertificates: false
 
 # Further server settings from docs/configuration.md, such as `max_lease: 1h`. `max_memory` defaults
-# to a quarter of the memory limit, and in priority mode `discovery_timeout` to 30s.
+# to a quarter of the memory limit, `max_connections` to one for each 256 KiB of that limit, and in
+# priority mode `discovery_timeout` to 30s.
 settings: {}
 
 resources:

@@ -134,6 +134,8 @@ def test_defaults():
         ({"resources": {"limits": {"memory": "1.5Gi"}}}, f"--max-memory={384 << 20}"),
         ({"resources": {"limits": {"memory": "2G"}}}, "--max-memory=500000000"),
         ({"settings": {"max_memory": "300MiB"}}, f"--max-memory={300 << 20}"),
+        ({}, "--max-connections=4096"),
+        ({"settings": {"max_connections": 50}}, "--max-connections=50"),
         ({"settings": {"max_connections": 2000000}}, "--max-connections=2000000"),
         ({"settings": {"preempt": False}}, "--preempt=false"),
         ({"settings": {"discovery_timeout": 0.5}}, "--discovery-timeout=0.5"),

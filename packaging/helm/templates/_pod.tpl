@@ -68,6 +68,10 @@ spec:
         {{- if and (eq .Values.mode "priority") (not (hasKey $settings "discovery_timeout")) }}
         {{- $_ := set $settings "discovery_timeout" "30s" }}
         {{- end }}
+        {{- /* A flooding connection buffers up to 64 KiB, which max_memory does not count. */}}
+        {{- if not (hasKey $settings "max_connections") }}
+        {{- $_ := set $settings "max_connections" (div (include "fairlock.memoryLimit" .) 262144) }}
+        {{- end }}
         {{- range $name, $value := $settings }}
         {{- /* toJson prints large numbers without an exponent. */}}
         - {{ printf "--%s=%s" (replace "_" "-" $name) (toJson $value | trimAll "\"") | quote }}
