@@ -12,7 +12,7 @@ def test_quoted_messages_exist():
     messages = [message for cell in cells for message in re.findall(r"`([^`]+)`", cell)]
     assert len(messages) > 15
 
-    trees = ["core/src", "core/raft/src", "core/engine/src", "server/src"]
+    trees = ["core/src", "core/raft/src", "core/engine/src", "core/session/src", "server/src"]
     paths = [path for tree in trees for path in (ROOT / tree).rglob("*.rs")]
     source = "\n".join(path.read_text() for path in paths)
     # Drop comments and join string continuation lines.

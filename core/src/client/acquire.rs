@@ -4,19 +4,10 @@ use super::call::{Call, CallFuture, CancelHandle, Convert};
 use super::callback::{self, LostCallback};
 use super::handle::Handle;
 use super::lock::Lock;
-use super::session::{AcquireOptions, CallOutcome, Command};
-use super::validate;
-use crate::error::{Error, LostReason};
-use crate::option_name::option;
-use crate::protocol::{Key, Mode, Permits, Token, Value, Wait};
+use fairlock_session::{AcquireOptions, CallOutcome, Error, LostReason, Target, WaitLimit};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The default of [`Acquire::lease`].
-pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
-
-const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 
 /// The builder returned by [`Client::acquire`](crate::Client::acquire). Set options, then await it.
 ///
@@ -24,40 +15,14 @@ const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 #[must_use = "the lock is not requested until this is awaited or submitted"]
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
-    keys: Result<LockKeys, Error>,
-    lease: Option<Duration>,
-    waiting: Waiting,
-    /// The grant to take over, instead of requesting a new one.
-    attach: Option<Token>,
-    keep_alive: bool,
-    scoped: bool,
-    log: bool,
-    campaign: bool,
-    shared: bool,
-    limit: Option<u32>,
-    weight: Option<u32>,
-    value: Result<Option<Value>, Error>,
-    min_hold: Duration,
-    release_after_disconnect: Option<Duration>,
-    max_hold: Option<Duration>,
+    target: Result<Target, Error>,
+    options: AcquireOptions,
+    /// Replaces the wait in `options` when the call is created.
+    deadline: Option<Instant>,
     on_lost: Option<LostCallback>,
     convert: Convert<T>,
     /// Disposes of the result of a cancelled call.
     discard: fn(T),
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum LockKeys {
-    One(Key),
-    Set(Vec<Key>),
-}
-
-/// How long to wait for a held key.
-#[derive(Clone, Copy, Debug)]
-enum Waiting {
-    Try,
-    Wait(Duration),
-    Deadline(Instant),
 }
 
 /// The builder returned by [`Client::try_acquire`](crate::Client::try_acquire).
@@ -66,29 +31,24 @@ pub type TryAcquire = Acquire<Option<Lock>>;
 impl TryAcquire {
     pub(super) fn nonblocking(
         handle: Result<Arc<Handle>, Error>,
-        keys: Result<LockKeys, Error>,
+        target: Result<Target, Error>,
     ) -> Self {
         let convert: Convert<_> = Box::new(|outcome, handle| Ok(to_lock(outcome, handle).ok()));
-        Self::new(handle, keys, Waiting::Try, convert)
+        Self::new(
+            handle,
+            target,
+            WaitLimit::Remaining(Duration::ZERO),
+            convert,
+        )
     }
 }
 
 impl Acquire<Lock> {
     pub(super) fn waiting(
         handle: Result<Arc<Handle>, Error>,
-        keys: Result<LockKeys, Error>,
+        target: Result<Target, Error>,
     ) -> Self {
-        Self::new(
-            handle,
-            keys,
-            Waiting::Wait(Duration::ZERO),
-            Box::new(to_lock),
-        )
-    }
-
-    pub(super) fn campaign(mut self) -> Self {
-        self.campaign = true;
-        self.keep_alive()
+        Self::new(handle, target, WaitLimit::default(), Box::new(to_lock))
     }
 
     /// Sets how long to wait for the lock, including reconnects and retries.
@@ -97,7 +57,7 @@ impl Acquire<Lock> {
     /// may run out, use [`deadline`](Self::deadline). To avoid waiting, use
     /// [`Client::try_acquire`](crate::Client::try_acquire).
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.waiting = Waiting::Wait(wait);
+        (self.options.wait, self.deadline) = (WaitLimit::Wait(wait), None);
         self
     }
 
@@ -106,7 +66,7 @@ impl Acquire<Lock> {
     /// If the deadline has passed, the call makes one attempt, and fails with
     /// [`WaitTimeout`](crate::ErrorKind::WaitTimeout) if the key is held.
     pub fn deadline(mut self, deadline: Instant) -> Self {
-        self.waiting = Waiting::Deadline(deadline);
+        self.deadline = Some(deadline);
         self
     }
 
@@ -146,27 +106,19 @@ impl Acquire<Lock> {
 impl<T: Send + 'static> Acquire<T> {
     fn new(
         handle: Result<Arc<Handle>, Error>,
-        keys: Result<LockKeys, Error>,
-        waiting: Waiting,
+        target: Result<Target, Error>,
+        wait: WaitLimit,
         convert: Convert<T>,
     ) -> Self {
         Self {
-            log: handle.as_ref().is_ok_and(|handle| handle.logs_locks()),
+            options: AcquireOptions {
+                wait,
+                log: handle.as_ref().is_ok_and(|handle| handle.logs_locks()),
+                ..AcquireOptions::default()
+            },
             handle,
-            keys,
-            shared: false,
-            limit: None,
-            weight: None,
-            value: Ok(None),
-            lease: None,
-            waiting,
-            attach: None,
-            keep_alive: false,
-            scoped: false,
-            campaign: false,
-            min_hold: Duration::ZERO,
-            release_after_disconnect: None,
-            max_hold: None,
+            target,
+            deadline: None,
             on_lost: None,
             convert,
             discard: drop,
@@ -185,7 +137,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// # Ok(()) }
     /// ```
     pub fn shared(mut self) -> Self {
-        self.shared = true;
+        self.options.shared = true;
         self
     }
 
@@ -202,7 +154,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// # Ok(()) }
     /// ```
     pub fn limit(mut self, limit: u32) -> Self {
-        self.limit = Some(limit);
+        self.options.limit = Some(limit);
         self
     }
 
@@ -219,13 +171,13 @@ impl<T: Send + 'static> Acquire<T> {
     /// # Ok(()) }
     /// ```
     pub fn weight(mut self, weight: u32) -> Self {
-        self.weight = Some(weight);
+        self.options.weight = Some(weight);
         self
     }
 
     /// Publishes up to 512 bytes with the grant, for observers and listings.
     pub fn value(mut self, value: impl AsRef<[u8]>) -> Self {
-        self.value = validate::value(value.as_ref());
+        self.options.value = value.as_ref().to_vec();
         self
     }
 
@@ -235,7 +187,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// until the lease expires, unless
     /// [`release_after_disconnect`](Self::release_after_disconnect) is set.
     pub fn lease(mut self, lease: Duration) -> Self {
-        self.lease = Some(lease);
+        self.options.lease = Some(lease);
         self
     }
 
@@ -243,21 +195,21 @@ impl<T: Send + 'static> Acquire<T> {
     ///
     /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
     pub fn keep_alive(mut self) -> Self {
-        self.keep_alive = true;
+        self.options.keep_alive = true;
         self
     }
 
     /// Applies the default of a scope: automatic renewal unless a lease is set.
     #[doc(hidden)]
     pub fn scoped(mut self) -> Self {
-        self.scoped = true;
+        self.options.scoped = true;
         self
     }
 
     /// Overrides `ClientBuilder::log_locks`, for bindings whose log level can change at any time.
     #[doc(hidden)]
     pub fn log_locks(mut self, enabled: bool) -> Self {
-        self.log = enabled;
+        self.options.log = enabled;
         self
     }
 
@@ -267,7 +219,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// This makes a scheduled job run once although the hosts' clocks differ. The range is zero, the
     /// default, to the server's `max_lease`.
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
-        self.min_hold = min_hold;
+        self.options.min_hold = min_hold;
         self
     }
 
@@ -289,7 +241,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// # Ok(()) }
     /// ```
     pub fn release_after_disconnect(mut self, delay: Duration) -> Self {
-        self.release_after_disconnect = Some(delay);
+        self.options.release_after_disconnect = Some(delay);
         self
     }
 
@@ -297,7 +249,7 @@ impl<T: Send + 'static> Acquire<T> {
     ///
     /// Requires [`keep_alive`](Self::keep_alive). By default there is no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
-        self.max_hold = Some(max_hold);
+        self.options.max_hold = Some(max_hold);
         self
     }
 
@@ -311,98 +263,23 @@ impl<T: Send + 'static> Acquire<T> {
     pub fn submit(self, callback: impl FnOnce(Result<T, Error>) + Send + 'static) -> CancelHandle {
         Call::from(self).submit(callback)
     }
-
-    fn mode(&self) -> Result<Mode, Error> {
-        match (self.shared, self.limit) {
-            (_, None) if self.weight.is_some() => {
-                Err(Error::invalid_argument("weight requires limit"))
-            }
-            (false, None) => Ok(Mode::Exclusive),
-            _ if self.campaign => Err(Error::invalid_argument(
-                "shared and limit do not apply to a campaign",
-            )),
-            (true, None) => Ok(Mode::Shared),
-            (false, Some(0)) => Err(Error::invalid_argument("limit must be at least 1, got 0")),
-            (false, Some(limit)) => {
-                let weight = self.weight.unwrap_or(1);
-                Permits::new(weight, limit)
-                    .map(Mode::Permit)
-                    .ok_or_else(|| {
-                        Error::invalid_argument(format!(
-                            "weight must be from 1 to the limit of {limit}, got {weight}"
-                        ))
-                    })
-            }
-            (true, Some(limit)) => Err(Error::invalid_argument(format!(
-                "a shared lock cannot have a limit, got {limit}"
-            ))),
-        }
-    }
-
-    fn command(&self) -> Result<Command, Error> {
-        let keep_alive = self.keep_alive || (self.scoped && self.lease.is_none());
-        let lease = self.lease.unwrap_or(DEFAULT_LEASE);
-        if keep_alive && lease < MIN_KEEP_ALIVE_LEASE {
-            let expected = format!("at least 1 s with {}", option("keep_alive"));
-            return Err(Error::invalid_duration("lease", lease, expected));
-        }
-        let keys = self.keys.clone()?;
-        let max_hold = self
-            .max_hold
-            .map(|value| validate::duration("max_hold", value));
-        let min_hold =
-            (!self.min_hold.is_zero()).then(|| validate::duration("min_hold", self.min_hold));
-        let options = AcquireOptions {
-            mode: self.mode()?,
-            value: self.value.clone()?,
-            lease: validate::duration("lease", lease)?,
-            wait: match self.waiting {
-                Waiting::Try => Wait::No,
-                Waiting::Wait(wait) => validate::wait(wait)?,
-                Waiting::Deadline(deadline) => validate::deadline(deadline)?,
-            },
-            keep_alive,
-            min_hold: min_hold.transpose()?,
-            release_after_disconnect: (self.release_after_disconnect)
-                .map(|delay| validate::duration("release_after_disconnect", delay))
-                .transpose()?,
-            max_hold: max_hold.transpose()?,
-            log: self.log,
-        };
-        if self.max_hold.is_some() && !keep_alive {
-            let message = format!("{} requires {}", option("max_hold"), option("keep_alive"));
-            return Err(Error::invalid_argument(message));
-        }
-        let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
-            && options.min_hold.is_none()
-            && options.release_after_disconnect.is_none()
-            && options.value.is_none();
-        match (keys, self.attach) {
-            (LockKeys::Set(keys), _) => Ok(Command::AcquireAll { keys, options }),
-            (LockKeys::One(key), None) if self.campaign => Ok(Command::Campaign { key, options }),
-            (LockKeys::One(key), None) => Ok(Command::Acquire { key, options }),
-            (LockKeys::One(key), Some(token)) if lease_only => Ok(Command::Attach {
-                key,
-                token,
-                options,
-            }),
-            (LockKeys::One(_), Some(_)) => Err(Error::invalid_argument(
-                "wait, min_hold, release_after_disconnect, shared, limit and value do not apply to attach",
-            )),
-        }
-    }
 }
 
 impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
     fn from(acquire: Acquire<T>) -> Self {
-        let command = acquire.command();
         let Acquire {
             handle,
+            target,
+            mut options,
+            deadline,
             on_lost,
             convert,
             discard,
-            ..
         } = acquire;
+        if let Some(deadline) = deadline {
+            options.wait = WaitLimit::Remaining(deadline.saturating_duration_since(Instant::now()));
+        }
+        let command = target.and_then(|target| options.command(target));
         let convert: Convert<T> = match on_lost {
             None => convert,
             Some(on_lost) => Box::new(|outcome, handle| {
@@ -442,16 +319,9 @@ impl<T: Send + 'static> IntoFuture for Acquire<T> {
 impl<T> fmt::Debug for Acquire<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Acquire")
-            .field("keys", &self.keys)
-            .field("shared", &self.shared)
-            .field("limit", &self.limit)
-            .field("weight", &self.weight)
-            .field("lease", &self.lease)
-            .field("waiting", &self.waiting)
-            .field("keep_alive", &self.keep_alive)
-            .field("min_hold", &self.min_hold)
-            .field("release_after_disconnect", &self.release_after_disconnect)
-            .field("max_hold", &self.max_hold)
+            .field("target", &self.target)
+            .field("options", &self.options)
+            .field("deadline", &self.deadline)
             .finish_non_exhaustive()
     }
 }
@@ -462,8 +332,7 @@ impl<T> fmt::Debug for Acquire<T> {
 pub struct Attach(Acquire);
 
 impl Attach {
-    pub(super) fn new(mut acquire: Acquire, token: Token) -> Self {
-        acquire.attach = Some(token);
+    pub(super) fn new(mut acquire: Acquire) -> Self {
         acquire.discard = |lock| lock.discard();
         Self(acquire)
     }

@@ -1,21 +1,23 @@
 //! [`Client`] and its builder.
 
-use super::acquire::{Acquire, Attach, LockKeys, TryAcquire};
+use super::acquire::{Acquire, Attach, TryAcquire};
 use super::call::Call;
-use super::config::{BuilderOptions, IntoServers};
+use super::config::{IntoServers, LoadedConfig};
 use super::election::Election;
 use super::handle::{ClientInner, Handle};
-use super::log::LogRecord;
-use super::session::{CallOutcome, Command};
-use super::types::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
-use super::validate;
-use crate::error::Error;
-#[cfg(doc)]
-use crate::error::ErrorKind;
+use super::log::OnLog;
 use crate::net::Address;
 use crate::net::Dialer;
-use crate::protocol::MemberChange;
-use crate::protocol::{Key, Token};
+use fairlock_protocol::MemberChange;
+use fairlock_protocol::{Key, Token};
+use fairlock_session::Error;
+#[cfg(doc)]
+use fairlock_session::ErrorKind;
+use fairlock_session::config::ClientOptions;
+use fairlock_session::validate;
+use fairlock_session::{CallOutcome, Command};
+use fairlock_session::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
+use fairlock_session::{LogRecord, Target};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -125,7 +127,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn acquire(&self, key: impl AsRef<[u8]>) -> Acquire {
-        Acquire::waiting(self.handle(), self.key(key).map(LockKeys::One))
+        Acquire::waiting(self.handle(), self.key(key).map(Target::Key))
     }
 
     /// Acquires the lock on `key` if it is free, and returns `None` otherwise.
@@ -147,7 +149,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn try_acquire(&self, key: impl AsRef<[u8]>) -> TryAcquire {
-        Acquire::nonblocking(self.handle(), self.key(key).map(LockKeys::One))
+        Acquire::nonblocking(self.handle(), self.key(key).map(Target::Key))
     }
 
     /// Acquires 1 to 1,024 keys as one lock set. The options apply to every key.
@@ -172,8 +174,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Acquire {
-        let keys = self.0.config.namespace.set(keys);
-        Acquire::waiting(self.handle(), keys.map(LockKeys::Set))
+        let keys = self.0.config.client.namespace.set(keys);
+        Acquire::waiting(self.handle(), keys.map(Target::Set))
     }
 
     /// Like [`acquire_all`](Self::acquire_all), but returns `None` instead of waiting for a key.
@@ -182,8 +184,8 @@ impl Client {
     ///
     /// A [common error](Self#errors).
     pub fn try_acquire_all(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> TryAcquire {
-        let keys = self.0.config.namespace.set(keys);
-        Acquire::nonblocking(self.handle(), keys.map(LockKeys::Set))
+        let keys = self.0.config.client.namespace.set(keys);
+        Acquire::nonblocking(self.handle(), keys.map(Target::Set))
     }
 
     /// Returns a handle to the leader election on `key`, without contacting a server.
@@ -213,7 +215,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Attach {
-        Attach::new(self.acquire(key), token)
+        let target = self.key(key).map(|key| Target::Attach(key, token));
+        Attach::new(Acquire::waiting(self.handle(), target))
     }
 
     /// Returns whether any client holds `key`. The answer can be out of date when it arrives.
@@ -338,20 +341,8 @@ impl Client {
     /// ```
     pub fn inspect(&self, key: impl AsRef<[u8]>) -> Call<KeyState> {
         let command = self.key(key).map(|key| Command::Inspect { key });
-        Call::new(self.handle(), command, |outcome, handle| match outcome {
-            CallOutcome::Key(mut state) => {
-                if let KeyState::Held(held) = &mut state {
-                    let namespace = &handle.namespace;
-                    namespace.strip(&mut held.key_bytes);
-                    // A key outside the namespace would be mistaken for one inside it.
-                    held.deadlock
-                        .retain(|wait| wait.key_bytes.starts_with(namespace.as_bytes()));
-                    for wait in &mut held.deadlock {
-                        namespace.strip(&mut wait.key_bytes);
-                    }
-                }
-                state
-            }
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            CallOutcome::Key(state) => state,
             other => unreachable!("inspect returned {other:?}"),
         })
     }
@@ -387,13 +378,8 @@ impl Client {
             let limit = validate::row_limit(limit)?;
             Ok(Command::Holders { key, after, limit })
         });
-        Call::new(self.handle(), command, |outcome, handle| match outcome {
-            CallOutcome::Holders(mut holders) => {
-                for held in &mut holders.first {
-                    handle.namespace.strip(&mut held.key_bytes);
-                }
-                holders
-            }
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            CallOutcome::Holders(holders) => holders,
             other => unreachable!("holders returned {other:?}"),
         })
     }
@@ -451,7 +437,7 @@ impl Client {
         after: Option<&[u8]>,
         limit: u32,
     ) -> Call<LockPage> {
-        let namespace = &self.0.config.namespace;
+        let namespace = &self.0.config.client.namespace;
         let command = validate::row_limit(limit).and_then(|limit| {
             Ok(Command::Locks {
                 prefix: namespace.prefix(prefix.as_ref())?,
@@ -459,13 +445,8 @@ impl Client {
                 limit,
             })
         });
-        Call::new(self.handle(), command, |outcome, handle| match outcome {
-            CallOutcome::Locks(mut page) => {
-                let keys = page.locks.iter_mut().map(|held| &mut held.key_bytes);
-                keys.chain(&mut page.next)
-                    .for_each(|key| handle.namespace.strip(key));
-                page
-            }
+        Call::new(self.handle(), command, |outcome, _| match outcome {
+            CallOutcome::Locks(page) => page,
             other => unreachable!("locks returned {other:?}"),
         })
     }
@@ -617,13 +598,13 @@ impl Client {
     /// Returns the configured server addresses, as `host:port`.
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
-        (&self.0.config.servers).into_servers()
+        (&self.0.config.client.servers).into_servers()
     }
 
     /// Returns the [namespace](ClientBuilder::namespace), which may be empty.
     #[must_use]
     pub fn namespace(&self) -> &[u8] {
-        self.0.config.namespace.as_bytes()
+        self.0.config.client.namespace.as_bytes()
     }
 
     /// Returns the name that this process's session sends to the servers.
@@ -634,7 +615,7 @@ impl Client {
     }
 
     fn key(&self, key: impl AsRef<[u8]>) -> Result<Key, Error> {
-        self.0.config.namespace.key(key.as_ref())
+        self.0.config.client.namespace.key(key.as_ref())
     }
 
     fn handle(&self) -> Result<Arc<Handle>, Error> {
@@ -645,7 +626,11 @@ impl Client {
 /// Configures a [`Client`]. Options take precedence over environment variables.
 #[derive(Clone, Default)]
 #[must_use = "a builder does nothing until `build` is called"]
-pub struct ClientBuilder(BuilderOptions);
+pub struct ClientBuilder {
+    options: ClientOptions,
+    on_log: Option<OnLog>,
+    log_locks: Option<bool>,
+}
 
 impl ClientBuilder {
     /// Sets the server addresses, as `host` or `host:port`, in any order.
@@ -656,7 +641,7 @@ impl ClientBuilder {
     ///
     /// The default is `FAIRLOCK_SERVERS`, or else `127.0.0.1:7420`.
     pub fn servers(mut self, servers: impl IntoServers) -> Self {
-        self.0.servers = Some(servers.into_servers());
+        self.options.servers = Some(servers.into_servers());
         self
     }
 
@@ -664,7 +649,7 @@ impl ClientBuilder {
     ///
     /// It counts towards the key length limit. The default is `FAIRLOCK_NAMESPACE`, or else none.
     pub fn namespace(mut self, prefix: impl AsRef<[u8]>) -> Self {
-        self.0.namespace = Some(prefix.as_ref().to_vec());
+        self.options.namespace = Some(prefix.as_ref().to_vec());
         self
     }
 
@@ -676,7 +661,7 @@ impl ClientBuilder {
     /// reports how many. Closing a client and exiting the process wait up to 250 ms for undelivered
     /// records.
     pub fn on_log(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
-        self.0.on_log = Some(super::callback::on_log(callback));
+        self.on_log = Some(super::callback::on_log(callback));
         self
     }
 
@@ -695,20 +680,20 @@ impl ClientBuilder {
     /// });
     /// ```
     pub fn log_locks(mut self, enabled: bool) -> Self {
-        self.0.log_locks = Some(enabled);
+        self.log_locks = Some(enabled);
         self
     }
 
     /// Like `on_log`, with the restrictions of `Call::submit_inline`.
     #[doc(hidden)]
     pub fn on_log_inline(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
-        self.0.on_log = Some(Arc::new(callback));
+        self.on_log = Some(Arc::new(callback));
         self
     }
 
     /// Sets the name shown for this client's locks, 1 to 128 bytes. The default is `hostname:pid`.
     pub fn name(mut self, name: impl AsRef<[u8]>) -> Self {
-        self.0.name = Some(name.as_ref().to_vec());
+        self.options.name = Some(name.as_ref().to_vec());
         self
     }
 
@@ -716,7 +701,7 @@ impl ClientBuilder {
     ///
     /// The default is `FAIRLOCK_SECRET`, or else the contents of `FAIRLOCK_SECRET_FILE`.
     pub fn secret(mut self, secret: impl AsRef<[u8]>) -> Self {
-        self.0.secret = Some(secret.as_ref().to_vec());
+        self.options.secret = Some(secret.as_ref().to_vec());
         self
     }
 
@@ -725,13 +710,13 @@ impl ClientBuilder {
     /// The client reads the file again for each new connection, so the secret can be rotated. If the
     /// file has become missing or invalid, the client logs that and uses the previous secret.
     pub fn secret_file(mut self, path: impl AsRef<Path>) -> Self {
-        self.0.secret_file = Some(path.as_ref().to_owned());
+        self.options.secret_file = Some(path.as_ref().to_owned());
         self
     }
 
     /// Limits each connection attempt, including TLS and authentication. The default is 3 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.0.connect_timeout = Some(timeout);
+        self.options.connect_timeout = Some(timeout);
         self
     }
 
@@ -742,13 +727,13 @@ impl ClientBuilder {
     /// one attempt per connection, which is all that zero allows. An acquire's wait still applies.
     /// See "Clients" in `docs/semantics.md`.
     pub fn retry_for(mut self, duration: Duration) -> Self {
-        self.0.retry_for = Some(duration);
+        self.options.retry_for = Some(duration);
         self
     }
 
     /// Sets which redirects the client follows. The default is [`FollowRedirects::Any`].
     pub fn follow_redirects(mut self, policy: FollowRedirects) -> Self {
-        self.0.follow_redirects = policy;
+        self.options.follow_redirects = policy;
         self
     }
 
@@ -771,7 +756,7 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub fn build(self) -> Result<Client, Error> {
-        let client = Client(Arc::new(ClientInner::new(self.0.resolve()?)));
+        let client = Client(Arc::new(ClientInner::new(self.load()?)));
         client.handle()?;
         Ok(client)
     }
@@ -779,11 +764,12 @@ impl ClientBuilder {
     /// Returns the dialer and the secret, for tools that use the wire protocol directly.
     #[doc(hidden)]
     pub fn into_dialer_and_secret(self) -> Result<(Dialer, Option<Vec<u8>>), Error> {
-        let config = self.0.resolve()?;
-        Ok((
-            config.dialer(),
-            config.secret.map(|secret| secret.initial()),
-        ))
+        let config = self.load()?;
+        Ok((config.dialer(), config.secret()))
+    }
+
+    fn load(self) -> Result<LoadedConfig, Error> {
+        LoadedConfig::new(self.options, self.on_log, self.log_locks)
     }
 }
 
@@ -795,7 +781,7 @@ impl ClientBuilder {
     /// By default, TLS is enabled if `FAIRLOCK_TLS` is `true` or any other TLS option is set, here
     /// or in the environment.
     pub fn tls(mut self, enabled: bool) -> Self {
-        self.0.tls.enabled = Some(enabled);
+        self.options.tls.enabled = Some(enabled);
         self
     }
 
@@ -803,19 +789,19 @@ impl ClientBuilder {
     ///
     /// The default is `FAIRLOCK_CA_FILE`, or else the system's trust store.
     pub fn ca_file(mut self, path: impl AsRef<Path>) -> Self {
-        self.0.tls.ca_file = Some(path.as_ref().to_owned());
+        self.options.tls.ca_file = Some(path.as_ref().to_owned());
         self
     }
 
     /// Sets the PEM file with the client's certificate chain. The default is `FAIRLOCK_CERT_FILE`.
     pub fn cert_file(mut self, path: impl AsRef<Path>) -> Self {
-        self.0.tls.cert_file = Some(path.as_ref().to_owned());
+        self.options.tls.cert_file = Some(path.as_ref().to_owned());
         self
     }
 
     /// Sets the PEM file with the client's unencrypted key. The default is `FAIRLOCK_KEY_FILE`.
     pub fn key_file(mut self, path: impl AsRef<Path>) -> Self {
-        self.0.tls.key_file = Some(path.as_ref().to_owned());
+        self.options.tls.key_file = Some(path.as_ref().to_owned());
         self
     }
 
@@ -823,7 +809,7 @@ impl ClientBuilder {
     ///
     /// The default is `FAIRLOCK_SERVER_NAME`, or else the host of each address.
     pub fn server_name(mut self, name: impl Into<String>) -> Self {
-        self.0.tls.server_name = Some(name.into());
+        self.options.tls.server_name = Some(name.into());
         self
     }
 }

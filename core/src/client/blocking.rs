@@ -21,9 +21,9 @@ use super::acquire::{Acquire, Attach, TryAcquire};
 use super::call::Block;
 use super::config::IntoServers;
 use super::runtime::{block, block_timeout};
-use super::types::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
-use crate::error::{Error, LockEnd};
-use crate::protocol::Token;
+use fairlock_protocol::Token;
+use fairlock_session::{Error, LockEnd};
+use fairlock_session::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
 use std::ops::Deref;
 use std::time::Duration;
 

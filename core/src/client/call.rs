@@ -2,11 +2,10 @@
 
 use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
-use super::session::{CallId, CallOutcome, Command};
-use crate::error::Error;
-use crate::protocol::Key;
 use crate::sys::fork;
 use crate::worker::COMPLETIONS;
+use fairlock_session::Error;
+use fairlock_session::{CallId, CallOutcome, Command};
 use futures_channel::oneshot;
 use std::fmt;
 use std::pin::Pin;
@@ -22,8 +21,6 @@ use std::time::Duration;
 pub struct Call<T> {
     /// Invalid arguments are reported when the call starts.
     request: Result<(Arc<Handle>, Command), Error>,
-    /// The key to report in errors that have none.
-    key: Option<Key>,
     /// The lock that the call applies to. Dropping it would release it.
     lock: Option<Arc<LockHandle>>,
     convert: Convert<T>,
@@ -50,7 +47,6 @@ impl<T: Send + 'static> Call<T> {
         convert: Convert<T>,
     ) -> Self {
         Self {
-            key: command.as_ref().ok().and_then(Command::key).cloned(),
             request: command.and_then(|command| Ok((handle?, command))),
             lock: None,
             convert,
@@ -99,22 +95,8 @@ impl<T: Send + 'static> Call<T> {
                 let owner = handle.clone();
                 let convert = move |result: Result<CallOutcome, Error>| {
                     let result = result.and_then(|outcome| (self.convert)(outcome, &owner));
-                    result.map_err(|mut error| {
-                        if let Some(holder) = error.holder_mut() {
-                            owner.namespace.strip(&mut holder.key_bytes);
-                        }
-                        let own = self
-                            .lock
-                            .as_ref()
-                            .map(|lock| &lock.key)
-                            .or(self.key.as_ref());
-                        let key = error.key_bytes().map(<[u8]>::to_vec);
-                        let Some(mut key) = key.or(own.map(Key::decode)) else {
-                            return error;
-                        };
-                        owner.namespace.strip(&mut key);
-                        error.with_key(key)
-                    })
+                    let key = self.lock.as_ref().map(|lock| &lock.key);
+                    result.map_err(|error| error.or_key(key))
                 };
                 let call = handle.submit(command, Box::new(|result| complete(convert(result))));
                 return CancelHandle(call.map(|call| (Arc::downgrade(&handle), call)));

@@ -2,10 +2,11 @@
 //!
 //! The client calls the wrappers on any thread, without the state mutex. They only enqueue.
 
-use super::log::{LogRecord, OnLog};
+use super::log::OnLog;
 use super::runtime;
-use crate::error::LostReason;
 use crate::worker::{self, COMPLETIONS, LOSSES};
+use fairlock_session::LogRecord;
+use fairlock_session::LostReason;
 use std::sync::Arc;
 
 pub(super) type LostCallback = Box<dyn FnOnce(LostReason) + Send>;

@@ -3,9 +3,9 @@
 //! When a binding resolves a batch of results, each resumed task typically submits another
 //! request. Corking sends those requests with one system call instead of one each.
 
-use super::session::Micros;
 use super::state::{ClientState, SharedClient};
 use crate::sys::clock;
+use fairlock_session::Micros;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
 

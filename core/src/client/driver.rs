@@ -1,9 +1,9 @@
 //! The background task of a client. It connects, reads replies, fires timeouts and flushes writes.
 
-use super::session::Micros;
 use super::state::SharedClient;
 use crate::sys::clock;
 use crate::worker;
+use fairlock_session::Micros;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;

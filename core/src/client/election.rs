@@ -1,14 +1,14 @@
 //! Leader election.
 
-use super::acquire::{Acquire, LockKeys};
+use super::acquire::Acquire;
 use super::call::Call;
 use super::handle::ClientInner;
-use super::session::{CallOutcome, Command};
-use super::types::Leader;
 #[cfg(doc)]
 use crate::Client;
-use crate::error::Error;
-use crate::protocol::{Key, Token};
+use fairlock_protocol::{Key, Token};
+use fairlock_session::Error;
+use fairlock_session::Leader;
+use fairlock_session::{CallOutcome, Command, Target};
 use std::sync::Arc;
 
 /// A leader election, created by [`Client::election`].
@@ -52,8 +52,8 @@ impl Election {
     ///
     /// The errors of [`Client::acquire`]. [`Acquire::shared`] and [`Acquire::limit`] are invalid.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Acquire {
-        let acquire = Acquire::waiting(self.client.handle(), self.key().map(LockKeys::One));
-        acquire.value(value).campaign()
+        let acquire = Acquire::waiting(self.client.handle(), self.key().map(Target::Campaign));
+        acquire.value(value)
     }
 
     /// Returns the current leader, if any. This needs the `inspect` permission.
@@ -94,7 +94,7 @@ impl Election {
     }
 
     fn key(&self) -> Result<Key, Error> {
-        self.client.config.namespace.key(&self.key)
+        self.client.config.client.namespace.key(&self.key)
     }
 
     fn call(&self, command: impl FnOnce(Key) -> Command) -> Call<Option<Leader>> {

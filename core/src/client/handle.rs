@@ -1,16 +1,14 @@
 //! The callers' side of a running session.
 
 use super::callback::LostCallback;
-use super::config::{ClientConfig, SecretSource};
-use super::log::LogRecord;
-use super::namespace::Namespace;
-use super::session::{self, CallId, Command, LockId, LockStatus, Session};
+use super::config::LoadedConfig;
 use super::state::{Completion, SharedClient};
-use super::{cork, driver, runtime};
-use crate::error::{Error, ErrorKind};
-use crate::protocol::{ClientId, Key, Token};
+use super::{cork, driver, log, runtime};
 use crate::sys::clock;
 use crate::sys::fork::PerProcess;
+use fairlock_protocol::{ClientId, Key, Token};
+use fairlock_session::{CallId, Command, LockId, LockStatus, Session};
+use fairlock_session::{Error, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::{fmt, io};
@@ -21,7 +19,7 @@ const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
 
 /// A client's configuration, and its session in each process that uses it.
 pub(super) struct ClientInner {
-    pub(super) config: ClientConfig,
+    pub(super) config: LoadedConfig,
     handle: PerProcess<Arc<Handle>>,
 }
 
@@ -29,7 +27,7 @@ pub(super) struct ClientInner {
 impl std::panic::RefUnwindSafe for ClientInner {}
 
 impl ClientInner {
-    pub(super) fn new(config: ClientConfig) -> Self {
+    pub(super) fn new(config: LoadedConfig) -> Self {
         let handle = PerProcess::new();
         Self { config, handle }
     }
@@ -43,7 +41,7 @@ impl ClientInner {
 
 impl fmt::Debug for ClientInner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.config.servers.fmt(f)
+        self.config.client.servers.fmt(f)
     }
 }
 
@@ -52,28 +50,25 @@ impl fmt::Debug for ClientInner {
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
     shared: Arc<SharedClient>,
-    pub(super) namespace: Namespace,
     log_locks: Option<bool>,
 }
 
 impl Handle {
     /// Starts a session with a new client ID.
-    fn start(config: &ClientConfig) -> Result<Arc<Self>, Error> {
+    fn start(config: &LoadedConfig) -> Result<Arc<Self>, Error> {
         let shared = spawn_session(config).map_err(|error| {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
         })?;
-        let namespace = config.namespace.clone();
         Ok(Arc::new(Self {
             shared,
-            namespace,
             log_locks: config.log_locks,
         }))
     }
 
     /// Returns whether an acquire that starts now is logged, and with it the release.
     pub(super) fn logs_locks(&self) -> bool {
-        self.log_locks.unwrap_or_else(LogRecord::traces_debug)
+        self.log_locks.unwrap_or_else(log::traces_debug)
     }
 
     pub(super) fn is_inherited(&self) -> bool {
@@ -172,7 +167,6 @@ impl Drop for Handle {
 pub(super) struct LockHandle {
     pub(super) handle: Arc<Handle>,
     pub(super) id: LockId,
-    /// The key, including the namespace.
     pub(super) key: Key,
     pub(super) token: Token,
     /// The remaining keys of a set.
@@ -190,19 +184,13 @@ impl Drop for LockHandle {
     }
 }
 
-fn spawn_session(config: &ClientConfig) -> io::Result<Arc<SharedClient>> {
+fn spawn_session(config: &LoadedConfig) -> io::Result<Arc<SharedClient>> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)?;
-    let session_config = session::SessionConfig {
-        id: ClientId(id),
-        name: config.name(),
-        secret: config.secret.as_ref().map(SecretSource::initial),
-        servers: config.servers.clone(),
-        connect_timeout: config.connect_timeout,
-        retry_for: config.retry_for,
-        follow_redirects: config.follow_redirects,
-        seed: getrandom::u64()?,
-    };
+    let seed = getrandom::u64()?;
+    let session_config = config
+        .client
+        .session(ClientId(id), seed, config.name(), config.secret());
     let shared = SharedClient::new(Session::new(session_config, clock::now()), config);
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)

@@ -3,10 +3,10 @@
 use super::call::Call;
 use super::callback;
 use super::handle::{Handle, LockHandle};
-use super::session::{CallOutcome, Command, LockId, LockStatus};
-use super::validate;
-use crate::error::{Error, LockEnd, LostReason};
-use crate::protocol::{Key, Token};
+use fairlock_protocol::{Key, Token};
+use fairlock_session::validate;
+use fairlock_session::{CallOutcome, Command, LockId, LockStatus};
+use fairlock_session::{Error, LockEnd, LostReason};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Lock {
     /// Returns the exact bytes of [`key`](Self::key).
     #[must_use]
     pub fn key_bytes(&self) -> &[u8] {
-        self.0.handle.namespace.relative(&self.0.key)
+        self.0.key.bytes()
     }
 
     /// Returns the fencing token of [`key`](Self::key). See [`Fence`](crate::Fence) for how to use
@@ -79,9 +79,11 @@ impl Lock {
 
     /// Returns each key of a set with its fencing token, in key order. A single lock has one.
     pub fn tokens(&self) -> impl Iterator<Item = (&[u8], Token)> {
-        let LockHandle { handle, others, .. } = &*self.0;
-        let others = others.iter();
-        let others = others.map(|(key, token)| (handle.namespace.relative(key), *token));
+        let others = self
+            .0
+            .others
+            .iter()
+            .map(|(key, token)| (key.bytes(), *token));
         std::iter::once((self.key_bytes(), self.token())).chain(others)
     }
 

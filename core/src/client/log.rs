@@ -1,100 +1,27 @@
-//! The events that a client logs.
+//! Passes a client's log records to `tracing`, unless the application has a callback for them.
 
-use crate::protocol::Token;
+use fairlock_protocol::Token;
+use fairlock_session::{LogLevel, LogRecord};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub(super) type OnLog = Arc<dyn Fn(&LogRecord) + Send + Sync>;
 
-/// The severity of a [`LogRecord`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum LogLevel {
-    /// Routine activity, such as a connection attempt, an acquire or a release.
-    Debug,
-    /// A reconnect or a change of active node.
-    Info,
-    /// A lost connection, a lost lock or a failed release.
-    Warn,
+/// Returns whether `tracing` accepts the debug events of [`trace`].
+pub(super) fn traces_debug() -> bool {
+    tracing::enabled!(tracing::Level::DEBUG)
 }
 
-/// An event passed to [`ClientBuilder::on_log`](crate::ClientBuilder::on_log).
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct LogRecord {
-    /// The severity.
-    pub level: LogLevel,
-    /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
-    /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `renew_failed`,
-    /// `release_failed`, `detach_failed`, `self_wait`, `reload_failed` or `log_dropped`.
-    ///
-    /// [`ClientBuilder::log_locks`](crate::ClientBuilder::log_locks) adds `acquire` and `release`.
-    pub event: &'static str,
-    /// The key concerned, without the client's namespace.
-    pub key: Option<Vec<u8>>,
-    /// The server concerned, as `host:port`.
-    pub server: Option<String>,
-    /// A description that includes the key or server. It never contains a secret or an
-    /// unprintable character.
-    pub message: String,
-    /// The token of the grant, for `release` and a successful `acquire`.
-    pub token: Option<Token>,
-    /// The time that an `acquire` waited, or for which the key of a `release` was held.
-    pub duration: Option<Duration>,
-    /// How an `acquire` ended: `granted`, `not_acquired` (without waiting), `timeout`, `cancelled`
-    /// or `failed`. Why a hold ended in a `release`: `released`, `detached`, or the
-    /// [`LostReason`](crate::LostReason) in lower case.
-    pub outcome: Option<&'static str>,
-}
-
-impl LogRecord {
-    pub(super) fn new(level: LogLevel, event: &'static str, message: String) -> Self {
-        Self {
-            level,
-            event,
-            key: None,
-            server: None,
-            message,
-            token: None,
-            duration: None,
-            outcome: None,
+pub(super) fn trace(record: &LogRecord) {
+    let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
+    let key = record.key.as_deref().map(String::from_utf8_lossy);
+    let key = key.as_deref();
+    match record.level {
+        LogLevel::Debug => {
+            let (token, outcome) = (record.token.map(Token::get), record.outcome);
+            let seconds = record.duration.map(|duration| duration.as_secs_f64());
+            tracing::debug!(event, key, server, token, seconds, outcome, "{message}");
         }
-    }
-
-    pub(super) fn dropped(count: u64) -> Self {
-        let message = format!("dropped {count} log records because the logger is too slow");
-        Self::new(LogLevel::Warn, "log_dropped", message)
-    }
-
-    /// Returns how many of a queue's `capacity` records may be waiting when this one is added.
-    ///
-    /// Debug records can be as frequent as requests, and must leave room for warnings.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn queue_limit(&self, capacity: usize) -> usize {
-        match self.level {
-            LogLevel::Debug => capacity / 2,
-            LogLevel::Info | LogLevel::Warn => capacity,
-        }
-    }
-
-    /// Returns whether `tracing` accepts the debug events of [`Self::trace`].
-    pub(super) fn traces_debug() -> bool {
-        tracing::enabled!(tracing::Level::DEBUG)
-    }
-
-    /// Emits the record as a `tracing` event.
-    pub(super) fn trace(&self) {
-        let (event, server, message) = (self.event, self.server.as_deref(), &self.message);
-        let key = self.key.as_deref().map(String::from_utf8_lossy);
-        let key = key.as_deref();
-        match self.level {
-            LogLevel::Debug => {
-                let (token, outcome) = (self.token.map(Token::get), self.outcome);
-                let seconds = self.duration.map(|duration| duration.as_secs_f64());
-                tracing::debug!(event, key, server, token, seconds, outcome, "{message}");
-            }
-            LogLevel::Info => tracing::info!(event, key, server, "{message}"),
-            LogLevel::Warn => tracing::warn!(event, key, server, "{message}"),
-        }
+        LogLevel::Info => tracing::info!(event, key, server, "{message}"),
+        LogLevel::Warn => tracing::warn!(event, key, server, "{message}"),
     }
 }

@@ -4,18 +4,12 @@
 //! caller -> Handle -> Mutex<ClientState { Session, sockets }> <- driver task (background runtime)
 //! ```
 //!
-//! `session` is a sans-I/O state machine that makes every decision. The other modules connect it
-//! to sockets, timers and callers. Each group below imports only from the groups above it.
+//! The `Session` of `fairlock-session` makes every decision. These modules connect it to sockets,
+//! timers and callers. Each group below imports only from the groups above it.
 
 mod log;
-mod maps;
-mod namespace;
-mod types;
-pub(crate) mod url;
-mod validate;
 
 mod config;
-pub mod session;
 
 pub(crate) mod runtime;
 
@@ -41,14 +35,9 @@ mod api;
 
 pub mod blocking;
 
-pub use acquire::{Acquire, Attach, DEFAULT_LEASE, TryAcquire};
+pub use acquire::{Acquire, Attach, TryAcquire};
 pub use api::{Client, ClientBuilder};
 pub use call::{Call, CallFuture, CancelHandle};
-pub use config::{DEFAULT_CONNECT_TIMEOUT, DEFAULT_RETRY_FOR, IntoServers};
+pub use config::IntoServers;
 pub use election::{Election, Observer};
 pub use lock::Lock;
-pub use log::{LogLevel, LogRecord};
-pub use types::{
-    DeadlockWait, FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status,
-    Waiter, Waiters,
-};

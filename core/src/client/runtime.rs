@@ -3,10 +3,10 @@
 //! One thread serves all clients. It starts with the first client and stops after the last one,
 //! and it never delays process exit. Other threads wait for it with [`block`].
 
-use crate::error::{Error, ErrorKind};
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
 use crate::worker;
+use fairlock_session::{Error, ErrorKind};
 use futures_channel::oneshot;
 use std::cell::Cell;
 use std::io;

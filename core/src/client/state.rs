@@ -4,20 +4,18 @@
 //! access. Only the driver reads from sockets, but callers may write.
 
 use super::callback::{self, LostCallback};
-use super::config::{ClientConfig, SecretSource, read_secret};
-use super::log::{LogLevel, LogRecord, OnLog};
-use super::maps;
-use super::namespace::Namespace;
-use super::session::{
-    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session,
-};
-use crate::error::Error;
-use crate::net::{ConnectionError, Dialer, Transport};
+use super::config::{LoadedConfig, read_secret};
+use super::log::{self, OnLog};
+use crate::net::{ConnectionError, Dialer, Transport, connection_error};
 use crate::reload::Reloader;
 use crate::sys::{clock, fork};
-use crate::text::escape_line;
 use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
+use fairlock_session::Error;
+use fairlock_session::{
+    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session,
+};
+use fairlock_session::{LogLevel, LogRecord, maps};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -60,7 +58,7 @@ pub(super) struct SharedClient {
 }
 
 impl SharedClient {
-    pub(super) fn new(session: Session, config: &ClientConfig) -> Arc<Self> {
+    pub(super) fn new(session: Session, config: &LoadedConfig) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(ClientState::new(session, config)),
             fork_generation: fork::generation(),
@@ -100,7 +98,6 @@ pub(super) struct ClientState {
     secret_file: Option<(PathBuf, Arc<Reloader<Vec<u8>>>)>,
     /// After this time, a new connection uses the previous contents of a file.
     reload_timeout: Duration,
-    namespace: Namespace,
     on_log: OnLog,
     dials: BTreeMap<PoolConnectionId, PendingDial>,
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
@@ -120,20 +117,15 @@ pub(super) struct ClientState {
 }
 
 impl ClientState {
-    fn new(session: Session, config: &ClientConfig) -> Self {
+    fn new(session: Session, config: &LoadedConfig) -> Self {
         let on_log = config.on_log.clone();
         Self {
             session,
             dialer: Arc::new(config.dialer()),
-            secret_file: match &config.secret {
-                Some(SecretSource::File(path, loaded)) => {
-                    Some((path.clone(), Arc::new(Reloader::new(loaded.clone()))))
-                }
-                _ => None,
-            },
-            reload_timeout: (config.connect_timeout / 4).min(Duration::from_secs(1)),
-            namespace: config.namespace.clone(),
-            on_log: on_log.unwrap_or_else(|| callback::on_log(LogRecord::trace)),
+            secret_file: (config.secret_file.clone())
+                .map(|(path, loaded)| (path, Arc::new(Reloader::new(loaded)))),
+            reload_timeout: (config.client.connect_timeout / 4).min(Duration::from_secs(1)),
+            on_log: on_log.unwrap_or_else(|| callback::on_log(log::trace)),
             dials: BTreeMap::new(),
             transports: BTreeMap::new(),
             completions: FxHashMap::default(),
@@ -209,7 +201,7 @@ impl ClientState {
         while let Err((connection, error)) = self.write() {
             self.transports.remove(&connection);
             self.session
-                .handle_disconnected(connection, error.into(), now);
+                .handle_disconnected(connection, connection_error(error), now);
             self.drain_events();
         }
     }
@@ -266,7 +258,7 @@ impl ClientState {
         let secret = (self.secret_file.as_ref()).and_then(|(_, secret)| secret.status()?.error);
         for error in secret.into_iter().chain(self.dialer.reload_error()) {
             let message = format!("{error}; using the previous contents");
-            let record = LogRecord::new(LogLevel::Warn, "reload_failed", message);
+            let record = LogRecord::new(LogLevel::Warn, "reload_failed", &message);
             self.handle_event(ClientEvent::Log(record));
         }
     }
@@ -345,12 +337,7 @@ impl ClientState {
                     self.defer(move || on_lost(reason));
                 }
             }
-            ClientEvent::Log(mut record) => {
-                if let Some(key) = &mut record.key {
-                    self.namespace.strip(key);
-                }
-                record.message = escape_line(&record.message);
-                record.server = record.server.as_deref().map(escape_line);
+            ClientEvent::Log(record) => {
                 let on_log = self.on_log.clone();
                 self.logs.push(Box::new(move || on_log(&record)));
             }
@@ -368,7 +355,7 @@ fn poll_read(
     cx: &mut Context<'_>,
 ) -> Poll<Result<usize, ConnectionError>> {
     let mut buffer = ReadBuf::new(buffer);
-    ready!(Pin::new(transport).poll_read(cx, &mut buffer))?;
+    ready!(Pin::new(transport).poll_read(cx, &mut buffer)).map_err(connection_error)?;
     Poll::Ready(match buffer.filled().len() {
         0 => Err(ConnectionError::closed()),
         len => Ok(len),

@@ -1,11 +1,12 @@
 //! Establishes connections: name resolution, TCP, then TLS.
 
-use super::address::Address;
-use super::error::ConnectionError;
+use super::connection_error;
 use super::resolver::Resolver;
 #[cfg(feature = "tls")]
 use super::tls::Connector;
 use crate::sys::socket::Socket;
+use fairlock_session::Address;
+use fairlock_session::ConnectionError;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -143,7 +144,7 @@ impl Dialer {
         let attempts = ips.into_iter().map(connect).collect();
         first_success(attempts, delay).await.map_err(|errors| {
             let error = errors.into_iter().reduce(ConnectionError::merge);
-            error.unwrap_or_else(|| io::Error::other("host has no IP addresses").into())
+            error.unwrap_or_else(|| connection_error(io::Error::other("host has no IP addresses")))
         })
     }
 
@@ -154,7 +155,9 @@ impl Dialer {
         ip: SocketAddr,
         deadline: Instant,
     ) -> Result<Box<dyn Transport>, ConnectionError> {
-        let socket = until(deadline, self.connect_tcp(ip)).await?;
+        let socket = until(deadline, self.connect_tcp(ip))
+            .await
+            .map_err(connection_error)?;
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
             return match until(deadline, tls.connect(address.as_str(), socket)).await {
@@ -229,7 +232,7 @@ fn handshake_error(error: io::Error) -> ConnectionError {
             "connection closed during the TLS handshake; is TLS enabled on the server?",
             error,
         ),
-        _ => error.into(),
+        _ => connection_error(error),
     }
 }
 

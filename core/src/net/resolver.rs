@@ -1,6 +1,6 @@
 //! Name resolution that tolerates slow and failing name servers.
 
-use super::address::Address;
+use fairlock_session::Address;
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

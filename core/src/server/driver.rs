@@ -16,7 +16,7 @@ use super::ready::{ReadyHandle, ReadyQueue, ReadySource};
 use super::settings::Settings;
 use super::{clock, dial, tls};
 use crate::net::tls::Acceptor;
-use crate::net::{ConnectionError, Dialer};
+use crate::net::{Dialer, connection_error};
 use crate::sys::socket::Socket;
 use crate::sys::{self, timer::Timer};
 use fairlock_engine::cluster::DialError;
@@ -343,7 +343,7 @@ impl Driver {
             }
             ReadStatus::Failed(error) => {
                 // In TLS 1.3, the first read reports that the peer rejected our certificate.
-                let error = ConnectionError::from(error);
+                let error = connection_error(error);
                 let rejected = (connection.is_dialed() && error.is_tls()).then(|| {
                     DialError::Rejected(self.resources.dialer.annotate(error).to_string())
                 });

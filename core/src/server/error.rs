@@ -1,7 +1,7 @@
 //! Server errors.
 
 use crate::net::tls::ConfigError;
-use crate::option_name::option;
+use fairlock_session::option_name::option;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::{fmt, io};

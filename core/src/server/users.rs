@@ -3,10 +3,11 @@
 use super::error::ServerError;
 use super::password::{validate_hash, verify};
 use super::settings::{ByteSize, SettingValue};
-use crate::secret_file::{MAX_SECRETS, read_text};
+use crate::secret_file::read_text;
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::secret::Secret;
 use fairlock_protocol::{Key, Millis, is_user_name, limits};
+use fairlock_session::config::MAX_SECRETS;
 use serde::Deserialize;
 use std::collections::{HashMap, HashSet};
 use std::fmt::Display;

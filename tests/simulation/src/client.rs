@@ -7,10 +7,11 @@ use crate::network::{Host, Packet, Socket, node_address, resolve};
 use crate::plan::{one_in, pick};
 use crate::time::{Clock, Micros, NEVER};
 use crate::workload::Workload;
-use fairlock::__internal::net::{Address, ConnectionError};
-use fairlock::__internal::session::{ClientEvent, PoolConnectionId, Session, SessionConfig};
-use fairlock::{DEFAULT_CONNECT_TIMEOUT, FollowRedirects};
 use fairlock_protocol::ClientId;
+use fairlock_session::config::DEFAULT_CONNECT_TIMEOUT;
+use fairlock_session::{Address, ConnectionError};
+use fairlock_session::{ClientEvent, PoolConnectionId, Session, SessionConfig};
+use fairlock_session::{FollowRedirects, Namespace};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -41,6 +42,8 @@ impl Client {
             name: format!("c{index}").into_bytes(),
             secret: None,
             servers,
+            namespace: Namespace::default(),
+            supports_tls: false,
             follow_redirects: FollowRedirects::Any,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             retry_for: Duration::from_secs(retry_seconds),
@@ -132,7 +135,7 @@ impl Client {
     fn read(&mut self, cx: &mut Context, socket: Socket, now: u64) {
         while let Some(packet) = cx.network.read(socket) {
             let (session, id) = (&mut self.session, self.connections[&socket]);
-            let error = |kind: io::ErrorKind| io::Error::from(kind).into();
+            let error = |kind: io::ErrorKind| ConnectionError::io(kind.into());
             match packet {
                 Packet::Syn => unreachable!("clients do not listen"),
                 Packet::SynAck => session.handle_connected(id, now),

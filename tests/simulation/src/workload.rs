@@ -10,11 +10,9 @@ use crate::coverage::Case;
 use crate::history::Hold;
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
-use fairlock::__internal::session::{
-    AcquireOptions, CallId, CallOutcome, Command, LockId, Session,
-};
-use fairlock::{Error, ErrorKind, LostReason};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
+use fairlock_session::{AcquireRequest, CallId, CallOutcome, Command, LockId, Session};
+use fairlock_session::{Error, ErrorKind, LostReason};
 use std::collections::BTreeMap;
 
 const MAX_CALLS: usize = 4;
@@ -188,7 +186,7 @@ impl Workload {
                 };
                 let min_hold = (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000)));
                 let second = random_key(rng);
-                let options = AcquireOptions {
+                let options = AcquireRequest {
                     mode,
                     wait,
                     min_hold,
@@ -385,7 +383,7 @@ pub(crate) fn is_long(key: &Key) -> bool {
 
 fn campaign(cx: &mut Context) -> (Command, Call) {
     let key = Key::encode(ELECTION).expect("a valid key");
-    let options = AcquireOptions {
+    let options = AcquireRequest {
         value: Some(Value::encode(CANDIDATE).expect("a valid value")),
         keep_alive: true,
         release_after_disconnect: disconnect_delay(cx),
@@ -417,8 +415,8 @@ fn disconnect_delay(cx: &mut Context) -> Option<Millis> {
     one_in(&mut cx.rng, 3).then(|| Millis(cx.rng.u64(100..3000)))
 }
 
-fn random_options(cx: &mut Context, long: bool) -> AcquireOptions {
-    AcquireOptions {
+fn random_options(cx: &mut Context, long: bool) -> AcquireRequest {
+    AcquireRequest {
         mode: Mode::Exclusive,
         value: None,
         lease: match long {

@@ -1,9 +1,9 @@
 //! TLS for outgoing connections.
 
 use super::pem::{self, CertUsage, ConfigError};
-use crate::option_name::option;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::sys::socket::Socket;
+use fairlock_session::option_name::option;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;

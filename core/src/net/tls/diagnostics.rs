@@ -1,7 +1,7 @@
 //! Translates rustls errors into messages that point to the misconfiguration.
 
-use crate::option_name::option;
-use crate::text::format_duration;
+use fairlock_session::option_name::option;
+use fairlock_session::text::format_duration;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 
 use super::check::is_host_and_port;
 use super::{SettingError, Settings};
-use crate::option_name::option;
-use crate::protocol::limits;
 use crate::server::error::ServerError;
+use fairlock_protocol::limits;
+use fairlock_session::option_name::option;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 impl Settings {

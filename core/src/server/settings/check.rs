@@ -2,9 +2,9 @@
 
 use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
-use crate::option_name::option;
-use crate::protocol::{Millis, limits};
 use fairlock_engine::cluster::{ClusterConfig, Membership, MembershipError, Timing};
+use fairlock_protocol::{Millis, limits};
+use fairlock_session::option_name::option;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

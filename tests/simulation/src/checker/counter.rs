@@ -2,8 +2,8 @@
 
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
-use fairlock::Fence;
 use fairlock_protocol::Key;
+use fairlock_session::Fence;
 use std::collections::BTreeMap;
 
 #[derive(Default)]

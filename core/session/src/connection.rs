@@ -1,0 +1,322 @@
+//! One connection of the pool: its state, its buffers and what is known about the server.
+
+use crate::io::{PoolConnectionId, PoolSlot};
+use crate::liveness::Liveness;
+use crate::selector::{ClusterReport, DialProgress, ServerReport};
+use crate::time::{Micros, SECOND};
+use crate::{Address, ConnectionError};
+use bytes::BytesMut;
+use fairlock_protocol::{ErrorCode, Request, Role, Tag};
+use std::collections::VecDeque;
+
+/// A connection that breaks sooner than this after its handshake is flapping.
+const STABLE_AFTER: Micros = SECOND;
+/// After this many consecutive flaps, reconnects are no longer immediate.
+const MAX_FLAPS: u32 = 8;
+
+/// Why a connection, or an attempt of a request, failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum AttemptError {
+    #[error(transparent)]
+    Transport(ConnectionError),
+    /// The server does not accept this client, so retrying is unlikely to help.
+    #[error("server rejected the connection: {code}: {text}")]
+    Rejected { code: String, text: String },
+    /// The server replied that no node is active.
+    #[error("unavailable: {0}")]
+    Unavailable(String),
+    /// The client does not use the server's cluster.
+    #[error("{0}")]
+    WrongCluster(String),
+    #[error("protocol error: {0}")]
+    Protocol(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ConnectionState {
+    /// Disconnected, with no reconnect planned.
+    Unused,
+    /// Disconnected until the next attempt.
+    Backoff {
+        until: Micros,
+    },
+    /// Waiting for the driver to open the socket.
+    Connecting,
+    /// Waiting for the reply to the hello.
+    Handshaking,
+    /// Waiting for the selector's verdict on that reply.
+    Answered,
+    Established,
+}
+
+/// The contents of a server's hello.
+#[derive(Clone)]
+pub(crate) struct Greeting {
+    /// When the first hello on the socket arrived.
+    pub(crate) received_at: Micros,
+    pub(crate) role: Role,
+    pub(crate) node: Option<Address>,
+    pub(crate) knows_active: bool,
+    pub(crate) peers: Vec<Address>,
+    pub(crate) cluster: Option<ClusterReport>,
+}
+
+/// A request line that was written to a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Transmission {
+    pub(crate) tag: Tag,
+    pub(crate) connection: PoolConnectionId,
+    /// The position among the requests on that connection, from 1.
+    pub(crate) sequence: u64,
+    pub(crate) sent_at: Micros,
+}
+
+/// The state that lasts only as long as one socket.
+#[derive(Default)]
+pub(crate) struct SocketState {
+    pub(crate) send_buffer: BytesMut,
+    pub(crate) receive_buffer: BytesMut,
+    pub(crate) liveness: Liveness,
+    /// The last ping, until its pong arrives.
+    pub(crate) ping: Option<Transmission>,
+    /// The internal tags of pending status requests, which are untagged on the wire.
+    pub(crate) status_tags: VecDeque<Tag>,
+    /// The highest sequence number that the active node has served. The server reads in order, so
+    /// it has accepted every earlier request that is still unanswered.
+    pub(crate) served_sequence: u64,
+    /// The latest send time of any answered request. Later replies were produced after this time.
+    pub(crate) last_answered_sent_at: Micros,
+    /// Whether requests should avoid the connection, because its node does not seem to serve them.
+    pub(crate) suspect: bool,
+    /// Whether a request on it has enabled `release_after_disconnect`. Only the end of such a
+    /// connection lets its node start a timer.
+    pub(crate) uses_disconnect_timer: bool,
+    last_sequence: u64,
+    established_at: Micros,
+}
+
+pub(crate) struct Connection {
+    /// Identifies the current or most recent attempt.
+    pub(crate) id: PoolConnectionId,
+    pub(crate) address: Address,
+    /// Whether the address was configured, as opposed to discovered from a server.
+    pub(crate) is_seed: bool,
+    pub(crate) state: ConnectionState,
+    pub(crate) stream: SocketState,
+
+    /// The last hello. That of a refused server still counts until the next attempt ends.
+    pub(crate) greeting: Option<Greeting>,
+    /// The address that the server advertised in its last hello.
+    pub(crate) node: Option<Address>,
+    pub(crate) role: Option<Role>,
+
+    /// When and why the connection last failed. Cleared by a successful handshake.
+    failure: Option<(Micros, AttemptError)>,
+    /// When and why a request last failed here. It outlives reconnects, for error messages.
+    error: Option<(Micros, AttemptError)>,
+    pub(crate) attempt_started_at: Micros,
+    pub(crate) finished_attempts: usize,
+    pub(crate) consecutive_failures: u32,
+    flaps: u32,
+}
+
+impl Connection {
+    pub(crate) fn new(slot: PoolSlot, address: Address, is_seed: bool) -> Connection {
+        Connection {
+            id: PoolConnectionId {
+                slot,
+                generation: 0,
+            },
+            address,
+            is_seed,
+            state: ConnectionState::Unused,
+            stream: SocketState::default(),
+            greeting: None,
+            node: None,
+            role: None,
+            failure: None,
+            error: None,
+            attempt_started_at: 0,
+            finished_attempts: 0,
+            consecutive_failures: 0,
+            flaps: 0,
+        }
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.state == ConnectionState::Established
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_up() && !self.stream.suspect
+    }
+
+    /// Returns whether the address is not the node's own, and so may be a load balancer.
+    pub(crate) fn is_indirect(&self) -> bool {
+        self.node.as_ref() != Some(&self.address)
+    }
+
+    pub(crate) fn is_connecting(&self) -> bool {
+        matches!(
+            self.state,
+            ConnectionState::Connecting | ConnectionState::Handshaking | ConnectionState::Answered
+        )
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        matches!(
+            self.state,
+            ConnectionState::Unused | ConnectionState::Backoff { .. }
+        )
+    }
+
+    /// Returns whether the server announced that it is shutting down.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.role == Some(Role::Leaving)
+    }
+
+    pub(crate) fn is_flapping(&self) -> bool {
+        self.flaps >= MAX_FLAPS
+    }
+
+    /// Returns whether `address` is the dialed or the advertised address of the server.
+    pub(crate) fn leads_to(&self, address: &Address) -> bool {
+        self.address == *address || self.node.as_ref() == Some(address)
+    }
+
+    /// Describes the connection to the selector.
+    pub(crate) fn server(&self) -> ServerReport<'_> {
+        let greeting = self.greeting.as_ref();
+        let greeting = greeting.filter(|_| self.state != ConnectionState::Unused);
+        ServerReport {
+            address: &self.address,
+            is_seed: self.is_seed,
+            contact: match greeting {
+                Some(greeting) => DialProgress::Answered {
+                    at: greeting.received_at,
+                },
+                None if self.is_down() => DialProgress::Down,
+                None => DialProgress::Dialing {
+                    since: self.attempt_started_at,
+                },
+            },
+            cluster: greeting.and_then(|greeting| greeting.cluster.as_ref()),
+        }
+    }
+
+    pub(crate) fn failure(&self) -> Option<&AttemptError> {
+        self.failure.as_ref().map(|(_, failure)| failure)
+    }
+
+    pub(crate) fn failed_at(&self) -> Option<Micros> {
+        self.failure.as_ref().map(|(at, _)| *at)
+    }
+
+    pub(crate) fn failed_within(&self, period: Micros, now: Micros) -> bool {
+        self.failed_at().is_some_and(|at| now < at + period)
+    }
+
+    /// Returns whether closing the connection would interrupt no request that its node can serve.
+    pub(crate) fn is_replaceable(&self) -> bool {
+        let error = self.last_error(self.stream.established_at);
+        let declined = self.stream.suspect && matches!(error, Some(AttemptError::Unavailable(_)));
+        declined || self.stream.liveness.is_idle()
+    }
+
+    /// Returns whether the server has rejected the client for a reason that will not pass by itself.
+    pub(crate) fn is_rejected(&self) -> bool {
+        let busy = ErrorCode::Busy.as_str();
+        matches!(self.failure(), Some(AttemptError::Rejected { code, .. }) if code != busy)
+    }
+
+    /// Returns why the connection is down, or else why a request has failed on it since `since`.
+    pub(crate) fn last_error(&self, since: Micros) -> Option<&AttemptError> {
+        let recent = self.error.as_ref().filter(|(at, _)| *at >= since);
+        self.failure().or(recent.map(|(_, failure)| failure))
+    }
+
+    pub(crate) fn record_error(&mut self, failure: AttemptError, now: Micros) {
+        self.error = Some((now, failure));
+    }
+
+    pub(crate) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
+        match self.state {
+            // The wait for a verdict ends with the attempts of the other connections.
+            ConnectionState::Unused | ConnectionState::Answered => None,
+            ConnectionState::Backoff { until } => Some(until),
+            ConnectionState::Connecting | ConnectionState::Handshaking => {
+                Some(self.attempt_started_at + connect_timeout)
+            }
+            ConnectionState::Established => Some(self.stream.liveness.deadline()),
+        }
+    }
+
+    pub(crate) fn start_attempt(&mut self, generation: u64, now: Micros) {
+        // The driver would never close the previous socket.
+        debug_assert!(self.is_down());
+        self.id.generation = generation;
+        self.state = ConnectionState::Connecting;
+        self.attempt_started_at = now;
+    }
+
+    pub(crate) fn start_handshake(&mut self, hello: &Request<'_>, now: Micros) {
+        self.state = ConnectionState::Handshaking;
+        self.write(hello, now);
+    }
+
+    pub(crate) fn finish_handshake(&mut self, hello: &Greeting, now: Micros) {
+        // Requests may use only a connection whose cluster the selector has judged.
+        debug_assert_eq!(self.state, ConnectionState::Answered);
+        self.node.clone_from(&hello.node);
+        self.role = Some(hello.role);
+        self.state = ConnectionState::Established;
+        self.stream.established_at = now;
+        self.failure = None;
+        self.consecutive_failures = 0;
+        self.finished_attempts = self.finished_attempts.saturating_add(1);
+    }
+
+    /// Records that the attempt failed or the established connection broke.
+    pub(crate) fn record_failure(&mut self, failure: AttemptError, now: Micros) {
+        self.failure = Some((now, failure.clone()));
+        if self.is_connecting() {
+            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+            self.finished_attempts = self.finished_attempts.saturating_add(1);
+            return;
+        }
+        self.record_error(failure, now);
+        let flapped = now < self.stream.established_at + STABLE_AFTER;
+        self.flaps = if flapped {
+            self.flaps.saturating_add(1)
+        } else {
+            0
+        };
+    }
+
+    pub(crate) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Micros) -> Transmission {
+        self.write(request, now);
+        if matches!(request, Request::Status) {
+            self.stream.status_tags.push_back(tag);
+        }
+        self.stream.uses_disconnect_timer |= request.enables_release_after_disconnect();
+        self.stream.last_sequence += 1;
+        Transmission {
+            tag,
+            connection: self.id,
+            sequence: self.stream.last_sequence,
+            sent_at: now,
+        }
+    }
+
+    pub(crate) fn send_ping(&mut self, tag: Tag, now: Micros) {
+        self.stream.ping = Some(self.send(&Request::Ping { tag: Some(tag) }, tag, now));
+        self.stream.liveness.on_ping(now);
+    }
+
+    fn write(&mut self, request: &Request<'_>, now: Micros) {
+        request.encode(&mut self.stream.send_buffer);
+        self.stream.liveness.on_send(now);
+    }
+}

@@ -1,0 +1,109 @@
+//! Connection failures.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// The reason that a connection could not be established or was lost.
+#[derive(Clone, Debug)]
+pub struct ConnectionError {
+    message: String,
+    layer: Layer,
+    source: Arc<io::Error>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Layer {
+    Dns,
+    Tcp,
+    Tls,
+}
+
+impl ConnectionError {
+    fn new(message: impl Into<String>, source: io::Error) -> Self {
+        Self {
+            message: message.into(),
+            layer: Layer::Tcp,
+            source: Arc::new(source),
+        }
+    }
+
+    /// A system call on the socket failed.
+    pub fn io(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            return Self::closed();
+        }
+        let message = error.to_string();
+        match message.split_once(" (os error") {
+            Some((description, _)) => Self::new(description.to_lowercase(), error),
+            None => Self::new(message, error),
+        }
+    }
+
+    /// Name resolution failed.
+    pub fn unresolved(source: io::Error) -> Self {
+        Self {
+            layer: Layer::Dns,
+            ..Self::new(format!("cannot resolve host: {source}"), source)
+        }
+    }
+
+    /// The server is reachable, but TLS failed.
+    pub fn tls(message: impl Into<String>, source: io::Error) -> Self {
+        Self {
+            layer: Layer::Tls,
+            ..Self::new(message, source)
+        }
+    }
+
+    /// The server closed the connection.
+    pub fn closed() -> Self {
+        let source = io::ErrorKind::UnexpectedEof.into();
+        Self::new("connection closed by the server", source)
+    }
+
+    /// Returns whether TLS failed, which usually indicates a configuration error.
+    pub fn is_tls(&self) -> bool {
+        self.layer == Layer::Tls
+    }
+
+    /// Returns whether name resolution failed.
+    pub fn is_unresolved(&self) -> bool {
+        self.layer == Layer::Dns
+    }
+
+    /// Returns the underlying error.
+    pub fn io_error(&self) -> &io::Error {
+        &self.source
+    }
+
+    /// Changes the message.
+    pub fn map_message(mut self, map: impl FnOnce(String) -> String) -> Self {
+        self.message = map(self.message);
+        self
+    }
+
+    /// Combines the failures of two IP addresses of one server.
+    pub fn merge(self, other: Self) -> Self {
+        let message = format!("{self}, {other}");
+        // After a timeout the server may be running, even if another address refuses.
+        let timed_out = self.source.kind() == io::ErrorKind::TimedOut && !other.is_tls();
+        let primary = if self.is_tls() || timed_out {
+            self
+        } else {
+            other
+        };
+        Self { message, ..primary }
+    }
+}
+
+impl fmt::Display for ConnectionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for ConnectionError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&*self.source)
+    }
+}

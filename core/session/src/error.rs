@@ -1,0 +1,393 @@
+//! The error type of the client.
+
+use crate::text::escape_line;
+use crate::types::HeldLock;
+use fairlock_protocol::{ErrorCode, Key};
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Why a lock was lost.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum LostReason {
+    /// The lease was not renewed, and at most an eighth of it remains.
+    Expired,
+    /// The server no longer has the grant, for example after a forced release or a failover.
+    Taken,
+    /// No server confirmed a renewal before the last eighth of the lease, or of
+    /// `release_after_disconnect` after a connection broke.
+    Unconfirmed,
+    /// The client was closed.
+    Closed,
+}
+
+impl LostReason {
+    /// Returns the lower-case name, which is the same in every language.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Taken => "taken",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Closed => "closed",
+        }
+    }
+}
+
+impl fmt::Display for LostReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// How a lock ended. Returned by `Lock::wait_lost`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum LockEnd {
+    /// The application released, dropped or detached the lock.
+    Released,
+    /// The lock was lost.
+    Lost(LostReason),
+}
+
+impl LockEnd {
+    /// Returns `"released"` or the name of the reason, which are the same in every language.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Released => "released",
+            Self::Lost(reason) => reason.as_str(),
+        }
+    }
+}
+
+impl fmt::Display for LockEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// The category of an [`Error`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The lock was not acquired within the wait. The request is removed from the queue. See
+    /// [`Error::holder`] and [`Error::position`].
+    WaitTimeout,
+    /// No active node was reachable. The message lists each address and its failure.
+    ConnectionFailed,
+    /// An argument or option is invalid. The operation had no effect.
+    InvalidArgument,
+    /// The server rejected the request. The operation had no effect.
+    Refused {
+        /// The server's error code.
+        code: ErrorCode,
+    },
+    /// The lock was lost.
+    LockLost {
+        /// Why it was lost.
+        reason: LostReason,
+    },
+    /// No server confirmed a release. The key may stay locked until the lease expires.
+    ReleaseUnconfirmed,
+    /// A [`Fence`](crate::Fence) has already seen a higher token for the key.
+    StaleToken,
+    /// The client is closed.
+    Closed,
+    /// The lock or call belongs to the parent of this forked process.
+    Forked,
+    /// The caller cancelled the operation.
+    Cancelled,
+}
+
+impl ErrorKind {
+    /// Returns whether the same call may succeed later.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::WaitTimeout | Self::ConnectionFailed | Self::ReleaseUnconfirmed => true,
+            Self::Refused { code } => *code == ErrorCode::Busy,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn from_wire_code(code: &str) -> Self {
+        match ErrorCode::parse(code).unwrap_or(ErrorCode::Unknown) {
+            ErrorCode::Unavailable => Self::ConnectionFailed,
+            ErrorCode::Key | ErrorCode::Lease | ErrorCode::Wait => Self::InvalidArgument,
+            code => Self::Refused { code },
+        }
+    }
+}
+
+/// An error with a [`kind`](Self::kind), a message and, for I/O and TLS failures, a `source`.
+///
+/// The message is one line, in which unprintable characters are escaped.
+#[derive(Clone)]
+pub struct Error(Box<ErrorDetails>);
+
+#[derive(Clone)]
+struct ErrorDetails {
+    kind: ErrorKind,
+    message: String,
+    key: Option<Vec<u8>>,
+    wire_code: Option<String>,
+    holder: Option<HeldLock>,
+    position: Option<u64>,
+    server_failure: Option<String>,
+    invalid_duration: Option<InvalidDuration>,
+    source: Option<Arc<dyn std::error::Error + Send + Sync>>,
+}
+
+impl Error {
+    /// Returns the category of the error.
+    #[must_use]
+    pub fn kind(&self) -> &ErrorKind {
+        &self.0.kind
+    }
+
+    /// Returns whether the same call may succeed later.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        self.0.kind.is_retryable()
+    }
+
+    /// Returns the key of the failed operation, without the client's namespace.
+    ///
+    /// This is `None` if the operation has no key or its arguments were invalid.
+    /// Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn key(&self) -> Option<Cow<'_, str>> {
+        self.key_bytes().map(String::from_utf8_lossy)
+    }
+
+    /// Returns the exact bytes of [`key`](Self::key).
+    #[must_use]
+    pub fn key_bytes(&self) -> Option<&[u8]> {
+        self.0.key.as_deref()
+    }
+
+    /// For [`ErrorKind::Refused`], returns the code as the server sent it, even if it is unknown.
+    #[must_use]
+    pub fn code(&self) -> Option<&str> {
+        match self.0.kind {
+            ErrorKind::Refused { code } => self.0.wire_code.as_deref().or(Some(code.as_str())),
+            _ => None,
+        }
+    }
+
+    /// For [`ErrorKind::WaitTimeout`], returns the oldest holder of the key when the wait ended.
+    ///
+    /// This is `None` if the client may not inspect the key, the key had no holder, or the server
+    /// did not reply in time. See "Locks" in `docs/semantics.md`.
+    ///
+    /// ```
+    /// # fn example(error: fairlock_session::Error) {
+    /// if let Some(holder) = error.holder() {
+    ///     eprintln!("{} has held it for {:?}", holder.address, holder.age);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn holder(&self) -> Option<&HeldLock> {
+        self.0.holder.as_ref()
+    }
+
+    /// For [`ErrorKind::WaitTimeout`], returns the request's last position in the queue, from 1.
+    ///
+    /// This is `None` if the client may not inspect the key, the server did not reply in time, or
+    /// the request was not among the first or last 100 waiters.
+    #[must_use]
+    pub fn position(&self) -> Option<u64> {
+        self.0.position
+    }
+
+    /// If the client could use no server, returns the first one's failure, without its address.
+    #[doc(hidden)]
+    pub fn server_failure(&self) -> Option<&str> {
+        self.0.server_failure.as_deref()
+    }
+
+    #[doc(hidden)]
+    pub fn as_invalid_duration(&self) -> Option<&InvalidDuration> {
+        self.0.invalid_duration.as_ref()
+    }
+
+    #[doc(hidden)]
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self(Box::new(ErrorDetails {
+            kind,
+            // A message may quote a server, and applications print it.
+            message: escape_line(&message.into()),
+            key: None,
+            wire_code: None,
+            holder: None,
+            position: None,
+            server_failure: None,
+            invalid_duration: None,
+            source: None,
+        }))
+    }
+
+    #[doc(hidden)]
+    pub fn lost(reason: LostReason) -> Self {
+        let cause = match reason {
+            LostReason::Expired => "the lease expired",
+            LostReason::Taken => "the token no longer holds the key",
+            LostReason::Unconfirmed => "no renewal was confirmed in time",
+            LostReason::Closed => "the client was closed",
+        };
+        Self::new(
+            ErrorKind::LockLost { reason },
+            format!("lock lost: {cause}"),
+        )
+    }
+
+    #[doc(hidden)]
+    pub fn with_key(mut self, key: impl Into<Vec<u8>>) -> Self {
+        self.0.key = Some(key.into());
+        self
+    }
+
+    pub(crate) fn with_wait(mut self, holder: Option<HeldLock>, position: Option<u64>) -> Self {
+        (self.0.holder, self.0.position) = (holder, position);
+        self
+    }
+
+    pub(crate) fn with_server_failure(mut self, failure: Option<String>) -> Self {
+        self.0.server_failure = failure.as_deref().map(escape_line);
+        self
+    }
+
+    /// Sets the key, unless the error already names one.
+    #[doc(hidden)]
+    pub fn or_key(mut self, key: Option<&Key>) -> Self {
+        self.0.key = self.0.key.or_else(|| key.map(Key::decode));
+        self
+    }
+
+    pub(crate) fn keys_mut(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
+        let ErrorDetails { key, holder, .. } = &mut *self.0;
+        (key.iter_mut()).chain(holder.as_mut().map(|holder| &mut holder.key_bytes))
+    }
+
+    #[doc(hidden)]
+    pub fn with_source(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+        self.0.source = Some(Arc::new(source));
+        self
+    }
+
+    /// Converts an `E` reply.
+    pub(crate) fn from_wire(code: &str, message: impl Into<String>) -> Self {
+        let mut error = Self::new(ErrorKind::from_wire_code(code), message);
+        error.0.wire_code = Some(escape_line(code));
+        error
+    }
+
+    #[doc(hidden)]
+    pub fn invalid_argument(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidArgument, message)
+    }
+
+    pub(crate) fn invalid_key(key: &[u8], max: usize) -> Self {
+        let len = key.len();
+        Self::invalid_argument(format!("key must be 1 to {max} bytes long, got {len}"))
+    }
+
+    pub(crate) fn invalid_duration(
+        option: &'static str,
+        value: Duration,
+        expected: impl Into<String>,
+    ) -> Self {
+        let details = InvalidDuration {
+            option,
+            value,
+            expected: expected.into(),
+        };
+        let mut error = Self::invalid_argument(details.message(option, format_args!("{value:?}")));
+        error.0.invalid_duration = Some(details);
+        error
+    }
+
+    #[doc(hidden)]
+    pub fn closed() -> Self {
+        Self::new(ErrorKind::Closed, "client is closed")
+    }
+
+    #[doc(hidden)]
+    pub fn forked() -> Self {
+        let message = "a forked child cannot use its parent's locks or pending calls";
+        Self::new(ErrorKind::Forked, message)
+    }
+
+    #[doc(hidden)]
+    pub fn cancelled() -> Self {
+        Self::new(ErrorKind::Cancelled, "operation cancelled")
+    }
+}
+
+/// Errors are equal if their kinds and messages are.
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.kind == other.0.kind && self.0.message == other.0.message
+    }
+}
+
+impl Eq for Error {}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.message)
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.0.kind, self.0.message)
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.0.source.as_deref()?)
+    }
+}
+
+/// A duration that is out of range. Bindings use it to report the error in their own units.
+#[derive(Clone, Debug)]
+pub struct InvalidDuration {
+    /// The Rust name of the option.
+    pub option: &'static str,
+    /// The rejected value.
+    pub value: Duration,
+    expected: String,
+}
+
+impl InvalidDuration {
+    /// Formats the message with a binding's option name and value.
+    pub fn message(&self, option: impl fmt::Display, value: impl fmt::Display) -> String {
+        format!("{option} must be {}, got {value}", self.expected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preserves_unknown_wire_code() {
+        let error = Error::from_wire("quota", "over quota");
+        let code = ErrorCode::Unknown;
+        assert_eq!(error.kind(), &ErrorKind::Refused { code });
+        assert_eq!(error.code(), Some("quota"));
+    }
+
+    #[test]
+    fn reformats_invalid_duration() {
+        let error = Error::invalid_duration("max_hold", Duration::ZERO, "positive");
+        assert_eq!(error.to_string(), "max_hold must be positive, got 0ns");
+        let message = error.as_invalid_duration().unwrap().message("maxHoldMs", 0);
+        assert_eq!(message, "maxHoldMs must be positive, got 0");
+    }
+}

@@ -1,0 +1,358 @@
+//! The state that all operations share: where the request is and which replies are outstanding.
+
+use crate::connection::{AttemptError, Transmission};
+use crate::error::Error;
+use crate::io::{CallId, KeyHash, OperationId, PoolSlot};
+use crate::pool::{Pool, Reachability, Transition};
+use crate::router::{Route, Router};
+use crate::time::{MILLISECOND, Micros};
+use fairlock_protocol::{Key, Opcode, Request, Tag, Wait};
+
+/// The number of consecutive redirects that a request follows.
+const MAX_REDIRECTS: u32 = 8;
+/// The number of consecutive redirects that are followed without a delay.
+const IMMEDIATE_REDIRECTS: u32 = 2;
+const BACKOFF_STEP: Micros = 20 * MILLISECOND;
+const MAX_BACKOFF: Micros = 200 * MILLISECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RouteState {
+    /// Waiting for any connection.
+    AwaitingAny,
+    /// Waiting for this connection to the active node.
+    AwaitingActive(PoolSlot),
+    /// Waiting for a reply or for the next retransmission.
+    Sent,
+    /// Waiting to be resent.
+    Backoff {
+        until: Micros,
+    },
+    Finished,
+}
+
+/// An event that may cause a request to be sent. Handled by the operation's delivery policy.
+pub(crate) enum Trigger {
+    /// The request is new, can follow a redirect, or has a connection now.
+    Ready,
+    /// The operation's deadline has passed.
+    Timeout,
+    /// A connection attempt failed in state [`RouteState::AwaitingAny`].
+    ConnectFailed,
+    /// The connection broke before the reply to the transmission that was sent at `sent_at`.
+    Disconnected { sent_at: Micros },
+    /// The server replied that no node is active, or redirected the request once too often.
+    Declined,
+    /// Another node became active, or a better route opened, before the reply.
+    Superseded,
+    /// The target of a redirect cannot be reached.
+    ActiveUnreachable,
+}
+
+/// A delivery policy's response to a [`Trigger`].
+#[must_use]
+pub(crate) enum Delivery {
+    Send(PoolSlot),
+    Wait,
+    Fail(Error),
+}
+
+pub(crate) struct Exchange {
+    pub(crate) id: OperationId,
+    /// The call to complete. `None` for background operations and after completion.
+    pub(crate) call: Option<CallId>,
+    pub(crate) state: RouteState,
+    /// The number of consecutive redirects.
+    pub(crate) redirects: u32,
+    /// Set when an attempt ends that the active node is known to have queued.
+    pub(crate) accepted: bool,
+    /// The start of an acquire or attach whose result is to be logged.
+    pub(crate) logged_since: Option<Micros>,
+    key: Option<Key>,
+    key_hash: Option<KeyHash>,
+    opcode: Opcode,
+    urgent: bool,
+    /// The slot of the latest transmission. A retry prefers another one.
+    last_slot: Option<PoolSlot>,
+    /// A tag that stays registered between transmissions.
+    reserved_tag: Option<Tag>,
+    /// The latest transmission, until it is answered or abandoned.
+    current: Option<Transmission>,
+    /// Earlier transmissions that may still be answered, oldest first.
+    superseded: Vec<Transmission>,
+    /// Whether a connection broke with an unanswered transmission.
+    lost_transmission: bool,
+}
+
+impl Exchange {
+    pub(crate) fn new(
+        id: OperationId,
+        call: Option<CallId>,
+        opcode: Opcode,
+        key: Option<Key>,
+    ) -> Exchange {
+        Exchange {
+            id,
+            call,
+            state: RouteState::AwaitingAny,
+            redirects: 0,
+            accepted: false,
+            logged_since: None,
+            key_hash: key.as_ref().map(KeyHash::of),
+            key,
+            opcode,
+            urgent: true,
+            last_slot: None,
+            reserved_tag: None,
+            current: None,
+            superseded: Vec::new(),
+            lost_transmission: false,
+        }
+    }
+
+    pub(crate) fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
+    }
+
+    pub(crate) fn opcode(&self) -> Opcode {
+        self.opcode
+    }
+
+    pub(crate) fn current(&self) -> Option<Transmission> {
+        self.current
+    }
+
+    pub(crate) fn unanswered(&self) -> impl Iterator<Item = &Transmission> {
+        self.current.iter().chain(&self.superseded)
+    }
+
+    /// Returns whether a server may have received a transmission that has not been answered.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.lost_transmission || self.unanswered().next().is_some()
+    }
+
+    /// Returns the current transmission if no other is in doubt.
+    pub(crate) fn sole_transmission(&self) -> Option<Transmission> {
+        self.current
+            .filter(|_| self.superseded.is_empty() && !self.lost_transmission)
+    }
+
+    /// Chooses the connection for the next transmission.
+    pub(crate) fn route(&self, router: &mut Router) -> Route {
+        router.route(self.key_hash, self.id, self.last_slot)
+    }
+
+    pub(crate) fn backoff_deadline(&self) -> Option<Micros> {
+        match self.state {
+            RouteState::Backoff { until } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// Delays the request by a time that grows linearly with `step`.
+    pub(crate) fn back_off(&mut self, step: u32, now: Micros) {
+        let until = now + (BACKOFF_STEP * u64::from(step)).min(MAX_BACKOFF);
+        self.state = RouteState::Backoff { until };
+    }
+
+    /// Keeps the number of `tag` registered, for operations whose transmissions all share it.
+    pub(crate) fn reserve_tag(&mut self, tag: Tag, router: &mut Router) {
+        self.reserved_tag = Some(tag);
+        router.register_tag(tag, self.id);
+    }
+
+    /// Writes `request` to a connection and makes it the current transmission.
+    pub(crate) fn send(
+        &mut self,
+        request: &Request<'_>,
+        tag: Tag,
+        slot: PoolSlot,
+        router: &mut Router,
+        now: Micros,
+    ) {
+        // Nothing would remove the tag and the pin of a finished operation.
+        debug_assert_ne!(self.state, RouteState::Finished);
+        self.urgent = match request {
+            Request::Acquire { wait, .. } => *wait == Wait::No,
+            Request::Observe { known, .. } => known.is_none(),
+            _ => true,
+        };
+        let connection = &mut router.pool[slot];
+        connection.stream.liveness.add_request(self.urgent, now);
+        let transmission = connection.send(request, tag, now);
+        let unanswered = self.take_current(router, |_| true);
+        self.superseded.extend(unanswered);
+        self.current = Some(transmission);
+        self.last_slot = Some(slot);
+        self.state = RouteState::Sent;
+        router.register_tag(tag, self.id);
+        // A request that followed a retransmission could overtake those on the first connection.
+        if let Some(key) = self.key_hash
+            && (unanswered.is_none() || router.pin_before(key, self.id).is_none())
+        {
+            router.pin(key, self.id, slot);
+        }
+    }
+
+    /// Removes the current transmission and its pin if it matches `filter`.
+    fn take_current(
+        &mut self,
+        router: &mut Router,
+        filter: impl FnOnce(&mut Transmission) -> bool,
+    ) -> Option<Transmission> {
+        let sent = self.current.take_if(filter)?;
+        if let Some(key) = self.key_hash {
+            router.unpin(key, self.id);
+        }
+        Some(sent)
+    }
+
+    /// Returns whether `tag` and `slot` match the current transmission.
+    pub(crate) fn is_current(&self, tag: Tag, slot: PoolSlot) -> bool {
+        self.current
+            .is_some_and(|sent| sent.tag == tag && sent.connection.slot == slot)
+    }
+
+    /// Removes the transmission that a reply answers. Identical ones are answered oldest first.
+    pub(crate) fn take_answered(
+        &mut self,
+        tag: Tag,
+        slot: PoolSlot,
+        router: &mut Router,
+    ) -> Option<Transmission> {
+        let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
+        let sent = match self.superseded.iter().position(matches) {
+            Some(index) => self.superseded.remove(index),
+            None => self.take_current(router, |sent| matches(sent))?,
+        };
+        self.unregister(&sent, router);
+        Some(sent)
+    }
+
+    /// Forgets all transmissions and removes the operation from the router.
+    pub(crate) fn reset(&mut self, router: &mut Router) {
+        for sent in self.unanswered() {
+            self.unregister(sent, router);
+        }
+        self.take_current(router, |_| true);
+        self.last_slot = None;
+        self.superseded.clear();
+        self.lost_transmission = false;
+        if let Some(tag) = self.reserved_tag.take() {
+            router.unregister_tag(tag);
+        }
+    }
+
+    /// Starts over with a request for another key.
+    pub(crate) fn restart_with(&mut self, key: Key, router: &mut Router) {
+        self.reset(router);
+        *self = Exchange {
+            logged_since: self.logged_since,
+            ..Exchange::new(self.id, self.call, self.opcode, Some(key))
+        };
+    }
+
+    fn unregister(&self, sent: &Transmission, router: &mut Router) {
+        if let Some(connection) = router.pool.get_mut(sent.connection) {
+            connection.stream.liveness.remove_request(self.urgent);
+        }
+        if self.reserved_tag.is_none() {
+            router.unregister_tag(sent.tag);
+        }
+    }
+
+    /// Applies a connection's change of state.
+    pub(crate) fn handle_transition(
+        &mut self,
+        transition: Transition,
+        router: &mut Router,
+    ) -> Option<Trigger> {
+        match transition {
+            Transition::Established(slot) => match self.state {
+                RouteState::AwaitingAny => Some(Trigger::Ready),
+                RouteState::AwaitingActive(target)
+                    if target == slot || router.pool.is_active(slot) =>
+                {
+                    Some(Trigger::Ready)
+                }
+                _ => None,
+            },
+            Transition::ConnectFailed(slot) => match self.state {
+                RouteState::AwaitingAny => Some(Trigger::ConnectFailed),
+                RouteState::AwaitingActive(target) if target == slot => {
+                    // Redirects to an unreachable node do not count towards the limit.
+                    self.redirects = self.redirects.saturating_sub(1);
+                    Some(Trigger::ActiveUnreachable)
+                }
+                _ => None,
+            },
+            Transition::Lost {
+                connection,
+                served_sequence,
+                ..
+            } => {
+                let is_lost = |sent: &mut Transmission| sent.connection == connection;
+                let superseded: Vec<_> = self.superseded.extract_if(.., is_lost).collect();
+                let current = self.take_current(router, is_lost);
+                for sent in superseded.iter().chain(&current) {
+                    self.lost_transmission = true;
+                    self.unregister(sent, router);
+                }
+                let Transmission {
+                    sequence, sent_at, ..
+                } = current?;
+                self.accepted |= served_sequence > sequence;
+                Some(Trigger::Disconnected { sent_at })
+            }
+        }
+    }
+
+    /// Follows a redirect of the current transmission, received on `slot`.
+    pub(crate) fn handle_redirect(
+        &mut self,
+        slot: PoolSlot,
+        address: &str,
+        pool: &mut Pool,
+        now: Micros,
+    ) -> Option<Trigger> {
+        let reachability = pool.handle_redirect(slot, address, now);
+        if reachability != Reachability::Unreachable {
+            self.redirects += 1;
+        }
+        let count = self.redirects;
+        if count > MAX_REDIRECTS {
+            let message = format!("too many redirects ({count}), the last to {address}");
+            pool[slot].record_error(AttemptError::Other(message), now);
+            return Some(Trigger::Declined);
+        }
+        match reachability {
+            Reachability::Connected if count <= IMMEDIATE_REDIRECTS => Some(Trigger::Ready),
+            Reachability::Connected | Reachability::Forbidden => {
+                self.back_off(count.saturating_sub(IMMEDIATE_REDIRECTS).max(1), now);
+                None
+            }
+            Reachability::Connecting(target) => {
+                self.state = RouteState::AwaitingActive(target);
+                None
+            }
+            Reachability::Unreachable => Some(Trigger::ActiveUnreachable),
+        }
+    }
+
+    /// Resends the request after a failover, unless it is answered or at the new active node.
+    pub(crate) fn handle_failover(&mut self, router: &mut Router) -> Option<Trigger> {
+        self.redirects = 0;
+        if self.state == RouteState::Sent
+            && self
+                .current
+                .is_none_or(|sent| router.pool.is_active(sent.connection.slot))
+        {
+            return None;
+        }
+        let Some(sent) = self.take_current(router, |_| true) else {
+            return Some(Trigger::Ready);
+        };
+        self.accepted |= router.pool.has_accepted(sent);
+        self.superseded.push(sent);
+        Some(Trigger::Superseded)
+    }
+}

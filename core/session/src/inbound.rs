@@ -1,0 +1,284 @@
+//! Decodes replies and delivers each to the pool or to the operation that it answers.
+
+use crate::connection::{AttemptError, ConnectionState, Transmission};
+use crate::exchange::{Exchange, Trigger};
+use crate::identity::HelloIdentity;
+use crate::io::{PoolConnectionId, PoolSlot};
+use crate::messages;
+use crate::operation::{OpContext, OpInput};
+use crate::ops::release::ReleaseOp;
+use crate::ops::renew::RenewOp;
+use crate::option_name::option;
+use crate::pool::Pool;
+use crate::recovery;
+use crate::time::Micros;
+use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
+
+/// Handles received bytes. After an error the caller must close the connection.
+pub(crate) fn receive(
+    id: PoolConnectionId,
+    bytes: &[u8],
+    identity: &mut HelloIdentity,
+    cx: &mut OpContext,
+) -> Result<(), AttemptError> {
+    let Some(connection) = cx.router.pool.get_mut(id) else {
+        return Ok(());
+    };
+    connection.stream.liveness.on_receive(cx.now);
+    connection.stream.receive_buffer.extend_from_slice(bytes);
+
+    let too_long =
+        |_| AttemptError::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
+    while let Some(connection) = cx.router.pool.get_mut(id)
+        && let Some(line) = take_line(&mut connection.stream.receive_buffer).map_err(too_long)?
+    {
+        let reply = Reply::parse(&line).ok_or_else(|| unexpected(&line))?;
+        let inbound = InboundReply {
+            slot: id.slot,
+            line: &line,
+            reply,
+        };
+        if let Reply::Hello(hello) = &inbound.reply {
+            cx.router.pool.handle_hello(id.slot, hello, cx.now);
+            recovery::select_cluster(cx);
+        } else if let Reply::GrantEnded { key, token } = inbound.reply {
+            // Only the active node's reply is final. This node may have been replaced.
+            if let Some(lock) = cx.locks.find(key, token) {
+                RenewOp::verify(lock, true, cx);
+            }
+        } else if inbound.reply == Reply::UnknownNotification {
+            continue;
+        } else if connection.is_up() {
+            inbound.handle(identity, cx)?;
+        } else {
+            inbound.handle_during_handshake(cx)?;
+        }
+    }
+    Ok(())
+}
+
+/// A reply and the connection that it arrived on.
+struct InboundReply<'a> {
+    slot: PoolSlot,
+    line: &'a [u8],
+    reply: Reply<'a>,
+}
+
+impl InboundReply<'_> {
+    fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
+        match &self.reply {
+            // The sender may turn out to be in another cluster. If not, it will redirect.
+            Reply::ActiveChanged { .. }
+                if cx.router.pool[self.slot].state == ConnectionState::Answered => {}
+            Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
+            // The hello is well formed, so the server expected a TLS handshake instead.
+            Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
+                return Err(rejected(
+                    code,
+                    &format!("{text}; {}", tls_hint(cx.router.pool.supports_tls)),
+                ));
+            }
+            Reply::Error { code, text, .. } => return Err(rejected(code, text)),
+            _ => return Err(unexpected(self.line)),
+        }
+        Ok(())
+    }
+
+    fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
+        let (opcode, key, tag) = match self.reply {
+            Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
+                (Opcode::Acquire, key, tag)
+            }
+            Reply::Released { key, tag, .. } => (Opcode::Release, key, tag),
+            Reply::Renewed { key, tag, .. } => (Opcode::Renew, key, tag),
+            Reply::Attached { key, tag, .. } => (Opcode::Attach, key, tag),
+            Reply::Cancelled { key, tag, .. } => (Opcode::Cancel, key, Some(tag)),
+            Reply::Free { key, tag, .. } => (Opcode::Inspect, key, tag),
+            Reply::Held { ref holder, tag } => (Opcode::Inspect, holder.key, tag),
+            Reply::Waiters { key, tag, .. } => (Opcode::Waiters, key, tag),
+            Reply::Holders { key, tag, .. } => (Opcode::Holders, key, tag),
+            Reply::Observed { key, tag, .. } => (Opcode::Observe, key, Some(tag)),
+            _ => return self.handle_other(cx),
+        };
+        self.check_key(key, tag, cx)?;
+        if matches!(self.reply, Reply::Granted { .. } | Reply::Attached { .. }) {
+            cx.router.pool.selector.record_grant();
+        }
+        let delivered = self.deliver(opcode, tag, cx);
+        match self.reply {
+            Reply::Granted { token, .. } => {
+                identity.observe_token(token);
+                // Release an orphaned grant, unless it is a duplicate of one that is in use.
+                if !delivered && !cx.locks.contains_token(token) {
+                    ReleaseOp::by_token(key.to_key(), token, false, None, cx);
+                }
+            }
+            Reply::Attached {
+                token: Some(token), ..
+            } => identity.observe_token(token),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Handles everything except the results of requests for a single key.
+    fn handle_other(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
+        match self.reply {
+            Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
+            Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
+            Reply::DeadlockRow { tag, .. } => self.deliver_row(Opcode::Inspect, tag, cx),
+            Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
+            Reply::HolderRow { tag, .. } => self.deliver_row(Opcode::Holders, tag, cx),
+            Reply::LockRow { tag, .. } => self.deliver_row(Opcode::List, tag, cx),
+            Reply::MemberRow { tag, .. } => self.deliver_row(Opcode::Members, tag, cx),
+            Reply::Members { tag, .. } => {
+                self.deliver(Opcode::Members, tag, cx);
+            }
+            Reply::Listed { tag, .. } => {
+                self.deliver(Opcode::List, tag, cx);
+            }
+            Reply::Status(_)
+            | Reply::Error {
+                opcode: Some(Opcode::Status),
+                ..
+            } => {
+                let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
+                self.deliver(Opcode::Status, tag, cx);
+            }
+            // All other requests are tagged, so this error concerns the connection. A new one may
+            // succeed, even after a revocation: its hello may have a newer secret.
+            Reply::Error {
+                tag: None,
+                code,
+                text,
+                ..
+            } => return Err(AttemptError::Other(rejected(code, text).to_string())),
+            Reply::Redirect { opcode, tag, .. }
+            | Reply::Error {
+                opcode: Some(opcode),
+                tag,
+                ..
+            } => {
+                self.deliver(opcode, tag, cx);
+            }
+            Reply::Error { opcode: None, .. } => {}
+            _ => return Err(unexpected(self.line)),
+        }
+        Ok(())
+    }
+
+    /// Rejects a reply that has no tag, or the tag of a request for another key.
+    fn check_key(
+        &self,
+        key: KeyRef<'_>,
+        tag: Option<Tag>,
+        cx: &OpContext,
+    ) -> Result<(), AttemptError> {
+        let tag = tag.ok_or_else(|| unexpected(self.line))?;
+        match find_exchange(tag, cx) {
+            Some(exchange) if exchange.key().map(Key::as_ref) != Some(key) => {
+                Err(unexpected(self.line))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn deliver_row(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) {
+        if let Some(tag) = tag
+            && let Some(exchange) = find_exchange(tag, cx)
+            && exchange.opcode() == opcode
+            && exchange.is_current(tag, self.slot)
+        {
+            cx.dispatch(exchange.id, OpInput::Row(&self.reply));
+        }
+    }
+
+    /// Delivers a final reply. Returns false if no operation was expecting it.
+    fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) -> bool {
+        let now = cx.now;
+        let mut delivered = false;
+        if let Some(tag) = tag
+            && let Some(exchange) = find_exchange(tag, cx)
+            && exchange.opcode() == opcode
+        {
+            cx.dispatch_with(exchange.id, |exchange, router| {
+                let current = exchange.is_current(tag, self.slot);
+                let request = exchange.take_answered(tag, self.slot, router)?;
+                delivered = true;
+                self.interpret(request, current, exchange, &mut router.pool, now)
+            });
+        }
+        delivered
+    }
+
+    /// Records the reply to `request` and converts it to an input for the operation.
+    fn interpret(
+        &self,
+        request: Transmission,
+        current: bool,
+        exchange: &mut Exchange,
+        pool: &mut Pool,
+        now: Micros,
+    ) -> Option<OpInput<'_>> {
+        let (slot, reply) = (self.slot, &self.reply);
+        let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });
+        if current && pool.has_accepted(request) {
+            exchange.accepted = true;
+            // A request that was queued in between has not been redirected consecutively.
+            exchange.redirects = 0;
+        }
+        if served && exchange.opcode() != Opcode::Status {
+            pool.set_suspect(slot, false);
+        }
+        pool.record_reply(request, served);
+        match *reply {
+            Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
+            Reply::Redirect { address, .. } => exchange
+                .handle_redirect(slot, address, pool, now)
+                .map(OpInput::Trigger),
+            // A status request does not need an active node, so its errors are all final.
+            Reply::Error { code, text, .. }
+                if code == ErrorCode::Unavailable.as_str()
+                    && exchange.opcode() != Opcode::Status =>
+            {
+                pool.suspect(slot, now);
+                pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
+                Some(OpInput::Trigger(Trigger::Declined))
+            }
+            Reply::Error { code, text, .. } => Some(OpInput::Refused(messages::refused(
+                exchange.key(),
+                code,
+                text,
+            ))),
+            _ => Some(OpInput::Reply {
+                reply,
+                request,
+                current,
+            }),
+        }
+    }
+}
+
+fn find_exchange(tag: Tag, cx: &OpContext) -> Option<&Exchange> {
+    cx.scheduler.exchange(cx.router.tag_owner(tag)?)
+}
+
+fn unexpected(line: &[u8]) -> AttemptError {
+    AttemptError::Protocol(format!("unexpected reply {}", messages::quote(line)))
+}
+
+fn rejected(code: &str, text: &str) -> AttemptError {
+    AttemptError::Rejected {
+        code: code.to_owned(),
+        text: text.to_owned(),
+    }
+}
+
+/// Advises what to do about a port that requires TLS, which depends on the client.
+fn tls_hint(supports_tls: bool) -> String {
+    if supports_tls {
+        format!("set the client's {} or tls option", option("ca_file"))
+    } else {
+        "fairlock was built without the `tls` feature".to_owned()
+    }
+}

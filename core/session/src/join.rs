@@ -1,0 +1,56 @@
+//! Combines the results of a call that needs several operations, such as releasing a lock set.
+
+use crate::error::Error;
+use crate::io::{CallId, CallOutcome};
+use std::collections::BTreeMap;
+
+type CallResult = Result<CallOutcome, Error>;
+
+#[derive(Default)]
+pub(crate) struct Joins {
+    /// The application's call for each unfinished part.
+    parents: BTreeMap<CallId, CallId>,
+    joins: BTreeMap<CallId, Join>,
+}
+
+struct Join {
+    parts: Vec<CallId>,
+    results: Vec<CallResult>,
+}
+
+impl Joins {
+    pub(crate) fn insert(&mut self, call: CallId, parts: Vec<CallId>) {
+        self.parents.extend(parts.iter().map(|part| (*part, call)));
+        let results = Vec::new();
+        self.joins.insert(call, Join { parts, results });
+    }
+
+    /// Returns the parts of `call`, or the call itself if it has none.
+    pub(crate) fn parts(&self, call: CallId) -> Vec<CallId> {
+        self.joins
+            .get(&call)
+            .map_or_else(|| vec![call], |join| join.parts.clone())
+    }
+
+    /// Records a result, and returns the application's call that it completes, if any.
+    ///
+    /// The result of a joined call is the first error, or else `Stale` if any part returned that.
+    pub(crate) fn complete(
+        &mut self,
+        call: CallId,
+        result: CallResult,
+    ) -> Option<(CallId, CallResult)> {
+        let Some(parent) = self.parents.remove(&call) else {
+            return Some((call, result));
+        };
+        let join = self.joins.get_mut(&parent)?;
+        join.results.push(result);
+        if join.results.len() < join.parts.len() {
+            return None;
+        }
+        let results = self.joins.remove(&parent)?.results.into_iter();
+        let worst =
+            results.min_by_key(|result| (result.is_ok(), *result != Ok(CallOutcome::Stale)))?;
+        Some((parent, worst))
+    }
+}

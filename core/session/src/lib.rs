@@ -1,0 +1,83 @@
+//! The fairlock client as a state machine, without clocks, sockets, files, threads or randomness.
+//! Applications use the `fairlock` crate, which drives it with tokio.
+//!
+//! A [`Session`] routes requests, retries them, follows failovers and tracks leases, as specified
+//! under "Clients" in `docs/semantics.md`. The same inputs always produce the same outputs.
+//!
+//! After any input, the driver drains [`Session::poll_event`], writes each connection's
+//! [`Session::send_buffer`], and sets its timer to [`Session::poll_timeout`]. "The driver's
+//! contract" in `docs/architecture.md` lists its other duties.
+//!
+//! Each group of modules below imports only from itself and the groups above it.
+
+#![forbid(unsafe_code)]
+
+// Plain data.
+mod connection_error;
+mod error;
+mod fence;
+mod log;
+pub mod maps;
+pub mod option_name;
+pub mod text;
+mod time;
+mod types;
+
+// The session's configuration, commands and events.
+pub mod config;
+mod io;
+mod namespace;
+mod options;
+pub mod validate;
+
+// Connections: the choice of a cluster, pings, reconnects and the active node.
+
+mod connection;
+mod identity;
+mod liveness;
+mod pool;
+mod selector;
+
+// Delivery of one request: routing, redirects, and the two retry policies.
+mod exchange;
+mod messages;
+mod retransmit;
+mod retry;
+mod router;
+
+// Held locks, calls on sets, and recently released locks.
+mod join;
+mod lease;
+mod locks;
+mod replay;
+
+// The state machine of each operation, and what stores and runs them.
+mod operation;
+mod ops;
+mod scheduler;
+
+// Delivery of replies and connection changes to the operations.
+mod inbound;
+mod recovery;
+mod session;
+
+#[cfg(test)]
+mod tests;
+
+pub use config::address::Address;
+pub use connection_error::ConnectionError;
+pub use error::{Error, ErrorKind, InvalidDuration, LockEnd, LostReason};
+pub use fence::Fence;
+pub use io::{
+    AcquireRequest, CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus,
+    PoolConnectionId, SessionConfig,
+};
+pub use log::{LogLevel, LogRecord};
+pub use namespace::Namespace;
+pub use options::{AcquireOptions, DEFAULT_LEASE, Target, WaitLimit};
+pub use session::Session;
+pub use time::Micros;
+pub use types::{
+    DeadlockWait, FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status,
+    Waiter, Waiters,
+};

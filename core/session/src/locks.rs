@@ -1,0 +1,373 @@
+//! The locks that the session has acquired, with their renewal and expiry timers.
+
+use crate::error::{Error, LockEnd, LostReason};
+use crate::io::{
+    AcquireRequest, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
+};
+use crate::lease::Lease;
+use crate::maps;
+use crate::time::{Micros, Timers, micros};
+use fairlock_protocol::{Key, KeyRef, Millis, Tag, Token};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+const MAX_DETACHED: usize = 100_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LockState {
+    Held,
+    Releasing,
+    /// `was_held` is false if the release found that the lock had already been lost.
+    Released {
+        was_held: bool,
+    },
+    /// The release timed out. It is retried when the handle is dropped or the client closes.
+    ReleaseUnconfirmed,
+    /// The server refused the release. Only an explicit call retries it.
+    ReleaseRefused,
+    /// With `needs_release`, the server may still hold the lock for this client.
+    Lost {
+        reason: LostReason,
+        needs_release: bool,
+    },
+}
+
+/// A lock's relation to a lock set.
+#[derive(Clone)]
+pub(crate) enum SetMembership {
+    Single,
+    /// This operation is acquiring the rest of the set. The lock is renewed until it finishes.
+    Partial(OperationId),
+    /// All locks of the set, in key order.
+    Set(Arc<[LockId]>),
+}
+
+pub(crate) struct TrackedLock {
+    pub(crate) membership: SetMembership,
+    pub(crate) key: Key,
+    pub(crate) token: Token,
+    pub(crate) lease: Lease,
+    pub(crate) release_after_disconnect: Option<Millis>,
+    /// When a node may have started the timer of that option. Cleared by a later verification.
+    pub(crate) disconnected_at: Option<Micros>,
+    pub(crate) state: LockState,
+    pub(crate) acquired_at: Micros,
+    /// The member of its set whose loss caused this lock to be lost.
+    pub(crate) lost_with: Option<LockId>,
+    /// The tag that cancels all attempts of the acquire. An attached lock has none.
+    pub(crate) cancel_tag: Option<Tag>,
+    /// Renewals in flight.
+    pub(crate) renewals: BTreeSet<OperationId>,
+    /// The verification in flight.
+    pub(crate) verification: Option<OperationId>,
+    /// Whether the application still has a handle to the lock.
+    pub(crate) has_handle: bool,
+    /// Whether the application has asked to release the lock.
+    pub(crate) release_called: bool,
+    /// Whether the acquire was logged, and the end of the hold has not been.
+    pub(crate) logs_release: bool,
+    /// The calls that wait for the lock to end.
+    waits: Vec<CallId>,
+    /// When automatic renewal stops. `None` if it is disabled.
+    renew_until: Option<Micros>,
+    /// Whether a release that failed may nevertheless have reached a server.
+    maybe_released: bool,
+}
+
+impl TrackedLock {
+    pub(crate) fn new(
+        key: Key,
+        token: Token,
+        lease: Lease,
+        cancel_tag: Option<Tag>,
+        options: &AcquireRequest,
+        now: Micros,
+    ) -> TrackedLock {
+        let hold_until = options
+            .max_hold
+            .map_or(Micros::MAX, |limit| now + micros(limit));
+        TrackedLock {
+            key,
+            token,
+            lease,
+            release_after_disconnect: options.release_after_disconnect,
+            disconnected_at: None,
+            membership: SetMembership::Single,
+            state: LockState::Held,
+            acquired_at: now,
+            lost_with: None,
+            cancel_tag,
+            renewals: BTreeSet::new(),
+            verification: None,
+            has_handle: true,
+            release_called: false,
+            logs_release: false,
+            waits: Vec::new(),
+            renew_until: options.keep_alive.then_some(hold_until),
+            maybe_released: false,
+        }
+    }
+
+    /// Adds the lock to a complete set. Its `max_hold` starts now.
+    pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Micros) {
+        self.membership = SetMembership::Set(set);
+        if let Some(until) = &mut self.renew_until {
+            *until = until.saturating_add(now - self.acquired_at);
+        }
+    }
+
+    pub(crate) fn is_held(&self, now: Micros) -> bool {
+        self.state == LockState::Held && now < self.lost_at()
+    }
+
+    /// Returns the time that `release_after_disconnect` leaves after a disconnect at `start`.
+    fn after_disconnect(&self, start: Micros) -> Option<Lease> {
+        let length = self.release_after_disconnect?;
+        Some(Lease { start, length })
+    }
+
+    /// Returns when the lock is reported lost, unless it is renewed or verified.
+    fn lost_at(&self) -> Micros {
+        match self.disconnected_at {
+            Some(start) => self.valid_until(start),
+            None => self.lease.lost_at(),
+        }
+    }
+
+    /// Like [`Self::lost_at`], if the connection breaks at `now` or has already broken.
+    pub(crate) fn valid_until(&self, now: Micros) -> Micros {
+        let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
+        (self.lease.lost_at()).min(limit.map_or(Micros::MAX, Lease::lost_at))
+    }
+
+    pub(crate) fn status(&self, now: Micros) -> LockStatus {
+        let held = self.is_held(now);
+        let remaining = if held {
+            // The connection could break right now.
+            let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
+            (self.lease.expires_at()).min(limit.map_or(Micros::MAX, Lease::expires_at)) - now
+        } else {
+            0
+        };
+        LockStatus {
+            lease: self.lease.length.duration(),
+            remaining: Duration::from_micros(remaining),
+            held,
+            released: self.state == LockState::Released { was_held: true },
+            lost: match self.state {
+                LockState::Lost { reason, .. } => Some(reason),
+                _ => None,
+            },
+        }
+    }
+
+    /// Records the reply to a release and returns whether the lock was held until its release.
+    pub(crate) fn on_released(&mut self, confirmed: bool) -> bool {
+        let was_held = match self.state {
+            LockState::Released { was_held } => was_held,
+            _ => confirmed || self.maybe_released,
+        };
+        self.state = LockState::Released { was_held };
+        was_held
+    }
+
+    pub(crate) fn on_release_failed(&mut self, state: LockState, maybe_released: bool) {
+        self.state = state;
+        self.maybe_released |= maybe_released;
+    }
+
+    /// Returns how the lock ended, or `None` while it is held.
+    fn end(&self) -> Option<LockEnd> {
+        match self.state {
+            LockState::Held => None,
+            LockState::Lost { reason, .. } => Some(LockEnd::Lost(reason)),
+            _ => Some(LockEnd::Released),
+        }
+    }
+
+    fn deadline(&self) -> Option<Micros> {
+        if self.state != LockState::Held {
+            return None;
+        }
+        let renew_at = self.lease.renew_at();
+        let renews = matches!(self.membership, SetMembership::Partial(_))
+            || self.renew_until.is_some_and(|until| renew_at < until);
+        if renews && self.renewals.is_empty() {
+            Some(renew_at.min(self.lost_at()))
+        } else {
+            Some(self.lost_at())
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct TrackedLocks {
+    locks: FxHashMap<LockId, TrackedLock>,
+    tokens: BTreeSet<(Token, LockId)>,
+    keys: BTreeSet<(KeyHash, LockId)>,
+    /// Detached grants that a node may still send in reply to an earlier attempt.
+    detached: BTreeSet<Token>,
+    timers: Timers<LockId>,
+    /// The lock that each pending wait belongs to.
+    waits: BTreeMap<CallId, LockId>,
+    /// The results of waits that have ended.
+    events: VecDeque<ClientEvent>,
+    last_id: u64,
+}
+
+impl TrackedLocks {
+    pub(crate) fn len(&self) -> usize {
+        self.locks.len()
+    }
+
+    /// Returns all locks, oldest first.
+    pub(crate) fn ids(&self) -> Vec<LockId> {
+        let mut ids: Vec<_> = self.locks.keys().copied().collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    pub(crate) fn get(&self, id: LockId) -> Option<&TrackedLock> {
+        self.locks.get(&id)
+    }
+
+    /// Returns the locks of the set that `id` belongs to, or only `id`.
+    pub(crate) fn members(&self, id: LockId) -> impl ExactSizeIterator<Item = LockId> + use<> {
+        let set = match self.get(id).map(|lock| &lock.membership) {
+            Some(SetMembership::Set(set)) => Some(set.clone()),
+            _ => None,
+        };
+        let len = set.as_ref().map_or(1, |set| set.len());
+        (0..len).map(move |index| set.as_ref().map_or(id, |set| set[index]))
+    }
+
+    pub(crate) fn state(&self, id: LockId) -> Option<LockState> {
+        self.get(id).map(|lock| lock.state)
+    }
+
+    pub(crate) fn is_lost_or_released(&self, id: LockId) -> bool {
+        matches!(
+            self.state(id),
+            None | Some(LockState::Lost { .. } | LockState::Released { .. })
+        )
+    }
+
+    pub(crate) fn contains_token(&self, token: Token) -> bool {
+        let range = (token, LockId(0))..=(token, LockId(u64::MAX));
+        self.tokens.range(range).next().is_some() || self.detached.contains(&token)
+    }
+
+    /// Returns the lock that has a grant.
+    pub(crate) fn find(&self, key: KeyRef<'_>, token: Token) -> Option<LockId> {
+        let range = (token, LockId(0))..=(token, LockId(u64::MAX));
+        let mut ids = self.tokens.range(range).map(|&(_, id)| id);
+        ids.rfind(|id| self.locks[id].key.as_ref() == key)
+    }
+
+    /// Returns whether a lock on `key` has been held since `since`.
+    pub(crate) fn has_held_since(&self, key: &Key, since: Micros, now: Micros) -> bool {
+        let hash = KeyHash::of(key);
+        let range = (hash, LockId(0))..=(hash, LockId(u64::MAX));
+        let locks = self.keys.range(range).map(|(_, id)| &self.locks[id]);
+        // IDs increase with time.
+        let mut earlier = locks.take_while(|lock| lock.acquired_at <= since);
+        earlier.any(|lock| lock.key == *key && lock.is_held(now))
+    }
+
+    pub(crate) fn insert(&mut self, lock: TrackedLock) -> LockId {
+        self.last_id += 1;
+        let id = LockId(self.last_id);
+        self.tokens.insert((lock.token, id));
+        self.keys.insert((KeyHash::of(&lock.key), id));
+        self.timers.set(id, lock.deadline());
+        self.locks.insert(id, lock);
+        id
+    }
+
+    /// Modifies a lock and resets its timer. A lock without a handle is removed unless it is being
+    /// released.
+    pub(crate) fn update<T>(
+        &mut self,
+        id: LockId,
+        modify: impl FnOnce(&mut TrackedLock) -> T,
+    ) -> Option<T> {
+        let lock = self.locks.get_mut(&id)?;
+        let was_held = lock.state == LockState::Held;
+        let result = modify(lock);
+        // The application may already have acted on the end of the lock.
+        debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
+        let keep = lock.has_handle || lock.state == LockState::Releasing;
+        self.timers.set(id, lock.deadline());
+        if let Some(end) = lock.end() {
+            let waits = std::mem::take(&mut lock.waits);
+            self.end_waits(waits, end);
+        }
+        if !keep {
+            self.remove(id);
+        }
+        Some(result)
+    }
+
+    /// Removes a lock that stays in use elsewhere.
+    pub(crate) fn detach(&mut self, id: LockId) {
+        let retried = |lock: &&TrackedLock| lock.cancel_tag.is_some_and(|tag| tag.attempt > 1);
+        if let Some(lock) = self.locks.get(&id).filter(retried) {
+            if self.detached.len() == MAX_DETACHED {
+                self.detached.pop_first();
+            }
+            self.detached.insert(lock.token);
+        }
+        self.remove(id);
+    }
+
+    pub(crate) fn remove(&mut self, id: LockId) {
+        if let Some(lock) = maps::remove(&mut self.locks, &id) {
+            self.tokens.remove(&(lock.token, id));
+            self.keys.remove(&(KeyHash::of(&lock.key), id));
+            self.timers.set(id, None);
+            self.end_waits(lock.waits, LockEnd::Released);
+        }
+    }
+
+    /// Completes `call` once the lock is no longer held. An unknown lock was dropped or detached.
+    pub(crate) fn wait(&mut self, id: LockId, call: CallId) {
+        self.waits.insert(call, id);
+        if self.update(id, |lock| lock.waits.push(call)).is_none() {
+            self.end_waits([call], LockEnd::Released);
+        }
+    }
+
+    /// Fails `call` if it is a pending wait.
+    pub(crate) fn cancel_wait(&mut self, call: CallId) {
+        if let Some(id) = self.waits.remove(&call) {
+            self.update(id, |lock| lock.waits.retain(|wait| *wait != call));
+            let result = Err(Error::cancelled());
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
+        }
+    }
+
+    fn end_waits(&mut self, calls: impl IntoIterator<Item = CallId>, end: LockEnd) {
+        for call in calls {
+            self.waits.remove(&call);
+            let result = Ok(CallOutcome::Ended(end));
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
+        }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<ClientEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Micros> {
+        self.timers.next_deadline()
+    }
+
+    /// Returns a lock that must be renewed or reported lost.
+    pub(crate) fn pop_due(&mut self, now: Micros) -> Option<LockId> {
+        self.timers.pop_expired(now)
+    }
+}

@@ -1,0 +1,162 @@
+//! Builds the errors that calls fail with.
+
+use crate::ConnectionError;
+use crate::connection::{AttemptError, Connection};
+use crate::error::{Error, ErrorKind};
+use crate::pool::Pool;
+use crate::time::{Micros, seconds};
+use crate::types::HeldLock;
+use fairlock_protocol::Key;
+
+/// Keys and reply lines are truncated to this length in messages.
+const MAX_QUOTED_BYTES: usize = 60;
+
+pub(crate) fn quote(bytes: &[u8]) -> String {
+    let mut text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_QUOTED_BYTES)]);
+    if bytes.len() > MAX_QUOTED_BYTES {
+        text += "…";
+    }
+    format!("{text:?}")
+}
+
+pub(crate) fn quote_key(key: &Key) -> String {
+    quote(&key.decode())
+}
+
+/// Reports a wait that ended without a grant. `waited` is `None` if the request did not wait.
+pub(crate) fn wait_timeout(
+    key: &Key,
+    waited: Option<Micros>,
+    holder: Option<HeldLock>,
+    position: Option<u64>,
+) -> Error {
+    let quoted = quote_key(key);
+    let mut message = match waited.map(seconds) {
+        Some(waited) => format!("timed out after {waited}s waiting for lock {quoted}"),
+        None => format!("lock {quoted} is already held"),
+    };
+    if let Some(position) = position {
+        message += &format!(" at position {position}");
+    }
+    if let Some(holder) = &holder {
+        message += if waited.is_some() {
+            ", held by "
+        } else {
+            " by "
+        };
+        message += &holder.describe_holder();
+    }
+    let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.decode());
+    error.with_wait(holder, position)
+}
+
+pub(crate) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {
+    let subject = key.map_or_else(String::new, |key| format!(" for {}", quote_key(key)));
+    Error::from_wire(
+        code,
+        format!("server refused the request{subject}: {code}: {text}"),
+    )
+}
+
+/// Returns the first seed's rejection if every seed has rejected the client.
+pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
+    let mut rejections = pool.seeds().iter().map(|seed| match seed.failure()? {
+        failure @ AttemptError::Rejected { code, .. } => Some((&seed.address, code, failure)),
+        _ => None,
+    });
+    let (address, code, failure) = rejections.next()??;
+    rejections
+        .all(|rejection| rejection.is_some())
+        .then(|| Error::from_wire(code, format!("{address}: {failure}")))
+        .map(|error| error.with_server_failure(Some(failure.to_string())))
+}
+
+/// Lists each address with its last failure since `since`, or else with its state.
+pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
+    let failure_of = |connection: &'a Connection| connection.last_error(since);
+    let detail = |connection: &'a Connection| match failure_of(connection) {
+        Some(failure) => Some(failure.to_string()),
+        None if connection.is_connecting() => Some("still connecting".to_owned()),
+        None if connection.is_up() && !pool.is_active(connection.id.slot) => {
+            Some("connected, but not the active node".to_owned())
+        }
+        None if connection.is_up() => Some("connected, but no reply".to_owned()),
+        None => None,
+    };
+    let details = describe(pool, detail);
+    let mut message = format!("cannot reach an active server: {details}");
+    let cause = |connection| transport_error(failure_of(connection));
+    if pool
+        .iter()
+        .any(|c| matches!(failure_of(c), Some(AttemptError::WrongCluster(_))))
+    {
+        message += " (check the addresses with `fairlock status`)";
+    } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
+        // A connection or a TLS error would show that a server is listening.
+        message += " (check that the server is running and the address is correct)";
+    }
+    let error = Error::new(ErrorKind::ConnectionFailed, message)
+        .with_server_failure(pool.iter().find_map(detail));
+    with_last_cause(error, pool, cause)
+}
+
+pub(crate) fn release_unconfirmed(key: &Key, pool: &Pool, since: Micros, timeout: Micros) -> Error {
+    let (key, timeout) = (quote_key(key), seconds(timeout));
+    let mut details = describe(pool, |c| c.last_error(since).map(AttemptError::to_string));
+    if !details.is_empty() {
+        details = format!(" ({details})");
+    }
+    let message = format!(
+        "release of lock {key} was not confirmed within {timeout}s{details}; \
+         it may stay held until its lease expires"
+    );
+    let error = Error::new(ErrorKind::ReleaseUnconfirmed, message);
+    with_last_cause(error, pool, |c| transport_error(c.failure()))
+}
+
+/// Formats `address: detail` once for each address that has a detail.
+fn describe<'a>(pool: &'a Pool, detail: impl Fn(&'a Connection) -> Option<String>) -> String {
+    let mut addresses = Vec::new();
+    let mut parts = Vec::new();
+    for connection in pool.iter() {
+        if !addresses.contains(&&connection.address)
+            && let Some(detail) = detail(connection)
+        {
+            addresses.push(&connection.address);
+            parts.push(format!("{}: {detail}", connection.address));
+        }
+    }
+    parts.join("; ")
+}
+
+fn transport_error(failure: Option<&AttemptError>) -> Option<&ConnectionError> {
+    match failure? {
+        AttemptError::Transport(error) => Some(error),
+        _ => None,
+    }
+}
+
+/// Attaches the most recent transport error as the source of `error`.
+fn with_last_cause<'a>(
+    error: Error,
+    pool: &'a Pool,
+    cause: impl Fn(&'a Connection) -> Option<&'a ConnectionError>,
+) -> Error {
+    let causes = pool.iter().filter_map(|c| Some((c.failed_at(), cause(c)?)));
+    match causes.max_by_key(|(at, _)| *at) {
+        Some((_, source)) => error.with_source(source.clone()),
+        None => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::quote;
+
+    #[test]
+    fn long_keys_are_truncated() {
+        assert_eq!(quote(b"order:42"), "\"order:42\"");
+        assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
+        assert_eq!(quote(&[b'x'; 512]), format!("\"{}…\"", "x".repeat(60)));
+    }
+}

@@ -1,0 +1,116 @@
+//! Conversion between the application's keys and the server's.
+
+use crate::error::Error;
+use crate::io::{CallOutcome, ClientEvent};
+use crate::types::KeyState;
+use fairlock_protocol::{Key, limits};
+use std::sync::Arc;
+
+const MAX_SET_KEYS: usize = 1024;
+
+/// A literal key prefix, possibly empty.
+#[derive(Clone, Default)]
+pub struct Namespace(Arc<[u8]>);
+
+impl Namespace {
+    pub(crate) fn new(prefix: Vec<u8>) -> Result<Self, Error> {
+        let (max, len) = (limits::KEY_BYTES - 1, prefix.len());
+        if len > max {
+            return Err(Error::invalid_argument(format!(
+                "namespace must be at most {max} bytes long, got {len}"
+            )));
+        }
+        Ok(Self(prefix.into()))
+    }
+
+    /// Returns the prefix.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// Validates `key` and prepends the namespace.
+    pub fn key(&self, key: &[u8]) -> Result<Key, Error> {
+        let qualified = match self.as_bytes() {
+            [] => Key::encode(key),
+            prefix => Key::encode(&[prefix, key].concat()),
+        };
+        qualified
+            .ok()
+            .filter(|_| !key.is_empty())
+            .ok_or_else(|| Error::invalid_key(key, limits::KEY_BYTES - self.0.len()))
+    }
+
+    /// Converts the keys of a lock set. All clients sort them alike, which prevents deadlocks.
+    pub fn set(&self, keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<Vec<Key>, Error> {
+        let mut keys: Vec<_> = keys.into_iter().collect();
+        keys.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+        keys.dedup_by(|a, b| a.as_ref() == b.as_ref());
+        match keys.len() {
+            1..=MAX_SET_KEYS => keys.iter().map(|key| self.key(key.as_ref())).collect(),
+            count => Err(Error::invalid_argument(format!(
+                "a lock set must have 1 to {MAX_SET_KEYS} keys, got {count}"
+            ))),
+        }
+    }
+
+    /// Like [`key`](Self::key), for a listing's prefix, which may be empty.
+    pub fn prefix(&self, prefix: &[u8]) -> Result<Option<Key>, Error> {
+        if prefix.is_empty() {
+            return Ok(Key::encode(&self.0).ok());
+        }
+        self.key(prefix).map(Some)
+    }
+
+    /// Converts a listing's cursor. It is empty if the page ended with the namespace itself.
+    pub fn cursor(&self, after: &[u8]) -> Result<Key, Error> {
+        self.prefix(after)?.map_or_else(|| self.key(after), Ok)
+    }
+
+    /// Removes the namespace from every key in an event.
+    pub(crate) fn strip(&self, event: &mut ClientEvent) {
+        match event {
+            _ if self.0.is_empty() => {}
+            ClientEvent::Completed { result, .. } => match result {
+                Ok(CallOutcome::NotAcquired(error)) | Err(error) => {
+                    self.strip_all(error.keys_mut())
+                }
+                Ok(outcome) => self.strip_outcome(outcome),
+            },
+            ClientEvent::Log(record) => self.strip_all(&mut record.key),
+            _ => {}
+        }
+    }
+
+    fn strip_outcome(&self, outcome: &mut CallOutcome) {
+        match outcome {
+            CallOutcome::Acquired { key, others, .. } => {
+                for key in others.iter_mut().map(|(key, _)| key).chain([key]) {
+                    let relative = key.bytes().strip_prefix(self.as_bytes());
+                    if let Some(Ok(relative)) = relative.map(Key::encode) {
+                        *key = relative;
+                    }
+                }
+            }
+            CallOutcome::Key(KeyState::Held(held)) => {
+                // A key outside the namespace would be mistaken for one inside it.
+                (held.deadlock).retain(|wait| wait.key_bytes.starts_with(&self.0));
+                let waits = held.deadlock.iter_mut().map(|wait| &mut wait.key_bytes);
+                self.strip_all(waits.chain([&mut held.key_bytes]));
+            }
+            CallOutcome::Holders(holders) => {
+                self.strip_all(holders.first.iter_mut().map(|held| &mut held.key_bytes));
+            }
+            CallOutcome::Locks(page) => {
+                let keys = page.locks.iter_mut().map(|held| &mut held.key_bytes);
+                self.strip_all(keys.chain(&mut page.next));
+            }
+            _ => {}
+        }
+    }
+
+    fn strip_all<'a>(&self, keys: impl IntoIterator<Item = &'a mut Vec<u8>>) {
+        for key in keys.into_iter().filter(|key| key.starts_with(&self.0)) {
+            key.drain(..self.0.len());
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The interface of an operation's state machine, and the context that it runs in.
+
+use crate::connection::Transmission;
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::exchange::{Exchange, RouteState, Trigger};
+use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
+use crate::join::Joins;
+use crate::lease::Lease;
+use crate::locks::{LockState, SetMembership, TrackedLocks};
+use crate::log::{LogLevel, LogRecord};
+use crate::messages::quote_key;
+use crate::replay::ReplayLog;
+use crate::router::Router;
+use crate::scheduler::{OpTask, Scheduler};
+use crate::time::Micros;
+use fairlock_protocol::{Key, Opcode, Reply, Token};
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::time::Duration;
+
+pub(crate) enum OpInput<'a> {
+    Trigger(Trigger),
+    /// The server answered `request`, which is either the `current` or a superseded transmission.
+    Reply {
+        reply: &'a Reply<'a>,
+        request: Transmission,
+        current: bool,
+    },
+    /// One row of a listing, ahead of the reply to the current transmission.
+    Row(&'a Reply<'a>),
+    /// The server refused the current transmission with an error other than `unavailable`.
+    Refused(Error),
+    /// The result is no longer wanted. The call, if any, must fail with this error.
+    Abort(Error),
+    /// The result of confirming a grant: the renewed lease, or `None` if the token was stale.
+    Confirmation(Option<Lease>),
+}
+
+/// The state machine of one logical request, over all its transmissions.
+pub(crate) trait Operation: Send {
+    /// Advances the operation. It ends by calling [`OpContext::finish`].
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext);
+
+    /// Returns when the operation needs a [`Trigger::Timeout`]. Called after every input.
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros>;
+}
+
+/// The components that operations share.
+///
+/// An operation is taken out of the scheduler while it runs, so it can start and notify others.
+pub(crate) struct OpContext {
+    /// The time of the input that the session is handling.
+    pub(crate) now: Micros,
+    pub(crate) router: Router,
+    pub(crate) locks: TrackedLocks,
+    pub(crate) joins: Joins,
+    pub(crate) replay: ReplayLog,
+    pub(crate) scheduler: Scheduler<dyn Operation>,
+    pub(crate) events: VecDeque<ClientEvent>,
+    /// The earliest time for another `self_wait` warning.
+    pub(crate) next_self_wait_warning: Micros,
+}
+
+impl OpContext {
+    pub(crate) fn new(router: Router, now: Micros) -> OpContext {
+        OpContext {
+            now,
+            router,
+            locks: TrackedLocks::default(),
+            joins: Joins::default(),
+            replay: ReplayLog::default(),
+            scheduler: Scheduler::new(),
+            events: VecDeque::new(),
+            next_self_wait_warning: now,
+        }
+    }
+
+    /// Creates the exchange for a new operation, which runs in the background if `call` is `None`.
+    pub(crate) fn new_exchange(
+        &mut self,
+        call: Option<CallId>,
+        opcode: Opcode,
+        key: Option<&Key>,
+    ) -> Exchange {
+        let id = call.map_or_else(|| self.scheduler.next_id(), |call| call.0);
+        Exchange::new(id, call, opcode, key.cloned())
+    }
+
+    /// Starts an operation. Its request is sent before this returns if a connection is ready.
+    pub(crate) fn start(
+        &mut self,
+        exchange: Exchange,
+        operation: impl Operation + 'static,
+    ) -> OperationId {
+        let id = exchange.id;
+        let task = OpTask::new(exchange, operation);
+        self.run(task, Some(OpInput::Trigger(Trigger::Ready)));
+        id
+    }
+
+    /// Passes `input` to an operation, unless it has finished.
+    pub(crate) fn dispatch(&mut self, id: OperationId, input: OpInput<'_>) {
+        self.dispatch_with(id, |_, _| Some(input));
+    }
+
+    /// Updates an operation's exchange and passes on the resulting input, if any.
+    pub(crate) fn dispatch_with<'a>(
+        &mut self,
+        id: OperationId,
+        update: impl FnOnce(&mut Exchange, &mut Router) -> Option<OpInput<'a>>,
+    ) {
+        if let Some(mut task) = self.scheduler.take(id) {
+            let input = update(&mut task.exchange, &mut self.router);
+            self.run(task, input);
+        }
+    }
+
+    fn run(&mut self, mut task: Box<OpTask<dyn Operation>>, input: Option<OpInput<'_>>) {
+        if let Some(input) = input {
+            task.operation.handle(input, &mut task.exchange, self);
+        }
+        let deadline = task.operation.deadline(&task.exchange, self.now);
+        self.scheduler.schedule(task, deadline);
+    }
+
+    /// Returns `count` new calls. `call` completes when they all have.
+    pub(crate) fn split(&mut self, call: CallId, count: usize) -> Vec<CallId> {
+        let parts: Vec<_> = (0..count)
+            .map(|_| CallId(self.scheduler.next_id()))
+            .collect();
+        self.joins.insert(call, parts.clone());
+        parts
+    }
+
+    pub(crate) fn complete(&mut self, call: CallId, result: Result<CallOutcome, Error>) {
+        if let Some((call, result)) = self.joins.complete(call, result) {
+            self.events
+                .push_back(ClientEvent::Completed { call, result });
+        }
+    }
+
+    /// Logs an event that concerns a lock.
+    pub(crate) fn log(
+        &mut self,
+        level: LogLevel,
+        event: &'static str,
+        key: &Key,
+        message: impl Display,
+    ) {
+        let record = key_record(level, event, key, message);
+        self.events.push_back(ClientEvent::Log(record));
+    }
+
+    /// Logs the result of an acquire or attach that started at `since`. A set that was granted has
+    /// a record for each key.
+    fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<CallOutcome, Error>) {
+        let waited = self.now.saturating_sub(since);
+        let outcome = match result.as_ref().map_err(Error::kind) {
+            Ok(&CallOutcome::Acquired { lock, .. }) => {
+                for id in self.locks.members(lock) {
+                    self.events.extend(self.locks.update(id, |lock| {
+                        lock.logs_release = true;
+                        timing("acquire", "granted", &lock.key, Some(lock.token), waited)
+                    }));
+                }
+                return;
+            }
+            Ok(_) => "not_acquired",
+            Err(ErrorKind::WaitTimeout) => "timeout",
+            Err(ErrorKind::Cancelled | ErrorKind::Closed) => "cancelled",
+            Err(_) => "failed",
+        };
+        self.events
+            .push_back(timing("acquire", outcome, key, None, waited));
+    }
+
+    /// Logs the end of a hold, at most once and only if its acquire was logged.
+    pub(crate) fn log_release(&mut self, id: LockId, outcome: &'static str) {
+        if self.locks.get(id).is_some_and(|lock| lock.logs_release) {
+            self.events.extend(self.locks.update(id, |lock| {
+                lock.logs_release = false;
+                let held = self.now.saturating_sub(lock.acquired_at);
+                timing("release", outcome, &lock.key, Some(lock.token), held)
+            }));
+        }
+    }
+
+    /// Ends the running operation and completes its call, if it has one.
+    pub(crate) fn finish(&mut self, exchange: &mut Exchange, result: Result<CallOutcome, Error>) {
+        debug_assert_ne!(exchange.state, RouteState::Finished);
+        exchange.reset(&mut self.router);
+        exchange.state = RouteState::Finished;
+        if let Some(call) = exchange.call.take() {
+            if let Some((since, key)) = exchange.logged_since.zip(exchange.key()) {
+                self.log_acquire(key, since, &result);
+            }
+            self.complete(call, result.map_err(|error| error.or_key(exchange.key())));
+        }
+    }
+
+    /// Ends another operation without letting it clean up.
+    pub(crate) fn terminate(&mut self, id: OperationId, error: Error) {
+        if let Some(mut task) = self.scheduler.take(id) {
+            self.finish(&mut task.exchange, Err(error));
+            self.scheduler.schedule(task, None);
+        }
+    }
+
+    /// Fails the renewals and the verification in flight for a lock.
+    pub(crate) fn stop_renewals(&mut self, id: LockId, error: impl Fn() -> Error) {
+        let renewals = self.locks.update(id, |lock| {
+            std::mem::take(&mut lock.renewals)
+                .into_iter()
+                .chain(lock.verification.take())
+        });
+        for renewal in renewals.into_iter().flatten() {
+            self.terminate(renewal, error());
+        }
+    }
+
+    /// Reports a lock as lost if its lease, or the time after a disconnect, has run out.
+    ///
+    /// This precedes every use of a lock, because its timer may be late. Otherwise a lock could
+    /// appear lost and then be revived by a late reply to a renewal.
+    pub(crate) fn check_expiry(&mut self, id: LockId) {
+        match self.locks.get(id).filter(|lock| !lock.is_held(self.now)) {
+            Some(lock) if lock.renewals.is_empty() && lock.disconnected_at.is_none() => {
+                self.lose_lock(id, LostReason::Expired)
+            }
+            Some(_) => self.lose_lock(id, LostReason::Unconfirmed),
+            None => {}
+        }
+    }
+
+    /// Reports a lock as lost if it has this grant, which the client is about to end by token. The
+    /// server does not notify the client that ends a grant (Leases 6).
+    pub(crate) fn lose_own_grant(&mut self, key: &Key, token: Token) {
+        if let Some(lock) = self.locks.find(key.as_ref(), token) {
+            self.lose_lock(lock, LostReason::Taken);
+        }
+    }
+
+    /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
+    pub(crate) fn lose_lock(&mut self, id: LockId, reason: LostReason) {
+        let Some(lock) = self
+            .locks
+            .get(id)
+            .filter(|lock| lock.state == LockState::Held)
+        else {
+            return;
+        };
+        let level = match reason {
+            LostReason::Closed => LogLevel::Debug,
+            _ => LogLevel::Warn,
+        };
+        let (key, membership) = (lock.key.clone(), lock.membership.clone());
+        self.log(level, "lock_lost", &key, Error::lost(reason));
+        for member in self.locks.members(id) {
+            if self.locks.state(member) == Some(LockState::Held) {
+                self.log_release(member, reason.as_str());
+                let needs_release = member != id || reason != LostReason::Taken;
+                self.locks.update(member, |lock| {
+                    lock.lost_with = (member != id).then_some(id);
+                    lock.state = LockState::Lost {
+                        reason,
+                        needs_release,
+                    }
+                });
+                self.stop_renewals(member, || Error::lost(reason));
+                self.events.push_back(ClientEvent::Lost {
+                    lock: member,
+                    reason,
+                });
+            }
+        }
+        if let SetMembership::Partial(acquire) = membership {
+            let error = Error::lost(reason).with_key(key.decode());
+            self.dispatch(acquire, OpInput::Abort(error));
+        }
+    }
+}
+
+fn key_record(level: LogLevel, event: &'static str, key: &Key, message: impl Display) -> LogRecord {
+    LogRecord {
+        key: Some(key.decode()),
+        ..LogRecord::new(level, event, &format!("{message} (key {})", quote_key(key)))
+    }
+}
+
+/// Returns the record of a wait or a hold that took `time`.
+fn timing(
+    event: &'static str,
+    outcome: &'static str,
+    key: &Key,
+    token: Option<Token>,
+    time: Micros,
+) -> ClientEvent {
+    let duration = Duration::from_micros(time);
+    let message = format!("{event}: {outcome} after {duration:?}");
+    ClientEvent::Log(LogRecord {
+        token,
+        duration: Some(duration),
+        outcome: Some(outcome),
+        ..key_record(LogLevel::Debug, event, key, message)
+    })
+}

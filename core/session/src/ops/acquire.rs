@@ -1,0 +1,472 @@
+//! Acquires a lock, or the locks of a set one after another.
+//!
+//! All attempts share one tag number, so the server treats them as one request and keeps its place
+//! in the queue. An acquire that ends without a lock leaves nothing behind: unanswered attempts
+//! are cancelled and unwanted grants are released.
+
+use super::cancel::CancelOp;
+use super::query::held_lock;
+use super::release::ReleaseOp;
+use super::renew::RenewOp;
+use crate::connection::Transmission;
+use crate::error::Error;
+use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId, PoolSlot};
+use crate::lease::Lease;
+use crate::locks::{SetMembership, TrackedLock};
+use crate::log::LogLevel;
+use crate::messages;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::retry::{Retry, RetryConfig};
+use crate::time::{MILLISECOND, Micros, SECOND, earliest, micros};
+use fairlock_protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, Wait};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// How long after the end of the wait the client still expects the server's own reply.
+const REPLY_GRACE: Micros = SECOND;
+
+/// How long a request waits for a lock of its own client before a warning is logged (Locks 7).
+const SELF_WAIT_WARNING: Micros = 5 * SECOND;
+const SELF_WAIT_INTERVAL: Micros = 60 * SECOND;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Lock,
+    /// Waiting is a candidate's normal state, so nobody reports it.
+    Campaign,
+}
+
+/// A grant whose lease may be partly used up. It is renewed before the caller gets it.
+#[derive(Clone, Copy)]
+struct UnconfirmedGrant {
+    token: Token,
+    renewal: OperationId,
+    deadline: Micros,
+}
+
+pub(crate) struct AcquireOp {
+    key: Key,
+    /// The keys of the set that follow `key`.
+    remaining: VecDeque<Key>,
+    /// The locks of the set that precede `key`.
+    acquired: Vec<LockId>,
+    options: AcquireRequest,
+    purpose: Purpose,
+    started_at: Micros,
+    /// When to check whether the wait for `key` is a wait for this client. It is checked once.
+    self_check_at: Option<Micros>,
+    /// The wait does not end before this, so that it outlasts the choice of a cluster.
+    earliest_deadline: Micros,
+    /// The tag of the current or next transmission.
+    tag: Tag,
+    last_sent_attempt: Option<u32>,
+    /// Whether an active node has received the request, as far as the client can tell.
+    reached_active: bool,
+    unconfirmed: Option<UnconfirmedGrant>,
+    /// Grants that this acquire has released. The server may repeat one to a later attempt.
+    released: Vec<Token>,
+    retry: Retry,
+}
+
+impl AcquireOp {
+    pub(crate) fn start(
+        keys: impl IntoIterator<Item = Key>,
+        options: AcquireRequest,
+        purpose: Purpose,
+        retry: RetryConfig,
+        call: CallId,
+        cx: &mut OpContext,
+    ) {
+        let mut keys = keys.into_iter();
+        let key = keys.next().expect("a set is not empty");
+        let tag = cx.router.pool.next_tag();
+        let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
+        exchange.logged_since = options.log.then_some(cx.now);
+        exchange.reserve_tag(tag, &mut cx.router);
+        let acquire = AcquireOp {
+            key,
+            remaining: keys.collect(),
+            acquired: Vec::new(),
+            options,
+            purpose,
+            started_at: cx.now,
+            self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
+            earliest_deadline: 0,
+            tag,
+            last_sent_attempt: None,
+            reached_active: false,
+            unconfirmed: None,
+            released: Vec::new(),
+            retry: Retry::new(retry, &cx.router.pool),
+        };
+        cx.start(exchange, acquire);
+    }
+
+    fn wait_deadline(&self) -> Option<Micros> {
+        match self.options.wait {
+            Wait::For(wait) => Some((self.started_at + micros(wait)).max(self.earliest_deadline)),
+            Wait::Forever | Wait::No => None,
+        }
+    }
+
+    fn update_deadline(&mut self, cx: &OpContext) {
+        if let Wait::For(wait) = self.options.wait
+            && self.last_sent_attempt.is_none()
+        {
+            self.earliest_deadline = cx.router.pool.selector.earliest_deadline(micros(wait));
+        }
+    }
+
+    /// Returns when to stop waiting for the grant or its confirmation.
+    fn expires_at(&self, exchange: &Exchange) -> Option<Micros> {
+        let grace = if exchange.state == RouteState::Sent {
+            REPLY_GRACE
+        } else {
+            0
+        };
+        earliest([
+            self.wait_deadline().map(|deadline| deadline + grace),
+            self.unconfirmed.map(|grant| grant.deadline),
+        ])
+    }
+
+    /// Returns the tag with an attempt number above all that were sent.
+    fn cancel_tag(&self) -> Tag {
+        let unused = self
+            .last_sent_attempt
+            .map_or(0, |attempt| attempt.saturating_add(1));
+        Tag {
+            attempt: self.tag.attempt.max(unused),
+            ..self.tag
+        }
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
+        self.update_deadline(cx);
+        // The abandoned attempt may still arrive. A higher number lets the server discard it.
+        if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
+            self.tag.attempt = self.tag.attempt.saturating_add(1);
+        }
+        // Without an active node, a timeout would wrongly suggest that the key is held.
+        if matches!(trigger, Trigger::Declined) {
+            self.reached_active = false;
+        }
+        let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
+        self.apply(action, exchange, cx);
+    }
+
+    fn apply(&mut self, action: Delivery, exchange: &mut Exchange, cx: &mut OpContext) {
+        match action {
+            Delivery::Send(slot) => self.send(slot, exchange, cx),
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.give_up(Err(error), exchange, cx),
+        }
+    }
+
+    /// Sends an attempt with the remaining wait.
+    fn send(&mut self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
+        let wait = match self.wait_deadline() {
+            None => self.options.wait,
+            Some(deadline) if cx.now >= deadline => return self.time_out(exchange, cx),
+            Some(deadline) if deadline - cx.now < MILLISECOND => {
+                // Too short to encode, but the timeout must not be reported early.
+                exchange.state = RouteState::Backoff { until: deadline };
+                return;
+            }
+            Some(deadline) => Wait::For(Millis((deadline - cx.now).div_ceil(MILLISECOND))),
+        };
+        self.last_sent_attempt = Some(self.tag.attempt);
+        self.reached_active |= cx.router.pool.is_serving(slot);
+        let request = Request::Acquire {
+            key: self.key.as_ref(),
+            lease: self.options.lease,
+            wait,
+            min_hold: self.options.min_hold,
+            release_after_disconnect: self.options.release_after_disconnect,
+            mode: self.options.mode,
+            value: self.options.value.as_ref().map(Value::as_ref),
+            campaign: self.purpose == Purpose::Campaign,
+            tag: Some(self.tag),
+        };
+        exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
+    }
+
+    fn handle_grant(
+        &mut self,
+        token: Token,
+        slot: PoolSlot,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        self.reached_active = true;
+        if self.released.contains(&token) {
+            return self.restart(exchange, cx);
+        }
+        // Replies arrive in order, so the lease started after every answered request was sent.
+        // Pings keep this bound tight during a long wait.
+        let start = cx.router.pool[slot].stream.last_answered_sent_at;
+        let length = self.options.lease;
+        let lease = Lease { start, length };
+        if lease.is_fresh(cx.now) {
+            return self.succeed(token, lease, exchange, cx);
+        }
+        self.unconfirmed = Some(UnconfirmedGrant {
+            token,
+            renewal: RenewOp::confirm(self.key.clone(), token, &self.options, exchange.id, cx),
+            deadline: cx.now + micros(length),
+        });
+    }
+
+    /// Warns if this client has held the key since before the wait, as it does when a scope is
+    /// nested in another for the same key. A client's tasks routinely wait for each other's permits.
+    fn check_self_wait(&self, wait_start: Micros, cx: &mut OpContext) {
+        if self.unconfirmed.is_none()
+            && self.options.mode.limit().is_none()
+            && cx.next_self_wait_warning <= cx.now
+            && cx.locks.has_held_since(&self.key, wait_start, cx.now)
+        {
+            cx.next_self_wait_warning = cx.now + SELF_WAIT_INTERVAL;
+            let message = "a request has waited 5s for a lock that its own client holds; this is \
+                           harmless if another thread or task holds it, but locks are not \
+                           reentrant, so a nested acquire waits for itself";
+            cx.log(LogLevel::Warn, "self_wait", &self.key, message);
+        }
+    }
+
+    fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
+        if let Some(at) = self.self_check_at.take_if(|at| *at <= cx.now) {
+            // If another deadline has passed too, the scheduler calls again.
+            return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
+        }
+        self.update_deadline(cx);
+        if self.expires_at(exchange).is_none_or(|at| cx.now < at) {
+            return self.deliver(Trigger::Timeout, exchange, cx);
+        }
+        let wait_over = self
+            .wait_deadline()
+            .is_some_and(|deadline| cx.now + MILLISECOND > deadline);
+        if wait_over {
+            return self.time_out(exchange, cx);
+        }
+        // The grant was not confirmed within one lease, which counts as a failed attempt.
+        self.replace_tag(exchange, cx);
+        let action = self
+            .retry
+            .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
+        self.apply(action, exchange, cx);
+    }
+
+    /// Continues as a new request, because the grant is no longer valid.
+    fn restart(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
+        self.replace_tag(exchange, cx);
+        self.deliver(Trigger::Ready, exchange, cx);
+    }
+
+    fn replace_tag(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
+        self.withdraw(None, exchange, cx);
+        self.tag = cx.router.pool.next_tag();
+        exchange.reserve_tag(self.tag, &mut cx.router);
+    }
+
+    fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut OpContext) {
+        let key = self.key.clone();
+        let lock = TrackedLock::new(
+            key.clone(),
+            token,
+            lease,
+            Some(self.cancel_tag()),
+            &self.options,
+            cx.now,
+        );
+        let lock = cx.locks.insert(lock);
+        if self.acquired.is_empty() && self.remaining.is_empty() {
+            let others = Vec::new();
+            return cx.finish(
+                exchange,
+                Ok(CallOutcome::Acquired {
+                    lock,
+                    key,
+                    token,
+                    others,
+                }),
+            );
+        }
+        self.acquired.push(lock);
+        let Some(next) = self.remaining.pop_front() else {
+            return self.complete_set(exchange, cx);
+        };
+        cx.locks.update(lock, |lock| {
+            lock.membership = SetMembership::Partial(exchange.id)
+        });
+        self.key = next.clone();
+        self.last_sent_attempt = None;
+        self.self_check_at = Some(cx.now + SELF_WAIT_WARNING);
+        self.retry.reset();
+        exchange.restart_with(next, &mut cx.router);
+        self.restart(exchange, cx);
+    }
+
+    fn complete_set(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
+        let mut grants = Vec::new();
+        for &id in &self.acquired {
+            cx.check_expiry(id);
+            let lock = cx.locks.get(id).expect("owned by this operation");
+            if let Some(reason) = lock.status(cx.now).lost {
+                let error = Error::lost(reason).with_key(lock.key.decode());
+                return self.give_up(Err(error), exchange, cx);
+            }
+            grants.push((lock.key.clone(), lock.token));
+        }
+        let (set, now) = (Arc::<[_]>::from(&self.acquired[..]), cx.now);
+        for &id in &self.acquired {
+            cx.locks.update(id, |lock| lock.join_set(set.clone(), now));
+            // The caller expects a full lease on every key.
+            if cx
+                .locks
+                .get(id)
+                .is_some_and(|lock| !lock.lease.is_fresh(now))
+            {
+                RenewOp::for_lock(id, None, None, cx);
+            }
+        }
+        let (key, token) = grants.remove(0);
+        cx.finish(
+            exchange,
+            Ok(CallOutcome::Acquired {
+                lock: set[0],
+                key,
+                token,
+                others: grants,
+            }),
+        );
+    }
+
+    /// Releases the locks of an incomplete set.
+    fn roll_back(&mut self, cx: &mut OpContext) {
+        for id in self.acquired.drain(..) {
+            cx.stop_renewals(id, Error::cancelled);
+            if let Some(lock) = cx.locks.get(id) {
+                let force = self.options.min_hold.is_some();
+                ReleaseOp::by_token(lock.key.clone(), lock.token, force, None, cx);
+            }
+            cx.locks.remove(id);
+        }
+    }
+
+    /// Ends the wait without a reply from a server.
+    fn time_out(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
+        let pool = &cx.router.pool;
+        // The node may have become active after the request was sent.
+        let slot = exchange.current().map(|sent| sent.connection.slot);
+        self.reached_active |= slot.is_some_and(|slot| pool.is_serving(slot));
+        let error = if !self.reached_active || exchange.state == RouteState::AwaitingAny {
+            self.retry.connection_failed(pool, cx.now)
+        } else {
+            messages::wait_timeout(&self.key, Some(self.waited(cx.now)), None, None)
+        };
+        self.give_up(Err(error), exchange, cx);
+    }
+
+    fn waited(&self, now: Micros) -> Micros {
+        let end = self.wait_deadline().unwrap_or(now);
+        end.saturating_sub(self.started_at)
+    }
+
+    fn give_up(
+        &mut self,
+        result: Result<CallOutcome, Error>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        self.withdraw(None, exchange, cx);
+        self.roll_back(cx);
+        cx.finish(exchange, result);
+    }
+
+    /// Releases the unconfirmed grant and cancels unanswered attempts. The cancel is sent on the
+    /// connection of `in_flight`, if given.
+    fn withdraw(
+        &mut self,
+        in_flight: Option<Transmission>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        let in_doubt = exchange.is_in_doubt();
+        exchange.reset(&mut cx.router);
+        if let Some(grant) = self.unconfirmed.take() {
+            cx.terminate(grant.renewal, Error::cancelled());
+            self.release(grant.token, cx);
+        }
+        if in_doubt {
+            CancelOp::start(self.key.clone(), self.cancel_tag(), in_flight, cx);
+        }
+    }
+
+    /// Releases an unwanted grant, unless it is a duplicate of the one being confirmed.
+    fn release(&mut self, token: Token, cx: &mut OpContext) {
+        if self.unconfirmed.is_none_or(|grant| grant.token != token) {
+            self.released.push(token);
+            let force = self.options.min_hold.is_some();
+            ReleaseOp::by_token(self.key.clone(), token, force, None, cx);
+        }
+    }
+}
+
+impl Operation for AcquireOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(Trigger::Timeout) => self.handle_timeout(exchange, cx),
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply {
+                reply,
+                request,
+                current,
+            } => match *reply {
+                Reply::Granted { token, .. } if current => {
+                    self.handle_grant(token, request.connection.slot, exchange, cx)
+                }
+                // This grant comes from a node that is no longer active.
+                Reply::Granted { token, .. } => self.release(token, cx),
+                Reply::TimedOut {
+                    position, holder, ..
+                } if current => {
+                    let holder = holder.as_ref().map(held_lock);
+                    let error =
+                        |waited| messages::wait_timeout(&self.key, waited, holder, position);
+                    let result = match self.options.wait {
+                        Wait::No => Ok(CallOutcome::NotAcquired(error(None))),
+                        Wait::For(_) | Wait::Forever => Err(error(Some(self.waited(cx.now)))),
+                    };
+                    self.give_up(result, exchange, cx);
+                }
+                _ => {}
+            },
+            OpInput::Confirmation(renewed) => match (self.unconfirmed.take(), renewed) {
+                (Some(grant), Some(lease)) => self.succeed(grant.token, lease, exchange, cx),
+                (grant, _) => {
+                    // The server retains an expired grant for its minimum hold time.
+                    if let Some(grant) = grant.filter(|_| self.options.min_hold.is_some()) {
+                        self.release(grant.token, cx);
+                    }
+                    self.restart(exchange, cx);
+                }
+            },
+            OpInput::Refused(error) => self.give_up(Err(error), exchange, cx),
+            OpInput::Abort(error) => {
+                self.withdraw(exchange.sole_transmission(), exchange, cx);
+                self.roll_back(cx);
+                cx.finish(exchange, Err(error));
+            }
+            OpInput::Row(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        earliest([
+            self.expires_at(exchange),
+            self.self_check_at,
+            self.retry.deadline(exchange, now),
+        ])
+    }
+}

@@ -1,0 +1,121 @@
+//! Takes over a grant by its token. The server replaces it with one that has a new token.
+//!
+//! As with an acquire, all attempts share one tag number, so a retry gets the same new token. An
+//! abandoned attach is not cancelled: releasing the key could start the next holder's work while
+//! the task that the grant protects is still to be done.
+
+use crate::error::{Error, LostReason};
+use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::io::{AcquireRequest, CallId, CallOutcome};
+use crate::lease::Lease;
+use crate::locks::TrackedLock;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::retry::{Retry, RetryConfig};
+use crate::time::Micros;
+use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
+
+pub(crate) struct AttachOp {
+    key: Key,
+    token: Token,
+    options: AcquireRequest,
+    /// The tag of the current or next transmission.
+    tag: Tag,
+    retry: Retry,
+}
+
+impl AttachOp {
+    pub(crate) fn start(
+        key: Key,
+        token: Token,
+        options: AcquireRequest,
+        retry: RetryConfig,
+        call: CallId,
+        cx: &mut OpContext,
+    ) {
+        cx.lose_own_grant(&key, token);
+        let tag = cx.router.pool.next_tag();
+        let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
+        exchange.logged_since = options.log.then_some(cx.now);
+        exchange.reserve_tag(tag, &mut cx.router);
+        let attach = AttachOp {
+            key,
+            token,
+            options,
+            tag,
+            retry: Retry::new(retry, &cx.router.pool),
+        };
+        cx.start(exchange, attach);
+    }
+
+    fn apply(&self, action: Delivery, exchange: &mut Exchange, cx: &mut OpContext) {
+        match action {
+            Delivery::Send(slot) => {
+                let request = Request::Attach {
+                    key: self.key.as_ref(),
+                    token: self.token,
+                    lease: self.options.lease,
+                    tag: Some(self.tag),
+                };
+                exchange.send(&request, self.tag, slot, &mut cx.router, cx.now);
+            }
+            Delivery::Wait => {}
+            Delivery::Fail(error) => cx.finish(exchange, Err(error)),
+        }
+    }
+
+    fn succeed(
+        &mut self,
+        token: Token,
+        start: Micros,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        let length = self.options.lease;
+        let lease = Lease { start, length };
+        if cx.now >= lease.lost_at() {
+            // The caller would get a lock that is already lost. A retry renews the grant.
+            let action = self
+                .retry
+                .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
+            return self.apply(action, exchange, cx);
+        }
+        let key = self.key.clone();
+        let lock = TrackedLock::new(key.clone(), token, lease, None, &self.options, cx.now);
+        let outcome = CallOutcome::Acquired {
+            lock: cx.locks.insert(lock),
+            key,
+            token,
+            others: Vec::new(),
+        };
+        cx.finish(exchange, Ok(outcome));
+    }
+}
+
+impl Operation for AttachOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(trigger) => {
+                // If two nodes execute the request, a merge keeps the grant of the later attempt.
+                if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
+                    self.tag.attempt = self.tag.attempt.saturating_add(1);
+                }
+                let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
+                self.apply(action, exchange, cx);
+            }
+            OpInput::Reply {
+                reply: &Reply::Attached { token, .. },
+                request,
+                current: true,
+            } => match token {
+                Some(token) => self.succeed(token, request.sent_at, exchange, cx),
+                None => cx.finish(exchange, Err(Error::lost(LostReason::Taken))),
+            },
+            OpInput::Refused(error) | OpInput::Abort(error) => cx.finish(exchange, Err(error)),
+            OpInput::Reply { .. } | OpInput::Row(_) | OpInput::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        self.retry.deadline(exchange, now)
+    }
+}

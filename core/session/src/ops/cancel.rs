@@ -1,0 +1,112 @@
+//! Cancels an abandoned acquire or observation on the server. Always runs in the background.
+
+use crate::connection::Transmission;
+use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::io::CallOutcome;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::replay::Replay;
+use crate::retransmit::Retransmit;
+use crate::time::Micros;
+use fairlock_protocol::{Key, Opcode, Request, Tag};
+
+pub(crate) struct CancelOp {
+    key: Key,
+    /// The tag of the request to cancel. For an acquire, its attempt number exceeds all sent.
+    tag: Tag,
+    /// The request's only transmission. The first cancel uses the same connection and tag, so it
+    /// arrives after the request.
+    in_flight: Option<Transmission>,
+    is_replay: bool,
+    retransmit: Retransmit,
+}
+
+impl CancelOp {
+    pub(super) fn start(key: Key, tag: Tag, in_flight: Option<Transmission>, cx: &mut OpContext) {
+        CancelOp {
+            in_flight,
+            ..CancelOp::new(key, tag, cx.now)
+        }
+        .spawn(cx);
+    }
+
+    /// Cancels an acquire on a new active node, unless that is already in progress.
+    pub(crate) fn replay(key: Key, tag: Tag, cx: &mut OpContext) {
+        if cx.router.tag_owner(tag).is_none() {
+            CancelOp {
+                is_replay: true,
+                ..CancelOp::new(key, tag, cx.now)
+            }
+            .spawn(cx);
+        }
+    }
+
+    fn new(key: Key, tag: Tag, now: Micros) -> CancelOp {
+        CancelOp {
+            key,
+            tag,
+            in_flight: None,
+            is_replay: false,
+            retransmit: Retransmit::new(now),
+        }
+    }
+
+    fn spawn(self, cx: &mut OpContext) {
+        let mut exchange = cx.new_exchange(None, Opcode::Cancel, Some(&self.key));
+        exchange.reserve_tag(self.tag, &mut cx.router);
+        cx.start(exchange, self);
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
+        let (tag, action) = match self.in_flight.take() {
+            Some(acquire) => (
+                acquire.tag,
+                self.retransmit.send_on(acquire.connection.slot),
+            ),
+            None => (
+                self.tag,
+                self.retransmit
+                    .handle(trigger, exchange, &mut cx.router, cx.now),
+            ),
+        };
+        match action {
+            Delivery::Send(slot) => {
+                let request = Request::Cancel {
+                    key: self.key.as_ref(),
+                    tag,
+                };
+                exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+            }
+            Delivery::Wait => {}
+            Delivery::Fail(error) => cx.finish(exchange, Err(error)),
+        }
+    }
+}
+
+impl Operation for CancelOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                cx.finish(exchange, Ok(CallOutcome::Done));
+            }
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply { request, .. } => {
+                cx.finish(exchange, Ok(CallOutcome::Done));
+                let pool = &cx.router.pool;
+                if !self.is_replay && pool.can_fail_over() {
+                    let replay = Replay::Cancel {
+                        key: self.key.clone(),
+                        tag: request.tag,
+                    };
+                    cx.replay
+                        .record(replay, &pool[request.connection.slot], cx.now);
+                }
+            }
+            OpInput::Refused(error) => cx.finish(exchange, Err(error)),
+            OpInput::Abort(_) | OpInput::Row(_) | OpInput::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+        self.retransmit.deadline(exchange)
+    }
+}

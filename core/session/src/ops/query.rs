@@ -1,0 +1,388 @@
+//! Queries, observations and membership changes. Each attempt is an independent request.
+
+use super::cancel::CancelOp;
+use super::release::ReleaseOp;
+use crate::Address;
+use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::io::{CallId, CallOutcome, PoolSlot};
+use crate::messages;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::retry::{Retry, RetryConfig};
+use crate::time::Micros;
+use crate::types::{
+    DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
+};
+use fairlock_protocol::{
+    Holder, Key, MemberChange, Opcode, Prefix, Reply, Request, Token, ValueRef, limits,
+};
+
+const MAX_MEMBER_ROWS: usize = 256;
+const MAX_DEADLOCK_ROWS: usize = 256;
+
+pub(crate) enum QueryKind {
+    /// Sends nothing, and completes as soon as a request could be sent.
+    Connect,
+    Inspect {
+        key: Key,
+    },
+    /// Lists the key's holders, then releases their tokens.
+    ForceRelease {
+        key: Key,
+    },
+    Waiters {
+        key: Key,
+        limit: u32,
+    },
+    Holders {
+        key: Key,
+        after: Option<Token>,
+        limit: u32,
+    },
+    /// With `known`, the server replies once the leader's token differs from it.
+    Observe {
+        key: Key,
+        known: Option<Option<Token>>,
+    },
+    Locks {
+        prefix: Option<Key>,
+        after: Option<Key>,
+        limit: u32,
+    },
+    Status,
+    Members(Option<MemberChange<String>>),
+}
+
+pub(crate) struct QueryOp {
+    kind: QueryKind,
+    retry: Retry,
+    retry_for: Micros,
+    /// When a handoff was first redirected to a node that cannot be reached.
+    unreachable_since: Option<Micros>,
+    rows: QueryRows,
+}
+
+/// The rows received for the current attempt.
+enum QueryRows {
+    None,
+    Deadlock(Vec<DeadlockWait>),
+    Waiters(Vec<Waiter>),
+    Locks(Vec<HeldLock>),
+    Members(Vec<Member>),
+}
+
+impl QueryRows {
+    fn empty(opcode: Opcode) -> QueryRows {
+        match opcode {
+            Opcode::Inspect => QueryRows::Deadlock(Vec::new()),
+            Opcode::Waiters => QueryRows::Waiters(Vec::new()),
+            Opcode::Holders | Opcode::List => QueryRows::Locks(Vec::new()),
+            Opcode::Members => QueryRows::Members(Vec::new()),
+            _ => QueryRows::None,
+        }
+    }
+}
+
+impl QueryOp {
+    pub(crate) fn start(kind: QueryKind, retry: RetryConfig, call: CallId, cx: &mut OpContext) {
+        let (opcode, key) = match &kind {
+            QueryKind::Connect => (Opcode::Hello, None),
+            QueryKind::Inspect { key } => (Opcode::Inspect, Some(key)),
+            QueryKind::Waiters { key, .. } => (Opcode::Waiters, Some(key)),
+            QueryKind::Holders { key, .. } | QueryKind::ForceRelease { key } => {
+                (Opcode::Holders, Some(key))
+            }
+            QueryKind::Observe { key, .. } => (Opcode::Observe, Some(key)),
+            QueryKind::Locks { .. } => (Opcode::List, None),
+            QueryKind::Status => (Opcode::Status, None),
+            QueryKind::Members(_) => (Opcode::Members, None),
+        };
+        let exchange = cx.new_exchange(Some(call), opcode, key);
+        let query = QueryOp {
+            kind,
+            retry: Retry::new(retry, &cx.router.pool),
+            retry_for: retry.retry_for,
+            unreachable_since: None,
+            rows: QueryRows::empty(opcode),
+        };
+        cx.start(exchange, query);
+    }
+
+    fn send(&mut self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
+        self.rows = QueryRows::empty(exchange.opcode());
+        let tag = cx.router.pool.next_tag();
+        let encoded_prefix;
+        let request = match &self.kind {
+            QueryKind::Connect => return cx.finish(exchange, Ok(CallOutcome::Done)),
+            QueryKind::Inspect { key } => Request::Inspect {
+                key: key.as_ref(),
+                tag: Some(tag),
+            },
+            QueryKind::Waiters { key, limit } => Request::Waiters {
+                key: key.as_ref(),
+                limit: *limit,
+                tag: Some(tag),
+            },
+            QueryKind::Holders { key, after, limit } => Request::Holders {
+                key: key.as_ref(),
+                limit: *limit,
+                after: *after,
+                tag: Some(tag),
+            },
+            QueryKind::ForceRelease { key } => Request::Holders {
+                key: key.as_ref(),
+                limit: limits::ROWS_MAX,
+                after: None,
+                tag: Some(tag),
+            },
+            QueryKind::Observe { key, known } => Request::Observe {
+                key: key.as_ref(),
+                known: *known,
+                tag,
+            },
+            QueryKind::Locks {
+                prefix,
+                after,
+                limit,
+            } => Request::List {
+                prefix: {
+                    encoded_prefix = prefix.as_ref().map(Key::encoded).unwrap_or_default();
+                    Prefix::from_encoded(&encoded_prefix)
+                },
+                limit: *limit,
+                after: after.as_ref().map(Key::as_ref),
+                tag: Some(tag),
+            },
+            QueryKind::Status => Request::Status,
+            QueryKind::Members(change) => Request::Members {
+                change: change.as_ref().map(|change| change.map(|address| address)),
+                tag: Some(tag),
+            },
+        };
+        exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+    }
+
+    /// Completes the call. A forced release instead passes it on to one release per holder, and
+    /// completes with `Stale` if there is none.
+    fn finish(&self, outcome: CallOutcome, exchange: &mut Exchange, cx: &mut OpContext) {
+        let (QueryKind::ForceRelease { key }, CallOutcome::Holders(holders)) =
+            (&self.kind, &outcome)
+        else {
+            return cx.finish(exchange, Ok(outcome));
+        };
+        if let Some(call) = exchange.call.take_if(|_| !holders.first.is_empty()) {
+            for (held, part) in holders
+                .first
+                .iter()
+                .zip(cx.split(call, holders.first.len()))
+            {
+                ReleaseOp::by_token(key.clone(), held.token, true, Some(part), cx);
+            }
+        }
+        cx.finish(exchange, Ok(CallOutcome::Stale));
+    }
+
+    fn row_limit(&self) -> usize {
+        match self.kind {
+            QueryKind::Waiters { limit, .. }
+            | QueryKind::Holders { limit, .. }
+            | QueryKind::Locks { limit, .. } => limit as usize,
+            QueryKind::ForceRelease { .. } => limits::ROWS_MAX as usize,
+            _ => 0,
+        }
+    }
+
+    fn add_row(&mut self, row: &Reply<'_>) {
+        let limit = self.row_limit();
+        match (&mut self.rows, row) {
+            (
+                QueryRows::Waiters(rows),
+                Reply::WaiterRow {
+                    position,
+                    waited,
+                    mode,
+                    user,
+                    name,
+                    address,
+                    ..
+                },
+            ) if rows.len() < limit => {
+                rows.push(Waiter {
+                    position: *position,
+                    mode: *mode,
+                    waited: waited.duration(),
+                    user: user.map(str::to_owned),
+                    name: name.decode(),
+                    address: (*address).to_owned(),
+                });
+            }
+            (
+                QueryRows::Deadlock(rows),
+                &Reply::DeadlockRow {
+                    key,
+                    waited,
+                    name,
+                    address,
+                    blocker_name,
+                    blocker_address,
+                    ..
+                },
+            ) if rows.len() < MAX_DEADLOCK_ROWS => rows.push(DeadlockWait {
+                key_bytes: key.decode(),
+                waited: waited.duration(),
+                name: name.decode(),
+                address: address.to_owned(),
+                blocker_name: blocker_name.decode(),
+                blocker_address: blocker_address.to_owned(),
+            }),
+            (
+                QueryRows::Members(rows),
+                &Reply::MemberRow {
+                    address,
+                    id,
+                    role,
+                    health,
+                    lag,
+                    ..
+                },
+            ) if rows.len() < MAX_MEMBER_ROWS => rows.push(Member {
+                address: address.to_owned(),
+                id,
+                role,
+                health,
+                lag,
+            }),
+            (
+                QueryRows::Locks(rows),
+                Reply::LockRow { holder, .. } | Reply::HolderRow { holder, .. },
+            ) if rows.len() < limit => rows.push(held_lock(holder)),
+            _ => {}
+        }
+    }
+
+    fn outcome(&mut self, reply: &Reply<'_>, peers: &[Address]) -> Option<CallOutcome> {
+        Some(match (reply, &mut self.rows) {
+            (Reply::Free { waiters, .. }, _) => {
+                CallOutcome::Key(KeyState::Free { waiters: *waiters })
+            }
+            (Reply::Held { holder, .. }, QueryRows::Deadlock(rows)) => {
+                CallOutcome::Key(KeyState::Held(HeldLock {
+                    deadlock: std::mem::take(rows),
+                    ..held_lock(holder)
+                }))
+            }
+            (Reply::Waiters { count, .. }, QueryRows::Waiters(rows)) => {
+                CallOutcome::Waiters(Waiters {
+                    count: *count,
+                    first: std::mem::take(rows),
+                })
+            }
+            (Reply::Holders { count, .. }, QueryRows::Locks(rows)) => {
+                CallOutcome::Holders(Holders {
+                    count: *count,
+                    first: std::mem::take(rows),
+                })
+            }
+            (Reply::Observed { leader, .. }, _) => {
+                CallOutcome::Leader(leader.map(|leader| Leader {
+                    value_bytes: leader.value.map(ValueRef::decode).unwrap_or_default(),
+                    token: leader.token,
+                    name: leader.name.decode(),
+                }))
+            }
+            (Reply::Listed { .. }, QueryRows::Locks(rows)) => {
+                let locks = std::mem::take(rows);
+                let full = locks.len() == self.row_limit();
+                let next = locks
+                    .last()
+                    .filter(|_| full)
+                    .map(|last| last.key_bytes.clone());
+                CallOutcome::Locks(LockPage { locks, next })
+            }
+            (Reply::Members { .. }, QueryRows::Members(rows)) => {
+                CallOutcome::Members(std::mem::take(rows))
+            }
+            (Reply::Status(status), _) => CallOutcome::Status(Status {
+                cluster_id: status.cluster.map(|id| id.to_string()),
+                version: status.server.to_owned(),
+                role: status.role,
+                node: status.node.to_owned(),
+                active: status.active.map(str::to_owned),
+                term: status.term,
+                held: status.held,
+                waiting: status.waiting,
+                connections: status.connections,
+                voters: status.voters,
+                preemption_suspended: status.preemption_suspended,
+                standbys: status.standbys.iter().map(str::to_owned).collect(),
+                peers: peers.iter().map(Address::to_string).collect(),
+                config_error: status.config_error.map(|text| text.decode()),
+            }),
+            _ => return None,
+        })
+    }
+}
+
+impl Operation for QueryOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(trigger) => {
+                // A target that never gets the request is preempted. Each such failover would
+                // extend the retries, and the role would move back and forth forever.
+                if matches!(trigger, Trigger::ActiveUnreachable)
+                    && matches!(
+                        self.kind,
+                        QueryKind::Members(Some(MemberChange::Handoff(_)))
+                    )
+                    && let since = *self.unreachable_since.get_or_insert(cx.now)
+                    && cx.now > since + self.retry_for
+                {
+                    let error = messages::connection_failed(&cx.router.pool, since);
+                    return cx.finish(exchange, Err(error));
+                }
+                match self.retry.handle(trigger, exchange, &mut cx.router, cx.now) {
+                    Delivery::Send(slot) => self.send(slot, exchange, cx),
+                    Delivery::Wait => {}
+                    Delivery::Fail(error) => cx.finish(exchange, Err(error)),
+                }
+            }
+            OpInput::Row(row) => self.add_row(row),
+            OpInput::Reply { reply, current, .. } => {
+                // A superseded attempt went to a node that is no longer active.
+                if current && let Some(outcome) = self.outcome(reply, cx.router.pool.peers()) {
+                    self.finish(outcome, exchange, cx);
+                }
+            }
+            OpInput::Refused(error) | OpInput::Abort(error) => {
+                let pending = exchange.current();
+                cx.finish(exchange, Err(error));
+                if let (QueryKind::Observe { key, .. }, Some(sent)) = (&self.kind, pending) {
+                    CancelOp::start(key.clone(), sent.tag, pending, cx);
+                }
+            }
+            OpInput::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        self.retry.deadline(exchange, now)
+    }
+}
+
+pub(super) fn held_lock(holder: &Holder<'_>) -> HeldLock {
+    HeldLock {
+        key_bytes: holder.key.decode(),
+        token: holder.token,
+        mode: holder.mode,
+        holders: holder.holders,
+        held_weight: holder.held_weight,
+        value_bytes: holder.value.map(ValueRef::decode),
+        state: holder.state,
+        age: holder.age.duration(),
+        user: holder.user.map(str::to_owned),
+        remaining: holder.remaining.duration(),
+        waiters: holder.waiters,
+        name: holder.name.decode(),
+        address: holder.address.to_owned(),
+        deadlock: Vec::new(),
+    }
+}

@@ -1,0 +1,347 @@
+//! Releases a lock. A release continues in the background if its call is cancelled.
+
+use super::cancel::CancelOp;
+use crate::connection::Transmission;
+use crate::error::{Error, LostReason};
+use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::io::{CallId, CallOutcome, LockId, PoolSlot};
+use crate::locks::LockState;
+use crate::log::LogLevel;
+use crate::messages;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::replay::{REPLAY_WINDOW, Replay};
+use crate::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
+use crate::time::Micros;
+use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
+use std::mem;
+
+/// Why a grant is released, which decides how the result is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReleaseCause {
+    /// The grant need not belong to a held lock of this session.
+    Token,
+    /// A confirmed release is repeated on a new active node.
+    Replay,
+    /// The client has closed with the lock held, and has reported it as lost for that reason.
+    Close,
+    /// The application has released or dropped the lock.
+    Lock(LockId),
+    /// The lock's scope has ended. The call fails if the lock was lost, not if the release fails.
+    Scope(LockId),
+}
+
+impl ReleaseCause {
+    /// Returns the lock whose state follows the release.
+    fn lock(self) -> Option<LockId> {
+        match self {
+            Self::Lock(id) | Self::Scope(id) => Some(id),
+            Self::Token | Self::Replay | Self::Close => None,
+        }
+    }
+}
+
+pub(crate) struct ReleaseOp {
+    key: Key,
+    token: Token,
+    cause: ReleaseCause,
+    /// The tag that cancels the acquire, if the grant is too recent to be surely replicated.
+    cancel_tag: Option<Tag>,
+    /// Whether to end the grant's minimum hold as well.
+    force: bool,
+    retransmit: Retransmit,
+    /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
+    /// waits until then for the remaining replies.
+    stale_deadline: Option<Micros>,
+}
+
+impl ReleaseOp {
+    /// Releases a grant that need not belong to a lock of this session.
+    pub(crate) fn by_token(
+        key: Key,
+        token: Token,
+        force: bool,
+        call: Option<CallId>,
+        cx: &mut OpContext,
+    ) {
+        if call.is_some() {
+            cx.lose_own_grant(&key, token);
+        }
+        let retransmit = Retransmit::new(cx.now).fail_if_rejected();
+        ReleaseOp {
+            retransmit,
+            force,
+            ..ReleaseOp::new(key, token, cx.now)
+        }
+        .spawn(call, cx);
+    }
+
+    /// Repeats a confirmed release on a new active node.
+    pub(crate) fn replay(
+        key: Key,
+        token: Token,
+        force: bool,
+        cancel_tag: Option<Tag>,
+        cx: &mut OpContext,
+    ) {
+        ReleaseOp {
+            cancel_tag,
+            cause: ReleaseCause::Replay,
+            force,
+            ..ReleaseOp::new(key, token, cx.now)
+        }
+        .spawn(None, cx);
+    }
+
+    /// Releases a lock for a caller. Completes immediately if it is already lost or released.
+    pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
+        cx.check_expiry(id);
+        cx.locks.update(id, |lock| lock.release_called = true);
+        match cx.locks.state(id) {
+            Some(LockState::Released { was_held }) => {
+                cx.complete(call, Ok(CallOutcome::confirmed_if(was_held)))
+            }
+            Some(LockState::Lost { .. }) | None => {
+                ReleaseOp::implicit(id, cx);
+                cx.complete(call, Ok(CallOutcome::Stale));
+            }
+            Some(_) => ReleaseOp::for_lock(id, ReleaseCause::Lock, Some(call), cx),
+        }
+    }
+
+    /// Releases a lock at the end of its scope, unless the body has released or detached it.
+    pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut OpContext) {
+        cx.check_expiry(id);
+        let lock = cx.locks.update(id, |lock| {
+            (mem::replace(&mut lock.release_called, true), lock.state)
+        });
+        match lock {
+            Some((false, LockState::Held)) => {
+                ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
+            }
+            Some((false, LockState::Lost { reason, .. })) => {
+                let cause = cx.locks.get(id).and_then(|lock| lock.lost_with);
+                let error = match cause.and_then(|cause| cx.locks.get(cause)) {
+                    Some(cause) => Error::lost(reason).with_key(cause.key.decode()),
+                    None => Error::lost(reason),
+                };
+                ReleaseOp::implicit(id, cx);
+                cx.complete(call, Err(error));
+            }
+            _ => cx.complete(call, Ok(CallOutcome::Done)),
+        }
+    }
+
+    /// Releases a lock in the background if the server may still hold it.
+    pub(crate) fn implicit(id: LockId, cx: &mut OpContext) {
+        let Some(lock) = cx.locks.get(id).filter(|_| !cx.router.pool.is_closed()) else {
+            return;
+        };
+        match lock.state {
+            LockState::Held | LockState::ReleaseUnconfirmed => {
+                ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx)
+            }
+            LockState::Lost {
+                reason,
+                needs_release: true,
+            } => {
+                ReleaseOp {
+                    retransmit: Retransmit::new(cx.now).fail_if_rejected(),
+                    cause: match reason {
+                        LostReason::Closed => ReleaseCause::Close,
+                        _ => ReleaseCause::Token,
+                    },
+                    ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
+                }
+                .spawn(None, cx);
+                let state = LockState::Lost {
+                    reason,
+                    needs_release: false,
+                };
+                cx.locks.update(id, |lock| lock.state = state);
+            }
+            _ => {}
+        }
+    }
+
+    fn for_lock(
+        id: LockId,
+        cause: fn(LockId) -> ReleaseCause,
+        call: Option<CallId>,
+        cx: &mut OpContext,
+    ) {
+        cx.log_release(id, "released");
+        let release = cx.locks.update(id, |lock| {
+            lock.state = LockState::Releasing;
+            ReleaseOp {
+                cause: cause(id),
+                cancel_tag: lock
+                    .cancel_tag
+                    .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
+                ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
+            }
+        });
+        if let Some(release) = release {
+            cx.stop_renewals(id, || {
+                Error::invalid_argument("lock was released during renewal")
+            });
+            release.spawn(call, cx);
+        }
+    }
+
+    fn new(key: Key, token: Token, now: Micros) -> ReleaseOp {
+        ReleaseOp {
+            key,
+            token,
+            cause: ReleaseCause::Token,
+            cancel_tag: None,
+            force: false,
+            retransmit: Retransmit::new(now),
+            stale_deadline: None,
+        }
+    }
+
+    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) {
+        let exchange = cx.new_exchange(call, Opcode::Release, Some(&self.key));
+        cx.start(exchange, self);
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
+        match self
+            .retransmit
+            .handle(trigger, exchange, &mut cx.router, cx.now)
+        {
+            Delivery::Send(slot) => {
+                let tag = cx.router.pool.next_tag();
+                let request = Request::Release {
+                    key: self.key.as_ref(),
+                    token: self.token,
+                    force: self.force,
+                    tag: Some(tag),
+                };
+                exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+            }
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+        }
+    }
+
+    fn handle_reply(
+        &mut self,
+        ok: bool,
+        request: Transmission,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
+        if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
+            let deadline = cx.now + 2 * (cx.now - request.sent_at);
+            let limit = self.retransmit.started_at() + RETRANSMIT_TIMEOUT;
+            self.stale_deadline = Some(deadline.min(limit));
+        } else {
+            self.complete(ok, exchange, cx);
+        }
+        self.prepare_for_failover(ok, request.connection.slot, cx);
+    }
+
+    fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut OpContext) {
+        // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
+        // redirect or an error was not executed.
+        let confirmed = ok || exchange.is_in_doubt();
+        let lock = self.cause.lock();
+        let was_held = lock.and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
+        let was_held = was_held.unwrap_or(confirmed);
+        let lost = || Error::lost(LostReason::Taken);
+        // Only these holders still believed that they had the lock.
+        if !was_held && (lock.is_some() || self.cause == ReleaseCause::Close) {
+            cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
+        }
+        let result = match self.cause {
+            ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
+            ReleaseCause::Scope(_) => Err(lost()),
+            _ => Ok(CallOutcome::confirmed_if(was_held)),
+        };
+        cx.finish(exchange, result);
+    }
+
+    /// Handles the possibility that the answered release, or the grant, was not replicated.
+    fn prepare_for_failover(&self, ok: bool, slot: PoolSlot, cx: &mut OpContext) {
+        if !cx.router.pool.can_fail_over() {
+            return;
+        }
+        let is_replay = self.cause == ReleaseCause::Replay;
+        if !is_replay {
+            let replay = Replay::Release {
+                key: self.key.clone(),
+                token: self.token,
+                force: self.force,
+                cancel_tag: self.cancel_tag,
+            };
+            cx.replay.record(replay, &cx.router.pool[slot], cx.now);
+        }
+        // A new active node that never received the grant may still have the acquire in its queue.
+        if !ok
+            && (is_replay || self.retransmit.send_count() > 1)
+            && let Some(tag) = self.cancel_tag
+        {
+            CancelOp::replay(self.key.clone(), tag, cx);
+        }
+    }
+
+    fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
+        let pool = &cx.router.pool;
+        let error = if self.cause.lock().is_none() && self.retransmit.send_count() == 0 {
+            self.retransmit.connection_failed(pool)
+        } else {
+            let since = self.retransmit.started_at();
+            messages::release_unconfirmed(&self.key, pool, since, RETRANSMIT_TIMEOUT)
+        };
+        self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
+    }
+
+    fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut OpContext) {
+        if exchange.call.is_none() || self.cause.lock().is_some() {
+            cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
+        }
+        if let Some(id) = self.cause.lock() {
+            // Only an unanswered transmission can have released the lock.
+            cx.locks.update(id, |lock| {
+                lock.on_release_failed(state, exchange.is_in_doubt())
+            });
+        }
+        let result = match self.cause {
+            ReleaseCause::Scope(_) => Ok(CallOutcome::Done),
+            _ => Err(error),
+        };
+        cx.finish(exchange, result);
+    }
+}
+
+impl Operation for ReleaseOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(_) if self.stale_deadline.is_some() => {
+                self.complete(false, exchange, cx)
+            }
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                self.time_out(exchange, cx)
+            }
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            OpInput::Reply { reply, request, .. } => {
+                let ok = matches!(reply, Reply::Released { ok: true, .. });
+                self.handle_reply(ok, request, exchange, cx);
+            }
+            OpInput::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
+            OpInput::Abort(error) => {
+                if let Some(call) = exchange.call.take() {
+                    cx.complete(call, Err(error));
+                }
+            }
+            OpInput::Row(_) | OpInput::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+        self.stale_deadline
+            .or_else(|| self.retransmit.deadline(exchange))
+    }
+}

@@ -1,0 +1,329 @@
+//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant. A renewal also
+//! turns `release_after_disconnect` off when a lock is detached.
+//!
+//! A *verification* checks that the active node still has a grant, by renewing it for the shortest
+//! lease. A renewal never shortens a lease, so this one changes nothing, and unlike an inspection
+//! it needs no further permission. It also enables `release_after_disconnect` on a new active node,
+//! and shows that its timer is not running.
+
+use crate::error::{Error, ErrorKind, LostReason};
+use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
+use crate::lease::Lease;
+use crate::locks::{LockState, TrackedLock};
+use crate::log::LogLevel;
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::retransmit::Retransmit;
+use crate::time::{MILLISECOND, Micros, SECOND, micros};
+use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
+
+/// Keeps a very short lease from flooding an unresponsive server with retransmissions.
+const MIN_INTERVAL: Micros = 25 * MILLISECOND;
+const VERIFY_INTERVAL: Micros = SECOND;
+
+#[derive(Clone, Copy)]
+enum RenewTarget {
+    /// A grant that need not belong to this session.
+    Token,
+    /// A lock of this session. The renewal is stopped when the lock is lost or released.
+    Lock(LockId),
+    /// The unconfirmed grant of this acquire, which stops the renewal when it gives up.
+    Acquire(OperationId),
+    /// A detached grant. Like a release, the request continues while the client closes.
+    Detached,
+    /// A lock to verify. `notified` is whether a node has reported that its grant ended.
+    Verification { lock: LockId, notified: bool },
+}
+
+pub(crate) struct RenewOp {
+    key: Key,
+    token: Token,
+    lease: Millis,
+    release_after_disconnect: Option<Millis>,
+    target: RenewTarget,
+    refusal_logged: bool,
+    retransmit: Retransmit,
+}
+
+impl RenewOp {
+    pub(crate) fn by_token(
+        key: Key,
+        token: Token,
+        lease: Millis,
+        call: CallId,
+        cx: &mut OpContext,
+    ) {
+        let retransmit = Retransmit::new(cx.now).fail_if_rejected();
+        RenewOp {
+            key,
+            token,
+            lease,
+            release_after_disconnect: None,
+            target: RenewTarget::Token,
+            refusal_logged: false,
+            retransmit,
+        }
+        .spawn(Some(call), cx);
+    }
+
+    /// Renews a grant and reports the result to `acquire` as an [`OpInput::Confirmation`].
+    pub(super) fn confirm(
+        key: Key,
+        token: Token,
+        options: &AcquireRequest,
+        acquire: OperationId,
+        cx: &mut OpContext,
+    ) -> OperationId {
+        let lease = options.lease;
+        let retransmit = Retransmit::every(interval(lease), cx.now);
+        RenewOp {
+            key,
+            token,
+            lease,
+            release_after_disconnect: options.release_after_disconnect,
+            target: RenewTarget::Acquire(acquire),
+            refusal_logged: false,
+            retransmit,
+        }
+        .spawn(None, cx)
+    }
+
+    /// Renews a lock, by default for its current lease. Fails `call` if the lock is not held.
+    pub(crate) fn for_lock(
+        id: LockId,
+        lease: Option<Millis>,
+        call: Option<CallId>,
+        cx: &mut OpContext,
+    ) {
+        cx.check_expiry(id);
+        let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
+            if let Some(call) = call {
+                cx.complete(call, Err(not_held(cx.locks.state(id))));
+            }
+            return;
+        };
+        let lease = lease.unwrap_or(lock.lease.length);
+        // Even a longer lease must be confirmed before the current one expires.
+        let retransmit = Retransmit::every(interval(lease.min(lock.lease.length)), cx.now);
+        let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), retransmit);
+        let renewal = renew.spawn(call, cx);
+        cx.locks.update(id, |lock| lock.renewals.insert(renewal));
+    }
+
+    /// Turns `release_after_disconnect` off for a held lock that is being detached.
+    pub(crate) fn for_detach(id: LockId, cx: &mut OpContext) {
+        if let Some(lock) = cx.locks.get(id)
+            && lock.is_held(cx.now)
+            && lock.release_after_disconnect.is_some()
+        {
+            let mut renew = RenewOp::new(
+                lock,
+                Millis(1),
+                RenewTarget::Detached,
+                Retransmit::new(cx.now),
+            );
+            renew.release_after_disconnect = Some(Millis(0));
+            renew.spawn(None, cx);
+        }
+    }
+
+    /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
+    pub(crate) fn verify(id: LockId, notified: bool, cx: &mut OpContext) {
+        let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
+            return;
+        };
+        // Retransmissions also make the pool reconnect early.
+        let period = match lock.disconnected_at.and(lock.release_after_disconnect) {
+            Some(delay) => interval(delay).min(VERIFY_INTERVAL),
+            None => VERIFY_INTERVAL,
+        };
+        let target = RenewTarget::Verification { lock: id, notified };
+        let renew = RenewOp::new(lock, Millis(1), target, Retransmit::every(period, cx.now));
+        if let Some(previous) = lock.verification {
+            cx.terminate(previous, Error::cancelled());
+        }
+        let verification = Some(renew.spawn(None, cx));
+        cx.locks.update(id, |lock| lock.verification = verification);
+    }
+
+    fn new(
+        lock: &TrackedLock,
+        lease: Millis,
+        target: RenewTarget,
+        retransmit: Retransmit,
+    ) -> RenewOp {
+        RenewOp {
+            key: lock.key.clone(),
+            token: lock.token,
+            lease,
+            release_after_disconnect: lock.release_after_disconnect,
+            target,
+            refusal_logged: false,
+            retransmit,
+        }
+    }
+
+    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) -> OperationId {
+        let exchange = cx.new_exchange(call, Opcode::Renew, Some(&self.key));
+        cx.start(exchange, self)
+    }
+
+    fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
+        match self
+            .retransmit
+            .handle(trigger, exchange, &mut cx.router, cx.now)
+        {
+            Delivery::Send(slot) => {
+                let tag = cx.router.pool.next_tag();
+                let request = Request::Renew {
+                    key: self.key.as_ref(),
+                    token: self.token,
+                    lease: self.lease,
+                    release_after_disconnect: self.release_after_disconnect,
+                    tag: Some(tag),
+                };
+                exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+            }
+            Delivery::Wait => {}
+            Delivery::Fail(error) => self.finish(Err(error), exchange, cx),
+        }
+    }
+
+    /// `renewed` is `None` if the token is stale.
+    fn handle_reply(
+        &mut self,
+        renewed: Option<Lease>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        match (self.target, renewed) {
+            (RenewTarget::Token | RenewTarget::Detached, _) => self.finish(
+                Ok(CallOutcome::confirmed_if(renewed.is_some())),
+                exchange,
+                cx,
+            ),
+            (RenewTarget::Lock(id), Some(lease)) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
+                cx.locks.update(id, |lock| lock.lease.extend(lease));
+                cx.check_expiry(id);
+            }
+            (RenewTarget::Lock(id), None) => {
+                self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx);
+                cx.lose_lock(id, LostReason::Taken);
+            }
+            (RenewTarget::Verification { lock, .. }, _) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
+                cx.check_expiry(lock);
+                if renewed.is_some() {
+                    // Every disconnect restarts the verification, so this request is more recent.
+                    cx.locks.update(lock, |lock| lock.disconnected_at = None);
+                } else {
+                    cx.lose_lock(lock, LostReason::Taken);
+                }
+            }
+            // The reply took so long that the caller would get a lock that is already lost.
+            (RenewTarget::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
+                self.deliver(Trigger::Ready, exchange, cx)
+            }
+            (RenewTarget::Acquire(acquire), _) => {
+                self.finish(Ok(CallOutcome::Done), exchange, cx);
+                cx.dispatch(acquire, OpInput::Confirmation(renewed));
+            }
+        }
+    }
+
+    fn handle_refusal(&mut self, error: Error, exchange: &mut Exchange, cx: &mut OpContext) {
+        let code = ErrorCode::Denied;
+        let denied = *error.kind() == ErrorKind::Refused { code };
+        let is_disconnected = |lock: &TrackedLock| lock.disconnected_at.is_some();
+        match self.target {
+            // The user has lost its permission, so the notification is all there will be.
+            RenewTarget::Verification { lock, notified } if denied && notified => {
+                self.finish(Err(error), exchange, cx);
+                cx.lose_lock(lock, LostReason::Taken);
+            }
+            RenewTarget::Verification { lock, .. } => {
+                // The next transmission may succeed, and only that can save a disconnected lock.
+                if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
+                    self.finish(Err(error), exchange, cx);
+                }
+            }
+            _ if exchange.call.is_some() => self.finish(Err(error), exchange, cx),
+            // A background renewal continues, since the next transmission may succeed.
+            _ => {
+                if !std::mem::replace(&mut self.refusal_logged, true) {
+                    let message = format!("renewal failed, retrying: {error}");
+                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                }
+            }
+        }
+    }
+
+    fn finish(
+        &self,
+        result: Result<CallOutcome, Error>,
+        exchange: &mut Exchange,
+        cx: &mut OpContext,
+    ) {
+        if let RenewTarget::Lock(id) | RenewTarget::Verification { lock: id, .. } = self.target {
+            cx.locks.update(id, |lock| {
+                lock.renewals.remove(&exchange.id);
+                lock.verification.take_if(|id| *id == exchange.id);
+            });
+        }
+        cx.finish(exchange, result);
+    }
+}
+
+impl Operation for RenewOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match input {
+            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                let error = self.retransmit.connection_failed(&cx.router.pool);
+                if let RenewTarget::Detached = self.target {
+                    let message = format!("cannot turn off release_after_disconnect: {error}");
+                    cx.log(LogLevel::Warn, "detach_failed", &self.key, message);
+                }
+                self.finish(Err(error), exchange, cx);
+            }
+            OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
+            // The lock does not exist yet, so the disconnect did not start its verification.
+            OpInput::Reply { request, .. }
+                if matches!(self.target, RenewTarget::Acquire(_))
+                    && self.release_after_disconnect.is_some()
+                    && cx.router.pool.predates_disconnect(request.tag) =>
+            {
+                self.deliver(Trigger::Ready, exchange, cx)
+            }
+            OpInput::Reply { reply, request, .. } => {
+                let ok = matches!(reply, Reply::Renewed { ok: true, .. });
+                let lease = Lease {
+                    start: request.sent_at,
+                    length: self.lease,
+                };
+                self.handle_reply(ok.then_some(lease), exchange, cx);
+            }
+            OpInput::Refused(error) => self.handle_refusal(error, exchange, cx),
+            OpInput::Abort(_) if matches!(self.target, RenewTarget::Detached) => {}
+            OpInput::Abort(error) => self.finish(Err(error), exchange, cx),
+            OpInput::Row(_) | OpInput::Confirmation(_) => {}
+        }
+    }
+
+    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+        self.retransmit.deadline(exchange)
+    }
+}
+
+/// Returns the retransmission interval for renewing `lease`.
+fn interval(lease: Millis) -> Micros {
+    (micros(lease) / 12).max(MIN_INTERVAL)
+}
+
+fn not_held(state: Option<LockState>) -> Error {
+    match state {
+        Some(LockState::Lost { reason, .. }) => Error::lost(reason),
+        Some(LockState::Released { was_held: false }) => Error::lost(LostReason::Taken),
+        _ => Error::invalid_argument("cannot renew a released lock"),
+    }
+}

@@ -1,0 +1,142 @@
+//! The options of an acquire: their defaults, their validation and the command that they select.
+
+use crate::error::Error;
+use crate::io::{AcquireRequest, Command};
+use crate::option_name::option;
+use crate::validate;
+use fairlock_protocol::{Key, Mode, Permits, Token, Wait};
+use std::time::Duration;
+
+/// The lease of a lock that is acquired without one.
+pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
+
+const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
+
+/// What to acquire. The keys include the [namespace](crate::Namespace).
+#[derive(Clone, Debug)]
+pub enum Target {
+    /// One key.
+    Key(Key),
+    /// The keys of a lock set, from [`Namespace::set`](crate::Namespace::set).
+    Set(Vec<Key>),
+    /// The leadership of an election.
+    Campaign(Key),
+    /// An existing grant, to take over.
+    Attach(Key, Token),
+}
+
+/// How long to wait for a held key.
+#[derive(Clone, Copy, Debug)]
+pub enum WaitLimit {
+    /// The `wait` option. Zero means no limit.
+    Wait(Duration),
+    /// The time until a deadline. Zero means one attempt.
+    Remaining(Duration),
+}
+
+impl Default for WaitLimit {
+    fn default() -> Self {
+        Self::Wait(Duration::ZERO)
+    }
+}
+
+/// The options of an acquire, as the application gave them. The methods of `fairlock::Acquire`
+/// document them.
+#[derive(Clone, Debug, Default)]
+#[allow(missing_docs, reason = "the public builder describes the fields")]
+pub struct AcquireOptions {
+    pub lease: Option<Duration>,
+    pub wait: WaitLimit,
+    pub keep_alive: bool,
+    /// Whether the lock belongs to a scope, which renews it unless a lease is set.
+    pub scoped: bool,
+    pub shared: bool,
+    pub limit: Option<u32>,
+    pub weight: Option<u32>,
+    pub value: Vec<u8>,
+    pub min_hold: Duration,
+    pub release_after_disconnect: Option<Duration>,
+    pub max_hold: Option<Duration>,
+    /// Whether to log the result of the call and the end of the hold.
+    pub log: bool,
+}
+
+impl AcquireOptions {
+    /// Validates the options, and returns the command that acquires `target` with them.
+    pub fn command(&self, target: Target) -> Result<Command, Error> {
+        let options = self.request(matches!(target, Target::Campaign(_)))?;
+        let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
+            && options.min_hold.is_none()
+            && options.release_after_disconnect.is_none()
+            && options.value.is_none();
+        match target {
+            Target::Key(key) => Ok(Command::Acquire { key, options }),
+            Target::Set(keys) => Ok(Command::AcquireAll { keys, options }),
+            Target::Campaign(key) => Ok(Command::Campaign { key, options }),
+            Target::Attach(key, token) if lease_only => Ok(Command::Attach {
+                key,
+                token,
+                options,
+            }),
+            Target::Attach(..) => Err(Error::invalid_argument(
+                "wait, min_hold, release_after_disconnect, shared, limit and value do not apply to attach",
+            )),
+        }
+    }
+
+    fn request(&self, is_campaign: bool) -> Result<AcquireRequest, Error> {
+        let keep_alive = self.keep_alive || is_campaign || (self.scoped && self.lease.is_none());
+        let lease = self.lease.unwrap_or(DEFAULT_LEASE);
+        if keep_alive && lease < MIN_KEEP_ALIVE_LEASE {
+            let expected = format!("at least 1 s with {}", option("keep_alive"));
+            return Err(Error::invalid_duration("lease", lease, expected));
+        }
+        let optional = |name, value: Option<Duration>| {
+            (value.map(|value| validate::duration(name, value))).transpose()
+        };
+        let request = AcquireRequest {
+            mode: self.mode(is_campaign)?,
+            value: validate::value(&self.value)?,
+            lease: validate::duration("lease", lease)?,
+            wait: match self.wait {
+                WaitLimit::Wait(wait) => validate::wait(wait)?,
+                WaitLimit::Remaining(time) => validate::deadline(time)?,
+            },
+            keep_alive,
+            min_hold: optional(
+                "min_hold",
+                Some(self.min_hold).filter(|time| !time.is_zero()),
+            )?,
+            release_after_disconnect: optional(
+                "release_after_disconnect",
+                self.release_after_disconnect,
+            )?,
+            max_hold: optional("max_hold", self.max_hold)?,
+            log: self.log,
+        };
+        if self.max_hold.is_some() && !keep_alive {
+            let message = format!("{} requires {}", option("max_hold"), option("keep_alive"));
+            return Err(Error::invalid_argument(message));
+        }
+        Ok(request)
+    }
+
+    fn mode(&self, is_campaign: bool) -> Result<Mode, Error> {
+        let problem = match (self.shared, self.limit) {
+            (_, None) if self.weight.is_some() => "weight requires limit".to_owned(),
+            (false, None) => return Ok(Mode::Exclusive),
+            _ if is_campaign => "shared and limit do not apply to a campaign".to_owned(),
+            (true, None) => return Ok(Mode::Shared),
+            (true, Some(limit)) => format!("a shared lock cannot have a limit, got {limit}"),
+            (false, Some(0)) => "limit must be at least 1, got 0".to_owned(),
+            (false, Some(limit)) => {
+                let weight = self.weight.unwrap_or(1);
+                match Permits::new(weight, limit) {
+                    Some(permits) => return Ok(Mode::Permit(permits)),
+                    None => format!("weight must be from 1 to the limit of {limit}, got {weight}"),
+                }
+            }
+        };
+        Err(Error::invalid_argument(problem))
+    }
+}

@@ -1,0 +1,821 @@
+//! The connection pool: which servers to connect to, when to reconnect, and which node is active.
+//!
+//! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
+//! connections go to addresses learned from servers and are closed when no longer needed.
+
+use crate::Address;
+use crate::connection::{
+    AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission,
+};
+use crate::error::Error;
+use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
+use crate::log::{LogLevel, LogRecord};
+use crate::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
+use crate::text::escape_line;
+use crate::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
+use crate::types::FollowRedirects;
+use fairlock_protocol::{HelloReply, Role, Tag};
+use std::collections::VecDeque;
+use std::ops::{Index, IndexMut};
+
+const RECONNECT_INTERVAL: Micros = 3 * SECOND;
+/// The backoff limit for a discovered connection that no request depends on.
+const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
+/// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
+pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
+/// The limit on discovered connections, which equals the maximum cluster size.
+const MAX_DISCOVERED: usize = 16;
+
+/// A change of a connection's state that operations must react to.
+#[derive(Clone, Copy)]
+pub(crate) enum Transition {
+    Established(PoolSlot),
+    ConnectFailed(PoolSlot),
+    Lost {
+        connection: PoolConnectionId,
+        served_sequence: u64,
+        /// Whether the node may now start the timer of `release_after_disconnect`.
+        used_disconnect_timer: bool,
+    },
+}
+
+/// Whether requests can be sent to a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reachability {
+    Connected,
+    Connecting(PoolSlot),
+    Unreachable,
+    /// The address is invalid or excluded by [`FollowRedirects::Listed`].
+    Forbidden,
+}
+
+struct ActiveNode {
+    address: Address,
+    /// Whether it was announced by a failover notification (`N`) and not only by a redirect.
+    announced: bool,
+}
+
+/// The schedule for reopening seed connections until one leads to the active node.
+#[derive(Clone, Copy)]
+struct Redial {
+    next_at: Micros,
+    until: Micros,
+}
+
+pub(crate) struct Pool {
+    /// Seed connections first.
+    connections: Vec<Connection>,
+    seed_count: usize,
+    pub(crate) selector: Selector,
+    pub(crate) supports_tls: bool,
+    multiple_seeds: bool,
+    discovery: bool,
+    connect_timeout: Micros,
+    active: Option<ActiveNode>,
+    /// The node last known to be active. Unlike `active`, this outlives its connections.
+    last_active: Option<Address>,
+    failovers: u64,
+    /// Whether grants may have been lost since the held locks were last verified.
+    needs_verification: bool,
+    /// The last tag that was allocated before a node may have started a disconnect timer.
+    last_tag_before_disconnect: u64,
+    redial: Option<Redial>,
+    /// The cluster members according to the last hello.
+    peers: Vec<Address>,
+    last_generation: u64,
+    last_tag: u64,
+    rng: fastrand::Rng,
+    events: VecDeque<ClientEvent>,
+    closed: bool,
+}
+
+impl Pool {
+    /// Creates the pool and starts connecting. A single address gets two connections.
+    pub(crate) fn new(config: &SessionConfig, now: Micros) -> Pool {
+        let addresses = config
+            .servers
+            .iter()
+            .cycle()
+            .take(config.servers.len().max(2));
+        let connections: Vec<_> = addresses
+            .enumerate()
+            .map(|(slot, address)| Connection::new(slot, address.clone(), true))
+            .collect();
+        let mut pool = Pool {
+            seed_count: connections.len(),
+            connections,
+            selector: Selector::default(),
+            supports_tls: config.supports_tls,
+            multiple_seeds: config.servers.len() > 1,
+            discovery: config.follow_redirects != FollowRedirects::Listed,
+            connect_timeout: from_duration(config.connect_timeout),
+            active: None,
+            last_active: None,
+            failovers: 0,
+            needs_verification: false,
+            last_tag_before_disconnect: 0,
+            redial: None,
+            peers: Vec::new(),
+            last_generation: 0,
+            last_tag: 0,
+            rng: fastrand::Rng::with_seed(config.seed),
+            events: VecDeque::new(),
+            closed: false,
+        };
+        for slot in 0..pool.seed_count {
+            pool.connect(slot, now);
+        }
+        pool
+    }
+
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Connection> {
+        self.connections.iter()
+    }
+
+    pub(crate) fn seeds(&self) -> &[Connection] {
+        &self.connections[..self.seed_count]
+    }
+
+    pub(crate) fn peers(&self) -> &[Address] {
+        &self.peers
+    }
+
+    pub(crate) fn is_open(&self, id: PoolConnectionId) -> bool {
+        self.connections
+            .get(id.slot)
+            .is_some_and(|c| c.id == id && !c.is_down())
+    }
+
+    /// Returns the connection unless the socket `id` has been closed.
+    pub(crate) fn get_mut(&mut self, id: PoolConnectionId) -> Option<&mut Connection> {
+        self.is_open(id).then(|| &mut self[id.slot])
+    }
+
+    pub(crate) fn is_any_up(&self) -> bool {
+        self.iter().any(Connection::is_up)
+    }
+
+    /// Returns the number of connections that a call must attempt. The seeds may all be on the
+    /// minority side of a partition, so established connections to other nodes count too.
+    pub(crate) fn connection_count(&self) -> u32 {
+        let established = self.iter().filter(|c| c.is_up()).count();
+        self.seed_count.max(established) as u32
+    }
+
+    pub(crate) fn is_seed_healthy(&self) -> bool {
+        self.seeds().iter().any(Connection::is_healthy)
+    }
+
+    pub(crate) fn is_connected_to(&self, address: &Address) -> bool {
+        self.iter().any(|c| c.is_up() && c.leads_to(address))
+    }
+
+    /// Returns a counter that increases when a node takes over. Redirects, which can loop, do not
+    /// count.
+    pub(crate) fn failovers(&self) -> u64 {
+        self.failovers
+    }
+
+    /// Returns true once after a reconnect, or when a new active node is connected.
+    pub(crate) fn take_needs_verification(&mut self) -> bool {
+        self.needs_verification
+            && self.active().is_none_or(|node| self.is_connected_to(node))
+            && std::mem::take(&mut self.needs_verification)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Returns whether the client knows of more than one node.
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.multiple_seeds || self.peers.len() > 1
+    }
+
+    /// Returns whether every seed connection is down, and has failed at or after `since`.
+    pub(crate) fn all_failed_since(&self, since: Micros) -> bool {
+        self.seeds().iter().all(|seed| {
+            // A rejected seed is not redialed early, so a new client's first attempt counts too.
+            let first_rejection = seed.finished_attempts == 1 && seed.is_rejected();
+            seed.failed_at()
+                .is_some_and(|at| at >= since || (first_rejection && seed.is_down()))
+        })
+    }
+
+    /// Returns the active node, if a redirect or a notification has named one.
+    pub(crate) fn active(&self) -> Option<&Address> {
+        self.active.as_ref().map(|active| &active.address)
+    }
+
+    /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
+    pub(crate) fn is_active(&self, slot: PoolSlot) -> bool {
+        match self.active() {
+            Some(address) => self[slot].leads_to(address),
+            None => self[slot].role == Some(Role::Active),
+        }
+    }
+
+    /// Returns whether `slot` is a healthy connection to the active node.
+    pub(crate) fn is_serving(&self, slot: PoolSlot) -> bool {
+        self[slot].is_healthy() && self.is_active(slot)
+    }
+
+    /// Returns whether `slot` leads to the node announced by the last failover notification.
+    pub(crate) fn is_failover_target(&self, slot: PoolSlot) -> bool {
+        self.active.as_ref().is_some_and(|active| active.announced) && self.is_active(slot)
+    }
+
+    /// Allocates a tag that is unique across all connections.
+    pub(crate) fn next_tag(&mut self) -> Tag {
+        self.last_tag += 1;
+        Tag::first(self.last_tag)
+    }
+
+    /// Returns whether a node may have started a disconnect timer since `tag` was allocated.
+    pub(crate) fn predates_disconnect(&self, tag: Tag) -> bool {
+        tag.number <= self.last_tag_before_disconnect
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<ClientEvent> {
+        self.events.pop_front()
+    }
+
+    /// Returns the earliest connection deadline and its slot.
+    pub(crate) fn next_deadline(&self) -> Option<(Micros, PoolSlot)> {
+        self.iter()
+            .filter_map(|c| Some((c.deadline(self.connect_timeout)?, c.id.slot)))
+            .min()
+    }
+
+    /// Handles the expired deadline of `slot`.
+    pub(crate) fn handle_timeout(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
+        let liveness = &self[slot].stream.liveness;
+        let timeout = seconds(self.connect_timeout);
+        let message = match self[slot].state {
+            ConnectionState::Connecting => format!("connect timed out after {timeout}s"),
+            ConnectionState::Handshaking | ConnectionState::Answered => {
+                format!("handshake timed out after {timeout}s")
+            }
+            ConnectionState::Established if liveness.has_failed(now) => {
+                format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
+            }
+            ConnectionState::Established => return self.ping_or_close(slot, now),
+            ConnectionState::Backoff { .. } if self.is_needed(slot) => {
+                self.connect(slot, now);
+                return None;
+            }
+            ConnectionState::Backoff { .. } | ConnectionState::Unused => {
+                self[slot].state = ConnectionState::Unused;
+                return None;
+            }
+        };
+        Some(self.fail(slot, AttemptError::Other(message), now))
+    }
+
+    fn ping_or_close(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
+        if self[slot].stream.liveness.is_idle() && self.is_seed_healthy() && !self.is_needed(slot) {
+            return Some(self.close(slot, false));
+        }
+        let tag = self.next_tag();
+        self[slot].send_ping(tag, now);
+        None
+    }
+
+    /// Records a hello, which a server repeats if its cluster ID changes. The caller must then
+    /// [apply the verdicts](Self::apply_verdict).
+    pub(crate) fn handle_hello(&mut self, slot: PoolSlot, hello: &HelloReply<'_>, now: Micros) {
+        // Servers that were down a while ago may have started too, and should have their vote.
+        if hello.cluster.is_some()
+            && self.selector.current().is_none()
+            && self.iter().all(|c| c.greeting.is_none())
+        {
+            self.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+        }
+        let peers = hello.peers.iter().take(MAX_DISCOVERED);
+        let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
+        let connection = &mut self[slot];
+        if connection.state == ConnectionState::Handshaking {
+            connection.state = ConnectionState::Answered;
+            connection.greeting = None;
+        }
+        connection.greeting = Some(Greeting {
+            received_at: connection
+                .greeting
+                .as_ref()
+                .map_or(now, |first| first.received_at),
+            role: hello.role,
+            node: Address::parse(hello.node).ok(),
+            knows_active: hello.active.is_some(),
+            cluster: hello.cluster.map(|id| ClusterReport {
+                id,
+                peers: peers.clone(),
+                peers_hash: hello.peers_hash,
+            }),
+            peers,
+        });
+    }
+
+    /// Updates the choice of cluster, and refuses or establishes one connection accordingly.
+    pub(crate) fn apply_verdict(&mut self, now: Micros) -> Option<Transition> {
+        let servers: Vec<_> = self.connections.iter().map(Connection::server).collect();
+        let previous = self.selector.current();
+        self.selector.update(&servers, now);
+        let verdict = |server: &ServerReport<'_>| self.selector.verdict(server.cluster, &servers);
+        let verdicts: Vec<_> = servers.iter().map(verdict).collect();
+        if let Some((old, new)) = previous.zip(self.selector.current())
+            && old != new
+        {
+            let message = format!("cluster ID changed from {old} to {new}; locks may be lost");
+            self.warn("cluster_changed", message);
+            self.needs_verification = true;
+        }
+        // Refuse first, so that two clusters are never connected at once. An established connection
+        // cannot wait for a verdict, because a grant may follow the hello.
+        let refused = self
+            .iter()
+            .zip(&verdicts)
+            .position(|(c, verdict)| match verdict {
+                ClusterVerdict::Use => false,
+                ClusterVerdict::Wait => c.is_up(),
+                ClusterVerdict::Foreign | ClusterVerdict::Tie => {
+                    c.is_up() || c.state == ConnectionState::Answered
+                }
+            });
+        if let Some(slot) = refused {
+            return Some(self.refuse(slot, verdicts[slot], now));
+        }
+        let is_accepted = |(c, v): (&Connection, _)| {
+            c.state == ConnectionState::Answered && v == ClusterVerdict::Use
+        };
+        let slot = self.iter().zip(verdicts).position(is_accepted)?;
+        Some(self.establish(slot, now))
+    }
+
+    fn refuse(&mut self, slot: PoolSlot, verdict: ClusterVerdict, now: Micros) -> Transition {
+        let greeting = self[slot].greeting.take();
+        let cluster = greeting.as_ref().and_then(|hello| hello.cluster.as_ref());
+        let id = cluster.expect("a server without an ID is not refused").id;
+        let reason = match verdict {
+            ClusterVerdict::Tie => {
+                format!("the servers are not one cluster, and this one has the ID {id}")
+            }
+            ClusterVerdict::Wait => format!("the server has joined cluster {id}"),
+            _ => format!("the server belongs to another cluster, with the ID {id}"),
+        };
+        let last = self[slot].failure();
+        let is_repeated = matches!(last, Some(AttemptError::WrongCluster(last)) if *last == reason);
+        if !is_repeated && verdict != ClusterVerdict::Wait {
+            let address = self[slot].address.clone();
+            self.log(LogLevel::Warn, "cluster_mismatch", &address, &reason);
+        }
+        let transition = self.fail(slot, AttemptError::WrongCluster(reason), now);
+        self[slot].greeting = greeting;
+        transition
+    }
+
+    fn establish(&mut self, slot: PoolSlot, now: Micros) -> Transition {
+        let hello = self[slot]
+            .greeting
+            .clone()
+            .expect("the server has answered");
+        let address = self[slot].address.clone();
+        if self[slot].failure().is_some() {
+            self.log(
+                LogLevel::Info,
+                "reconnected",
+                &address,
+                "connection restored",
+            );
+            self.needs_verification = true;
+        } else {
+            self.log(
+                LogLevel::Debug,
+                "connected",
+                &address,
+                "connection established",
+            );
+        }
+        self[slot].finish_handshake(&hello, now);
+        if !hello.peers.is_empty() {
+            self.peers = hello.peers;
+        }
+        if hello.role != Role::Active {
+            self[slot].stream.suspect = !hello.knows_active && self.peers.len() > 1;
+        } else if let Some(address) = self[slot].node.clone() {
+            self.forget_unreachable_active();
+            if self.observe_active(&address) {
+                self.log(LogLevel::Info, "failover", &address, "active node changed");
+                self.failovers += 1;
+            }
+        }
+        Transition::Established(slot)
+    }
+
+    /// Records that `address` is active, and returns whether it replaces another node.
+    fn observe_active(&mut self, address: &Address) -> bool {
+        let previous = self.last_active.replace(address.clone());
+        let changed = previous.is_some_and(|previous| previous != *address);
+        self.needs_verification |= changed;
+        changed
+    }
+
+    /// Prefers other nodes to the one at `slot`, which may be cut off from its cluster. This lasts
+    /// until it serves a request or is reported to be active.
+    pub(crate) fn suspect(&mut self, slot: PoolSlot, now: Micros) {
+        if self.can_fail_over() {
+            self.set_suspect(slot, true);
+            self.connect_to_peers(now);
+            self.start_redial(now);
+        }
+    }
+
+    /// Marks all connections to the node at `slot`.
+    pub(crate) fn set_suspect(&mut self, slot: PoolSlot, suspect: bool) {
+        if self[slot].stream.suspect != suspect {
+            let node = self[slot].node.clone();
+            for connection in &mut self.connections {
+                if connection.is_up() && connection.node == node {
+                    connection.stream.suspect = suspect;
+                }
+            }
+        }
+    }
+
+    fn start_redial(&mut self, now: Micros) {
+        self.redial = Some(Redial {
+            next_at: self.redial_deadline().unwrap_or(now + MIN_RECONNECT_DELAY),
+            until: now + self.connect_timeout,
+        });
+    }
+
+    pub(crate) fn redial_deadline(&self) -> Option<Micros> {
+        self.redial.map(|redial| redial.next_at)
+    }
+
+    /// Reopens one seed connection, if that is due and the active node is still out of reach. A
+    /// load balancer may then choose another node.
+    pub(crate) fn redial(&mut self, now: Micros) -> Option<Transition> {
+        let Redial { until, .. } = self.redial.take_if(|redial| redial.next_at <= now)?;
+        if now > until || self.iter().any(|c| self.is_serving(c.id.slot)) {
+            return None;
+        }
+        let next_at = now + MIN_RECONNECT_DELAY;
+        self.redial = Some(Redial { next_at, until });
+        let seeds = self.seeds().iter().filter(|c| c.is_up() && c.is_indirect());
+        let (busy, _, slot) = seeds
+            .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
+            .min()?;
+        if busy {
+            // Drain the connection first.
+            self[slot].stream.suspect = true;
+            return None;
+        }
+        let transition = self.close(slot, false);
+        self.connect(slot, now);
+        Some(transition)
+    }
+
+    pub(crate) fn handle_pong(&mut self, slot: PoolSlot, tag: Option<Tag>) {
+        if let Some(ping) = self[slot].stream.ping.take_if(|ping| Some(ping.tag) == tag) {
+            self.record_reply(ping, true);
+        }
+    }
+
+    /// Returns whether the active node has answered a request that was sent after `request`.
+    pub(crate) fn has_accepted(&self, request: Transmission) -> bool {
+        self[request.connection.slot].stream.served_sequence > request.sequence
+    }
+
+    /// Records that `request` was answered. `served` is false for redirects and errors.
+    pub(crate) fn record_reply(&mut self, request: Transmission, served: bool) {
+        let slot = request.connection.slot;
+        // A node that has lost its role still answers pings, while it defers requests.
+        let served = served && self.is_serving(slot);
+        let stream = &mut self[slot].stream;
+        stream.last_answered_sent_at = stream.last_answered_sent_at.max(request.sent_at);
+        if served {
+            stream.served_sequence = stream.served_sequence.max(request.sequence);
+        }
+    }
+
+    /// Handles a redirect (`M`) received on `from`.
+    pub(crate) fn handle_redirect(
+        &mut self,
+        from: PoolSlot,
+        address: &str,
+        now: Micros,
+    ) -> Reachability {
+        // The sender is not active, even if the redirect cannot be followed.
+        self[from].role.take_if(|role| *role == Role::Active);
+        let reachability = self.set_active(address, false, now);
+        if reachability == Reachability::Forbidden && self.is_active(from) {
+            self.active = None;
+        }
+        reachability
+    }
+
+    /// Handles a failover notification (`N`).
+    pub(crate) fn handle_failover(&mut self, address: &str, now: Micros) -> Reachability {
+        let reachability = self.set_active(address, true, now);
+        // Even a node that succeeds itself has forgotten `release_after_disconnect`.
+        self.needs_verification |= self
+            .connections
+            .iter()
+            .any(|c| c.stream.uses_disconnect_timer);
+        // The node may have come up just after the last attempt, so shorten the backoff.
+        if reachability == Reachability::Unreachable
+            && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
+            && let Some(failed_at) = self[slot].failed_at()
+        {
+            self[slot].state = ConnectionState::Backoff {
+                until: failed_at + MIN_RECONNECT_DELAY,
+            };
+        }
+        reachability
+    }
+
+    fn set_active(&mut self, address: &str, announced: bool, now: Micros) -> Reachability {
+        let Ok(address) = Address::parse(address) else {
+            return Reachability::Forbidden;
+        };
+        if !self.is_connected_to(&address) {
+            self.start_redial(now);
+        }
+        if !self.discovery && !self.seeds().iter().any(|c| c.leads_to(&address)) {
+            return Reachability::Forbidden;
+        }
+        let reachability = self.ensure_connection(&address, now);
+        for connection in &mut self.connections {
+            if announced || connection.leads_to(&address) {
+                connection.stream.suspect = false;
+            }
+            if !connection.leads_to(&address) {
+                connection.role.take_if(|role| *role == Role::Active);
+            }
+        }
+        self.observe_active(&address);
+        let is_repeated = |active: &ActiveNode| active.announced && active.address == address;
+        if announced && !self.active.as_ref().is_some_and(is_repeated) {
+            self.failovers += 1;
+            self.needs_verification = true;
+        }
+        match &mut self.active {
+            Some(active) if active.address == address => active.announced |= announced,
+            _ => {
+                self.log(LogLevel::Info, "failover", &address, "active node changed");
+                self.active = Some(ActiveNode { address, announced });
+            }
+        }
+        reachability
+    }
+
+    /// Connects to `address` unless a connection exists or has just failed.
+    fn ensure_connection(&mut self, address: &Address, now: Micros) -> Reachability {
+        if self.is_connected_to(address) {
+            return Reachability::Connected;
+        }
+        if let Some(slot) = self
+            .iter()
+            .position(|c| c.is_connecting() && c.leads_to(address))
+        {
+            return Reachability::Connecting(slot);
+        }
+        let known = self.iter().position(|c| c.leads_to(address));
+        match known.or_else(|| self.add_discovered(address)) {
+            Some(slot) if !self[slot].failed_within(MIN_RECONNECT_DELAY, now) => {
+                self.connect(slot, now);
+                Reachability::Connecting(slot)
+            }
+            _ => Reachability::Unreachable,
+        }
+    }
+
+    fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
+        let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
+            self.connections
+                .get(*slot)
+                .is_none_or(|c| c.state == ConnectionState::Unused)
+        })?;
+        let connection = Connection::new(slot, address.clone(), false);
+        match self.connections.get_mut(slot) {
+            Some(unused) => *unused = connection,
+            None => self.connections.push(connection),
+        }
+        Some(slot)
+    }
+
+    /// Connects to all peers while no seed is healthy, or to one if there is no standby connection.
+    pub(crate) fn connect_to_peers(&mut self, now: Micros) {
+        let seed_healthy = self.is_seed_healthy();
+        if !self.discovery || (seed_healthy && self.has_standby_connection(None)) {
+            return;
+        }
+        // An extended backoff is only acceptable while a seed is healthy.
+        let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
+        let is_maintained = |c: &Connection| match c.state {
+            ConnectionState::Unused => false,
+            ConnectionState::Backoff { until } => {
+                seed_healthy || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
+            }
+            _ => true,
+        };
+        for peer in self.peers.clone() {
+            if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
+                continue;
+            }
+            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_healthy {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a connection other than `except` leads, or may soon lead, to a standby.
+    ///
+    /// A standby announces a failover immediately. Without one, the client would only notice a
+    /// paused active node through a ping timeout.
+    fn has_standby_connection(&self, except: Option<PoolSlot>) -> bool {
+        self.iter()
+            .filter(|c| Some(c.id.slot) != except)
+            .any(|c| match c.state {
+                ConnectionState::Unused | ConnectionState::Backoff { .. } => false,
+                ConnectionState::Connecting
+                | ConnectionState::Handshaking
+                | ConnectionState::Answered => !c.is_seed || c.finished_attempts == 0,
+                ConnectionState::Established => !self.is_active(c.id.slot),
+            })
+    }
+
+    /// Returns whether `slot` should be kept open, or reconnected if it is down.
+    fn is_needed(&self, slot: PoolSlot) -> bool {
+        let connection = &self[slot];
+        if connection.is_seed
+            || self
+                .active()
+                .is_some_and(|active| connection.leads_to(active))
+        {
+            return true;
+        }
+        let redundant = self.is_seed_healthy() && self.has_standby_connection(Some(slot));
+        self.discovery && !redundant && self.peers.iter().any(|peer| connection.leads_to(peer))
+    }
+
+    /// Ends the backoff of seeds that failed at least `delay` ago, unless they rejected the client.
+    pub(crate) fn reconnect_seeds(&mut self, delay: Micros, now: Micros) {
+        for slot in 0..self.seed_count {
+            let seed = &self[slot];
+            if matches!(seed.state, ConnectionState::Backoff { .. })
+                && !seed.failed_within(delay, now)
+                && !seed.is_rejected()
+            {
+                self.connect(slot, now);
+            }
+        }
+    }
+
+    fn connect(&mut self, slot: PoolSlot, now: Micros) {
+        self.last_generation += 1;
+        let connection = &mut self.connections[slot];
+        connection.start_attempt(self.last_generation, now);
+        self.events.push_back(ClientEvent::Connect {
+            connection: connection.id,
+            address: connection.address.clone(),
+            rotation: slot.wrapping_add(connection.finished_attempts),
+        });
+    }
+
+    fn log(&mut self, level: LogLevel, event: &'static str, server: &Address, message: &str) {
+        self.events.push_back(ClientEvent::Log(LogRecord {
+            server: Some(escape_line(server.as_str())),
+            ..LogRecord::new(level, event, &format!("{message} (server {server})"))
+        }));
+    }
+
+    /// Logs why a call that never gives up is not making progress.
+    pub(crate) fn log_outage(&mut self, error: &Error) {
+        self.warn("outage", format!("{error}; still retrying"));
+    }
+
+    fn warn(&mut self, event: &'static str, message: String) {
+        let record = LogRecord::new(LogLevel::Warn, event, &message);
+        self.events.push_back(ClientEvent::Log(record));
+    }
+
+    /// Resets the open connection in `slot` and schedules its reconnect.
+    pub(crate) fn fail(&mut self, slot: PoolSlot, error: AttemptError, now: Micros) -> Transition {
+        let was_up = self[slot].is_up();
+        let address = self[slot].address.clone();
+        let reconnect_at = if was_up {
+            let message = format!("connection lost: {error}");
+            self.log(LogLevel::Warn, "disconnected", &address, &message);
+            now + self.with_jitter(RECONNECT_INTERVAL)
+        } else {
+            let message = format!("cannot connect: {error}");
+            self.log(LogLevel::Debug, "connect_failed", &address, &message);
+            let backoff = self.with_jitter(self.backoff(slot));
+            now.max(self[slot].attempt_started_at + backoff)
+        };
+        self[slot].record_failure(error, now);
+        let transition = self.close(slot, true);
+        let needed = self.is_needed(slot);
+
+        if self.is_active(slot) {
+            self.forget_unreachable_active();
+        }
+
+        // A server that is shutting down would accept the connection only to close it again.
+        if needed && was_up && !self[slot].is_leaving() && !self[slot].is_flapping() {
+            self.connect(slot, now);
+        } else if needed {
+            self[slot].state = ConnectionState::Backoff {
+                until: reconnect_at,
+            };
+        }
+        transition
+    }
+
+    /// Forgets which node is active if no connection leads to it, or soon may.
+    fn forget_unreachable_active(&mut self) {
+        let connections = &self.connections;
+        let is_reachable = |address| {
+            connections
+                .iter()
+                .any(|c| c.leads_to(address) && !c.is_down())
+        };
+        if self
+            .active
+            .as_ref()
+            .is_some_and(|active| !is_reachable(&active.address))
+        {
+            self.active = None;
+        }
+    }
+
+    fn backoff(&self, slot: PoolSlot) -> Micros {
+        if self[slot].is_seed || !self.is_seed_healthy() || self.is_active(slot) {
+            return RECONNECT_INTERVAL;
+        }
+        (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
+    }
+
+    /// Randomizes an interval so that clients do not all reconnect at once.
+    fn with_jitter(&mut self, interval: Micros) -> Micros {
+        let jitter = max_jitter(interval);
+        self.rng.u64(interval - jitter..=interval + jitter)
+    }
+
+    /// Closes the socket in `slot` and discards its buffers.
+    fn close(&mut self, slot: PoolSlot, reset: bool) -> Transition {
+        debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
+        let connection = self[slot].id;
+        self.events
+            .push_back(ClientEvent::Close { connection, reset });
+        self[slot].greeting = None;
+        let SocketState {
+            served_sequence,
+            uses_disconnect_timer,
+            ..
+        } = std::mem::take(&mut self[slot].stream);
+        if uses_disconnect_timer {
+            self.last_tag_before_disconnect = self.last_tag;
+        }
+        match std::mem::replace(&mut self[slot].state, ConnectionState::Unused) {
+            ConnectionState::Established => Transition::Lost {
+                connection,
+                served_sequence,
+                used_disconnect_timer: uses_disconnect_timer,
+            },
+            _ => Transition::ConnectFailed(slot),
+        }
+    }
+
+    /// Closes all connections permanently.
+    pub(crate) fn shut_down(&mut self) {
+        self.closed = true;
+        self.selector = Selector::default();
+        self.redial = None;
+        for slot in 0..self.connections.len() {
+            if !self[slot].is_down() {
+                self.close(slot, false);
+            }
+            self[slot].state = ConnectionState::Unused;
+        }
+    }
+}
+
+fn max_jitter(interval: Micros) -> Micros {
+    interval / 10
+}
+
+impl Index<PoolSlot> for Pool {
+    type Output = Connection;
+
+    fn index(&self, slot: PoolSlot) -> &Connection {
+        &self.connections[slot]
+    }
+}
+
+impl IndexMut<PoolSlot> for Pool {
+    fn index_mut(&mut self, slot: PoolSlot) -> &mut Connection {
+        &mut self.connections[slot]
+    }
+}

@@ -1,0 +1,142 @@
+//! Resumes, resends and replays requests when a connection or the active node changes.
+
+use crate::exchange::Exchange;
+use crate::io::OperationId;
+use crate::operation::{OpContext, OpInput};
+use crate::ops::cancel::CancelOp;
+use crate::ops::release::ReleaseOp;
+use crate::ops::renew::RenewOp;
+use crate::pool::{Reachability, Transition};
+use crate::replay::Replay;
+
+/// Handles the loss of a connection or the failure of an attempt.
+pub(crate) fn handle_transition(transition: Transition, cx: &mut OpContext) {
+    notify(transition, cx);
+    select_cluster(cx);
+}
+
+/// Establishes the connections that lead to the client's cluster, and closes the others.
+pub(crate) fn select_cluster(cx: &mut OpContext) {
+    while let Some(transition) = cx.router.pool.apply_verdict(cx.now) {
+        notify(transition, cx);
+    }
+}
+
+/// Notifies the operations that a connection's change of state affects.
+fn notify(transition: Transition, cx: &mut OpContext) {
+    if let Transition::Lost {
+        used_disconnect_timer: true,
+        ..
+    } = transition
+    {
+        verify_after_disconnect(cx);
+    }
+    if let Transition::Established(slot) = transition {
+        if cx.router.pool.is_failover_target(slot) {
+            resend(cx.scheduler.ids(), cx);
+        } else if cx.router.pool[slot].is_healthy() {
+            resend(sent_to_suspect_nodes(cx), cx);
+        }
+    }
+    let affected = match transition {
+        Transition::Established(_) | Transition::ConnectFailed(_) => {
+            cx.scheduler.awaiting_connection()
+        }
+        Transition::Lost { connection, .. } => cx.scheduler.in_flight_on(connection),
+    };
+    for id in affected {
+        cx.dispatch_with(id, |exchange, router| {
+            exchange
+                .handle_transition(transition, router)
+                .map(OpInput::Trigger)
+        });
+    }
+    match transition {
+        Transition::Established(_) => replay(cx),
+        Transition::Lost { connection, .. } => {
+            cx.replay.on_connection_lost(connection.slot, cx.now);
+            replay(cx);
+        }
+        Transition::ConnectFailed(_) => {}
+    }
+    cx.router.pool.connect_to_peers(cx.now);
+}
+
+/// Handles the notification that the node at `address` has become active.
+///
+/// The previous active node may be paused with its connections still open, so requests move to the
+/// new one as soon as it is connected.
+pub(crate) fn handle_failover(address: &str, cx: &mut OpContext) {
+    let reachability = cx.router.pool.handle_failover(address, cx.now);
+    if reachability != Reachability::Forbidden
+        && let Some(active) = cx.router.pool.active()
+    {
+        cx.replay.on_failover(active, cx.now);
+    }
+    if reachability == Reachability::Connected {
+        resend(cx.scheduler.ids(), cx);
+        replay(cx);
+    }
+}
+
+/// Verifies the held locks if the client has reconnected or the active node has changed.
+pub(crate) fn verify_locks(cx: &mut OpContext) {
+    if cx.router.pool.take_needs_verification() {
+        for id in cx.locks.ids() {
+            // A renewal in flight is no substitute, because its caller may cancel it.
+            let lock = cx.locks.get(id);
+            if lock.is_some_and(|lock| lock.verification.is_none()) {
+                RenewOp::verify(id, false, cx);
+            }
+        }
+    }
+}
+
+/// Limits the locks with `release_after_disconnect` until they are verified (Disconnected holders
+/// 3).
+///
+/// It does not matter whether other connections are open. They may be dead, or lead to other nodes.
+fn verify_after_disconnect(cx: &mut OpContext) {
+    let now = cx.now;
+    for id in cx.locks.ids() {
+        let lock = cx.locks.get(id);
+        if lock.is_some_and(|lock| lock.release_after_disconnect.is_some() && lock.is_held(now)) {
+            cx.locks
+                .update(id, |lock| _ = lock.disconnected_at.get_or_insert(now));
+            RenewOp::verify(id, false, cx);
+        }
+    }
+}
+
+/// Returns the operations that a node may be deferring because it knows no active node.
+fn sent_to_suspect_nodes(cx: &OpContext) -> Vec<OperationId> {
+    let mut ids = cx.scheduler.ids();
+    ids.retain(|id| {
+        let sent = cx.scheduler.exchange(*id).and_then(Exchange::current);
+        sent.is_some_and(|sent| !cx.router.pool[sent.connection.slot].is_healthy())
+    });
+    ids
+}
+
+/// Resends the requests of `operations`, except those that are at the active node.
+fn resend(operations: Vec<OperationId>, cx: &mut OpContext) {
+    for id in operations {
+        cx.dispatch_with(id, |exchange, router| {
+            exchange.handle_failover(router).map(OpInput::Trigger)
+        });
+    }
+}
+
+fn replay(cx: &mut OpContext) {
+    while let Some(request) = cx.replay.pop_pending(&mut cx.router) {
+        match request {
+            Replay::Release {
+                key,
+                token,
+                force,
+                cancel_tag,
+            } => ReleaseOp::replay(key, token, force, cancel_tag, cx),
+            Replay::Cancel { key, tag } => CancelOp::replay(key, tag, cx),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A log of recently confirmed releases and cancels.
+//!
+//! Replication is asynchronous, so a node can fail after confirming a request that its successor
+//! never received. The client replays such requests once, so that keys do not stay locked.
+
+use crate::Address;
+use crate::connection::Connection;
+use crate::io::PoolSlot;
+use crate::router::{Route, Router};
+use crate::time::{Micros, SECOND};
+use fairlock_protocol::{Key, Tag, Token};
+use std::collections::VecDeque;
+
+/// Anything confirmed longer ago is assumed to have been replicated.
+pub(crate) const REPLAY_WINDOW: Micros = 3 * SECOND;
+/// Beyond this limit the oldest entries are dropped, leaving their cleanup to lease expiry.
+const MAX_ENTRIES: usize = 65_536;
+
+pub(crate) enum Replay {
+    Release {
+        key: Key,
+        token: Token,
+        force: bool,
+        cancel_tag: Option<Tag>,
+    },
+    Cancel {
+        key: Key,
+        tag: Tag,
+    },
+}
+
+struct ReplayEntry {
+    request: Replay,
+    confirmed_at: Micros,
+    slot: PoolSlot,
+    node: Option<Address>,
+}
+
+#[derive(Default)]
+pub(crate) struct ReplayLog {
+    confirmed: VecDeque<ReplayEntry>,
+    /// Entries confirmed by a node that may have failed.
+    pending: VecDeque<ReplayEntry>,
+}
+
+impl ReplayLog {
+    pub(crate) fn record(&mut self, request: Replay, confirmed_by: &Connection, now: Micros) {
+        self.prune(now);
+        if self.confirmed.len() >= MAX_ENTRIES {
+            self.confirmed.pop_front();
+        }
+        self.confirmed.push_back(ReplayEntry {
+            request,
+            confirmed_at: now,
+            slot: confirmed_by.id.slot,
+            node: confirmed_by.node.clone(),
+        });
+    }
+
+    pub(crate) fn prune(&mut self, now: Micros) {
+        while self
+            .confirmed
+            .front()
+            .is_some_and(|entry| entry.confirmed_at + REPLAY_WINDOW < now)
+        {
+            self.confirmed.pop_front();
+        }
+    }
+
+    pub(crate) fn on_connection_lost(&mut self, slot: PoolSlot, now: Micros) {
+        self.mark_pending(now, |entry| entry.slot == slot);
+    }
+
+    pub(crate) fn on_failover(&mut self, active: &Address, now: Micros) {
+        self.mark_pending(now, |entry| entry.node.as_ref() != Some(active));
+    }
+
+    fn mark_pending(&mut self, now: Micros, affected: impl Fn(&ReplayEntry) -> bool) {
+        self.prune(now);
+        let (mut pending, confirmed) = self.confirmed.drain(..).partition(affected);
+        self.pending.append(&mut pending);
+        self.confirmed = confirmed;
+    }
+
+    /// Returns the next request to replay, provided that a connection is available.
+    pub(crate) fn pop_pending(&mut self, router: &mut Router) -> Option<Replay> {
+        while !self.pending.is_empty()
+            && let Route::Ready(slot) = router.round_robin()
+        {
+            let entry = self.pending.pop_front()?;
+            if entry.node.is_none() || entry.node != router.pool[slot].node {
+                return Some(entry.request);
+            }
+            // The same node is still connected, but that connection may break next.
+            self.confirmed.push_back(ReplayEntry { slot, ..entry });
+        }
+        None
+    }
+}

@@ -1,0 +1,164 @@
+//! The delivery policy for releases, cancels and renewals: resend periodically until any
+//! transmission is answered. These requests are idempotent.
+
+use crate::error::Error;
+use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::io::PoolSlot;
+use crate::messages;
+use crate::pool::Pool;
+use crate::router::{Route, Router};
+use crate::time::{MILLISECOND, Micros, SECOND, earliest};
+
+const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
+pub(crate) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
+
+pub(crate) struct Retransmit {
+    started_at: Micros,
+    interval: Micros,
+    next_at: Micros,
+    expires_at: Option<Micros>,
+    fail_if_rejected: bool,
+    send_count: u32,
+    /// The number of redirects to an unreachable node in the current interval.
+    unreachable_count: u32,
+}
+
+impl Retransmit {
+    /// Retransmits at the default interval for [`RETRANSMIT_TIMEOUT`].
+    pub(crate) fn new(now: Micros) -> Retransmit {
+        Retransmit {
+            expires_at: Some(now + RETRANSMIT_TIMEOUT),
+            ..Retransmit::every(RETRANSMIT_INTERVAL, now)
+        }
+    }
+
+    /// Retransmits without a time limit.
+    pub(crate) fn every(interval: Micros, now: Micros) -> Retransmit {
+        Retransmit {
+            started_at: now,
+            interval,
+            next_at: now + interval,
+            expires_at: None,
+            fail_if_rejected: false,
+            send_count: 0,
+            unreachable_count: 0,
+        }
+    }
+
+    /// Fails a call early if nothing has been sent and every server rejects the client.
+    pub(crate) fn fail_if_rejected(mut self) -> Retransmit {
+        self.fail_if_rejected = true;
+        self
+    }
+
+    pub(crate) fn started_at(&self) -> Micros {
+        self.started_at
+    }
+
+    pub(crate) fn send_count(&self) -> u32 {
+        self.send_count
+    }
+
+    pub(crate) fn is_expired(&self, now: Micros) -> bool {
+        self.expires_at.is_some_and(|at| now >= at)
+    }
+
+    pub(crate) fn deadline(&self, exchange: &Exchange) -> Option<Micros> {
+        earliest([
+            Some(self.next_at),
+            self.expires_at,
+            exchange.backoff_deadline(),
+        ])
+    }
+
+    pub(crate) fn connection_failed(&self, pool: &Pool) -> Error {
+        messages::connection_failed(pool, self.started_at)
+    }
+
+    /// The operation must check [`is_expired`](Self::is_expired) before passing on a timeout.
+    pub(crate) fn handle(
+        &mut self,
+        trigger: Trigger,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Delivery {
+        match trigger {
+            Trigger::Ready | Trigger::Superseded | Trigger::Disconnected { .. } => {
+                self.route(exchange, router, now)
+            }
+            Trigger::Timeout if now >= self.next_at => self.next_interval(exchange, router, now),
+            Trigger::Timeout => match exchange.state {
+                RouteState::Backoff { until } if now >= until => self.route(exchange, router, now),
+                _ => Delivery::Wait,
+            },
+            Trigger::ConnectFailed => self.keep_waiting(exchange, &router.pool),
+            Trigger::ActiveUnreachable => {
+                self.unreachable_count += 1;
+                exchange.back_off(self.unreachable_count, now);
+                Delivery::Wait
+            }
+            Trigger::Declined => Delivery::Wait,
+        }
+    }
+
+    /// Counts a transmission on `slot`.
+    pub(crate) fn send_on(&mut self, slot: PoolSlot) -> Delivery {
+        self.send_count = self.send_count.saturating_add(1);
+        Delivery::Send(slot)
+    }
+
+    fn next_interval(
+        &mut self,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Delivery {
+        self.next_at += self.interval;
+        if self.next_at <= now {
+            // Skip the intervals missed during a pause.
+            self.next_at = now + self.interval;
+        }
+        self.unreachable_count = 0;
+        exchange.redirects = 0;
+        // A node that defers requests still answers pings, so its connection does not time out.
+        if let Some(sent) = exchange.current()
+            && now >= sent.sent_at + self.interval / 2
+        {
+            router.pool.suspect(sent.connection.slot, now);
+        }
+        if exchange.state == RouteState::AwaitingAny {
+            router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+            return Delivery::Wait;
+        }
+        self.route(exchange, router, now)
+    }
+
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
+        match exchange.route(router) {
+            Route::Ready(slot) => self.send_on(slot),
+            Route::Connecting(slot) => {
+                exchange.state = RouteState::AwaitingActive(slot);
+                Delivery::Wait
+            }
+            Route::Unavailable => {
+                exchange.state = RouteState::AwaitingAny;
+                // The regular reconnect interval could outlast this request.
+                router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+                self.keep_waiting(exchange, &router.pool)
+            }
+        }
+    }
+
+    fn keep_waiting(&self, exchange: &Exchange, pool: &Pool) -> Delivery {
+        if self.fail_if_rejected
+            && exchange.call.is_some()
+            && self.send_count == 0
+            && pool.all_failed_since(self.started_at)
+            && let Some(error) = messages::rejected_by_all(pool)
+        {
+            return Delivery::Fail(error);
+        }
+        Delivery::Wait
+    }
+}

@@ -1,0 +1,196 @@
+//! The delivery policy for acquires, attaches and queries: resend only after an attempt fails.
+//!
+//! There is one rule. A call fails once it has made one attempt per connection, *and* `retry_for`
+//! has passed, without reaching an active node. While no connection is established, the failed
+//! dials are the attempts.
+
+use crate::connection::Connection;
+use crate::error::Error;
+use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::messages;
+use crate::pool::{MIN_RECONNECT_DELAY, Pool};
+use crate::router::{Route, Router};
+use crate::time::Micros;
+
+#[derive(Clone, Copy)]
+pub(crate) struct RetryConfig {
+    pub(crate) retry_for: Micros,
+    /// Whether to log the error and continue, instead of failing.
+    pub(crate) forever: bool,
+}
+
+impl RetryConfig {
+    /// Retries until the call is cancelled or every server rejects the client.
+    pub(crate) fn forever(self) -> Self {
+        Self {
+            forever: true,
+            ..self
+        }
+    }
+}
+
+/// A period in which a call has not reached an active node.
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Micros,
+    failed_attempts: u32,
+    logged: bool,
+}
+
+pub(crate) struct Retry {
+    config: RetryConfig,
+    outage: Option<Outage>,
+    /// The pool's failover count when it was last checked.
+    failovers: u64,
+}
+
+impl Retry {
+    pub(crate) fn new(config: RetryConfig, pool: &Pool) -> Retry {
+        Retry {
+            config,
+            outage: None,
+            failovers: pool.failovers(),
+        }
+    }
+
+    pub(crate) fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+        if exchange.state != RouteState::AwaitingAny {
+            return exchange.backoff_deadline();
+        }
+        // Reconnect less often as the outage goes on, but more often again towards its deadline, so
+        // that the call does not fail on the basis of an old attempt.
+        let since = self.outage?.since;
+        let delay = now.saturating_sub(since) / 4;
+        let delay = match (since + self.config.retry_for).saturating_sub(now) {
+            0 => delay.max(MIN_RECONNECT_DELAY),
+            left => delay.min(left / 2).max(MIN_RECONNECT_DELAY).min(left),
+        };
+        Some(now + delay)
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        trigger: Trigger,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Delivery {
+        let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
+        if std::mem::take(&mut exchange.accepted) || failovers != self.failovers {
+            self.reset();
+        }
+        match (trigger, exchange.state) {
+            (Trigger::Ready | Trigger::Superseded, _) => self.route(exchange, router, now),
+            (Trigger::Timeout, RouteState::Backoff { until }) if now >= until => {
+                self.route(exchange, router, now)
+            }
+            (Trigger::Timeout | Trigger::ConnectFailed, RouteState::AwaitingAny) => {
+                self.await_connection(&mut router.pool, now)
+            }
+            (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
+            // Detecting a dead connection takes seconds, in which the server may have recovered.
+            (Trigger::Disconnected { sent_at }, _) => {
+                self.fail_attempt(sent_at, exchange, router, now)
+            }
+            (Trigger::Declined | Trigger::ActiveUnreachable, _) => {
+                self.fail_attempt(now, exchange, router, now)
+            }
+        }
+    }
+
+    /// Counts an attempt which shows that no node was active at `observed_at`, and starts the next.
+    pub(crate) fn fail_attempt(
+        &mut self,
+        observed_at: Micros,
+        exchange: &mut Exchange,
+        router: &mut Router,
+        now: Micros,
+    ) -> Delivery {
+        exchange.redirects = 0;
+        let retry_for = self.config.retry_for;
+        let outage = self.outage(now);
+        outage.failed_attempts = outage.failed_attempts.saturating_add(1);
+        let deadline = outage.since + retry_for;
+        let connections = router.pool.connection_count();
+        let Some(extra) = outage.failed_attempts.checked_sub(connections) else {
+            return self.route(exchange, router, now);
+        };
+        if observed_at >= deadline
+            && let Some(error) = self.give_up(&mut router.pool, now)
+        {
+            return Delivery::Fail(error);
+        }
+        exchange.back_off(extra + 1, now);
+        Delivery::Wait
+    }
+
+    /// Ends the outage, because the call has reached an active node.
+    pub(crate) fn reset(&mut self) {
+        self.outage = None;
+    }
+
+    pub(crate) fn connection_failed(&self, pool: &Pool, now: Micros) -> Error {
+        messages::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
+    }
+
+    fn outage(&mut self, now: Micros) -> &mut Outage {
+        self.outage.get_or_insert(Outage {
+            since: now,
+            failed_attempts: 0,
+            logged: false,
+        })
+    }
+
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
+        match exchange.route(router) {
+            Route::Ready(slot) => {
+                self.outage.take_if(|outage| outage.failed_attempts == 0);
+                if self.outage.is_some() {
+                    // A queued request gets no reply, so only a pong can end the outage.
+                    router.pool[slot].stream.liveness.request_ping();
+                }
+                Delivery::Send(slot)
+            }
+            Route::Connecting(slot) => {
+                exchange.state = RouteState::AwaitingActive(slot);
+                Delivery::Wait
+            }
+            Route::Unavailable => {
+                exchange.state = RouteState::AwaitingAny;
+                self.await_connection(&mut router.pool, now)
+            }
+        }
+    }
+
+    /// Applies the rule while no connection is established. Failed dials are the attempts.
+    fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Delivery {
+        let since = self.outage(now).since;
+        if pool.all_failed_since(since) {
+            if pool.seeds().iter().all(Connection::is_rejected)
+                && let Some(error) = messages::rejected_by_all(pool)
+            {
+                return Delivery::Fail(error);
+            }
+            if now >= since + self.config.retry_for
+                && let Some(error) = self.give_up(pool, now)
+            {
+                return Delivery::Fail(error);
+            }
+        }
+        // The pool's regular reconnect interval could outlast the call.
+        pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+        Delivery::Wait
+    }
+
+    /// Returns the error to fail with. A call that retries forever logs it instead, once.
+    fn give_up(&mut self, pool: &mut Pool, now: Micros) -> Option<Error> {
+        let error = self.connection_failed(pool, now);
+        if !self.config.forever {
+            return Some(messages::rejected_by_all(pool).unwrap_or(error));
+        }
+        if !std::mem::replace(&mut self.outage(now).logged, true) {
+            pool.log_outage(&error);
+        }
+        None
+    }
+}

@@ -1,0 +1,150 @@
+//! Routes requests to connections and replies to operations.
+
+use crate::connection::Connection;
+use crate::io::{KeyHash, OperationId, PoolSlot};
+use crate::maps;
+use crate::pool::Pool;
+use fairlock_protocol::{Role, Tag};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+
+/// Where a request should go.
+#[derive(Clone, Copy)]
+pub(crate) enum Route {
+    Ready(PoolSlot),
+    /// The connection to the active node is not established yet.
+    Connecting(PoolSlot),
+    /// No connection is established.
+    Unavailable,
+}
+
+pub(crate) struct Router {
+    pub(crate) pool: Pool,
+    /// The round-robin position.
+    last_slot: PoolSlot,
+    /// The connection of each unanswered request, by key and then in call order. Later requests
+    /// for the key use the same connection, so that they cannot overtake it. Keys whose hashes
+    /// collide share a connection in the same way.
+    pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
+    /// The operation that each tag number belongs to.
+    tags: FxHashMap<u64, OperationId>,
+}
+
+impl Router {
+    pub(crate) fn new(pool: Pool) -> Router {
+        Router {
+            pool,
+            last_slot: 0,
+            pins: BTreeMap::new(),
+            tags: FxHashMap::default(),
+        }
+    }
+
+    /// Chooses a connection for the operation `id`, which last used the slot `previous`.
+    pub(crate) fn route(
+        &mut self,
+        key: Option<KeyHash>,
+        id: OperationId,
+        previous: Option<PoolSlot>,
+    ) -> Route {
+        match key.and_then(|key| self.pinned_slot(key, id)) {
+            // A new request follows even to a standby, which redirects requests in order.
+            Some(slot) if previous.is_none() && self.pool[slot].is_healthy() => Route::Ready(slot),
+            pinned => self.choose(pinned, previous),
+        }
+    }
+
+    pub(crate) fn round_robin(&mut self) -> Route {
+        self.choose(None, None)
+    }
+
+    /// Chooses among the connections that most likely lead to the active node: `prefer` if it is
+    /// one of them, or else the next in turn. Returns `avoid` only if it is the sole candidate.
+    fn choose(&mut self, prefer: Option<PoolSlot>, avoid: Option<PoolSlot>) -> Route {
+        let pool = &self.pool;
+        let next = |eligible: &dyn Fn(&Connection) -> bool| {
+            pool.iter()
+                .filter(|c| eligible(c))
+                .map(|c| c.id.slot)
+                .min_by_key(|&slot| {
+                    (
+                        Some(slot) == avoid,
+                        Some(slot) != prefer,
+                        slot <= self.last_slot,
+                    )
+                })
+        };
+        let mut choice = None;
+        if let Some(active) = pool.active() {
+            choice = next(&|c| c.is_healthy() && c.leads_to(active));
+            if choice.is_none()
+                && !pool.is_connected_to(active)
+                && let Some(slot) = pool
+                    .iter()
+                    .position(|c| c.is_connecting() && c.leads_to(active))
+            {
+                return Route::Connecting(slot);
+            }
+        }
+        let seed_healthy = pool.is_seed_healthy();
+        let usable = |c: &Connection| c.is_healthy() && (c.is_seed || !seed_healthy);
+        let choice = choice
+            .or_else(|| next(&|c| usable(c) && c.role == Some(Role::Active)))
+            .or_else(|| next(&usable))
+            .or_else(|| next(&Connection::is_up));
+        let Some(slot) = choice else {
+            return Route::Unavailable;
+        };
+        if choice != avoid {
+            self.last_slot = slot;
+        }
+        Route::Ready(slot)
+    }
+
+    /// Returns the connection of the preceding request for `key` or, if there is none, of a later
+    /// one at the active node. An acquire that restarts thus follows the release of its own grant.
+    fn pinned_slot(&self, key: KeyHash, id: OperationId) -> Option<PoolSlot> {
+        let (last, slot) = self.pin_before(key, OperationId(u64::MAX))?;
+        if last < id {
+            return Some(slot);
+        }
+        match self.pin_before(key, id) {
+            Some((_, slot)) => Some(slot),
+            None => self.pool.is_active(slot).then_some(slot),
+        }
+    }
+
+    /// Returns the last unanswered request for `key` that precedes `id`, and its connection.
+    pub(crate) fn pin_before(
+        &self,
+        key: KeyHash,
+        id: OperationId,
+    ) -> Option<(OperationId, PoolSlot)> {
+        let ((pinned, id), slot) = self.pins.range(..(key, id)).next_back()?;
+        (*pinned == key).then_some((*id, *slot))
+    }
+
+    pub(crate) fn pin(&mut self, key: KeyHash, id: OperationId, slot: PoolSlot) {
+        self.pins.insert((key, id), slot);
+    }
+
+    pub(crate) fn unpin(&mut self, key: KeyHash, id: OperationId) {
+        self.pins.remove(&(key, id));
+    }
+
+    pub(crate) fn tag_owner(&self, tag: Tag) -> Option<OperationId> {
+        self.tags.get(&tag.number).copied()
+    }
+
+    pub(crate) fn register_tag(&mut self, tag: Tag, owner: OperationId) {
+        self.tags.insert(tag.number, owner);
+    }
+
+    pub(crate) fn unregister_tag(&mut self, tag: Tag) {
+        maps::remove(&mut self.tags, &tag.number);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tags.is_empty() && self.pins.is_empty()
+    }
+}

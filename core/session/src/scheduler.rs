@@ -1,0 +1,110 @@
+//! Stores unfinished operations and tracks what each is waiting for.
+
+use crate::exchange::{Exchange, RouteState};
+use crate::io::{OperationId, PoolConnectionId};
+use crate::maps;
+use crate::time::{Micros, Timers};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
+
+/// An operation's state machine together with its exchange.
+pub(crate) struct OpTask<T: ?Sized> {
+    pub(crate) exchange: Exchange,
+    pub(crate) operation: T,
+}
+
+impl<T> OpTask<T> {
+    pub(crate) fn new(exchange: Exchange, operation: T) -> Box<OpTask<T>> {
+        Box::new(OpTask {
+            exchange,
+            operation,
+        })
+    }
+}
+
+pub(crate) struct Scheduler<T: ?Sized> {
+    tasks: FxHashMap<OperationId, Box<OpTask<T>>>,
+    timers: Timers<OperationId>,
+    awaiting_connection: BTreeSet<OperationId>,
+    last_id: u64,
+}
+
+impl<T: ?Sized> Scheduler<T> {
+    pub(crate) fn new() -> Self {
+        Scheduler {
+            tasks: FxHashMap::default(),
+            timers: Timers::default(),
+            awaiting_connection: BTreeSet::new(),
+            last_id: 0,
+        }
+    }
+
+    pub(crate) fn next_id(&mut self) -> OperationId {
+        self.last_id += 1;
+        OperationId(self.last_id)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.tasks.len()
+    }
+
+    pub(crate) fn exchange(&self, id: OperationId) -> Option<&Exchange> {
+        self.tasks.get(&id).map(|task| &task.exchange)
+    }
+
+    /// Takes a task out to run it. It must be passed to [`schedule`](Self::schedule) afterwards.
+    pub(crate) fn take(&mut self, id: OperationId) -> Option<Box<OpTask<T>>> {
+        maps::remove(&mut self.tasks, &id)
+    }
+
+    /// Stores a task until its next input or `deadline`, or drops it if it has finished.
+    pub(crate) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Micros>) {
+        let Exchange { id, state, .. } = task.exchange;
+        debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
+        let waiting = matches!(
+            state,
+            RouteState::AwaitingAny | RouteState::AwaitingActive(_)
+        );
+        if waiting {
+            self.awaiting_connection.insert(id);
+        } else {
+            self.awaiting_connection.remove(&id);
+        }
+        if state != RouteState::Finished {
+            self.timers.set(id, deadline);
+            self.tasks.insert(id, task);
+        } else {
+            self.timers.set(id, None);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Micros> {
+        self.timers.next_deadline()
+    }
+
+    pub(crate) fn pop_due(&mut self, now: Micros) -> Option<OperationId> {
+        self.timers.pop_expired(now)
+    }
+
+    /// Returns all operations in call order.
+    pub(crate) fn ids(&self) -> Vec<OperationId> {
+        let mut ids: Vec<_> = self.tasks.keys().copied().collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns the operations that are waiting for a connection, in call order.
+    pub(crate) fn awaiting_connection(&self) -> Vec<OperationId> {
+        self.awaiting_connection.iter().copied().collect()
+    }
+
+    /// Returns the operations with unanswered transmissions on `connection`, in call order.
+    pub(crate) fn in_flight_on(&self, connection: PoolConnectionId) -> Vec<OperationId> {
+        let mut ids = self.ids();
+        ids.retain(|id| {
+            let mut unanswered = self.tasks[id].exchange.unanswered();
+            unanswered.any(|sent| sent.connection == connection)
+        });
+        ids
+    }
+}

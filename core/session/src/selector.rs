@@ -1,0 +1,395 @@
+//! Chooses the one cluster that a client uses ("One cluster" in `docs/semantics.md`).
+//!
+//! Unrelated servers grant the same keys, so a client that mixes them gives a key two holders. The
+//! [`Selector`] compares what each connection reports, and the pool carries out its verdicts. A
+//! wrong refusal is an outage, so servers that are down or have no ID never count against a
+//! cluster.
+
+use crate::Address;
+use crate::time::{MILLISECOND, Micros};
+use fairlock_protocol::ClusterId;
+use std::collections::BTreeSet;
+
+/// How long the first choice waits for the other addresses, if they can be members of the cluster.
+const BRIEF_WAIT: Micros = 200 * MILLISECOND;
+
+/// A cluster, as one of its nodes describes it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ClusterReport {
+    pub(crate) id: ClusterId,
+    pub(crate) peers: Vec<Address>,
+    /// Set for a priority cluster that is configured with several peers.
+    pub(crate) peers_hash: Option<u64>,
+}
+
+impl ClusterReport {
+    /// A member that is restarted with only itself in `peers` keeps the ID, but serves on its own.
+    fn is(&self, other: &ClusterReport) -> bool {
+        self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
+    }
+
+    /// Priority nodes that start in a partition choose different IDs, and merge when it heals.
+    /// They must stay available until then.
+    fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
+        self.is(other) || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
+    }
+
+    /// Returns whether this is `old` after it lost its state, or gained or lost its `peers`.
+    ///
+    /// A single node lists the local address of its socket, which servers in different containers
+    /// can share, so it must also be at the `same_address` as seen from the client.
+    fn succeeds(&self, old: &ClusterReport, same_address: bool) -> bool {
+        let same_peers = self.peers == old.peers && (self.peers.len() > 1 || same_address);
+        self.id == old.id || same_peers || self.is_or_will_merge_with(old)
+    }
+}
+
+/// What the client knows about the server behind one connection.
+#[derive(Clone, Copy)]
+pub(crate) struct ServerReport<'a> {
+    pub(crate) address: &'a Address,
+    /// Whether the address was configured.
+    pub(crate) is_seed: bool,
+    pub(crate) contact: DialProgress,
+    /// `None` unless the server has answered, and has an ID.
+    pub(crate) cluster: Option<&'a ClusterReport>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum DialProgress {
+    Down,
+    Dialing { since: Micros },
+    Answered { at: Micros },
+}
+
+/// What to do with a server that has answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ClusterVerdict {
+    Use,
+    /// Other servers may still change the choice.
+    Wait,
+    /// The client uses another cluster.
+    Foreign,
+    /// No cluster leads among the configured servers.
+    Tie,
+}
+
+#[derive(Default)]
+pub(crate) struct Selector {
+    current: Option<ClusterReport>,
+    /// An address that has reported the current cluster.
+    address: Option<Address>,
+    /// Whether the client has received a grant.
+    has_granted: bool,
+    /// Set while the first choice waits, to the end of the wait if it has one.
+    waiting: Option<Option<Micros>>,
+    /// When the first brief wait ends or has ended.
+    brief_wait_end: Option<Micros>,
+}
+
+impl Selector {
+    pub(crate) fn current(&self) -> Option<ClusterId> {
+        self.current.as_ref().map(|cluster| cluster.id)
+    }
+
+    /// Returns when to call [`update`](Self::update), even if no server has changed.
+    pub(crate) fn deadline(&self) -> Option<Micros> {
+        self.waiting.flatten()
+    }
+
+    /// Returns the earliest deadline for an acquire with this `wait`. The brief wait must not use
+    /// up a short one, which would then fail without an attempt.
+    pub(crate) fn earliest_deadline(&self, wait: Micros) -> Micros {
+        self.brief_wait_end
+            .map_or(0, |end| end + wait.min(BRIEF_WAIT))
+    }
+
+    pub(crate) fn record_grant(&mut self) {
+        self.has_granted = true;
+    }
+
+    /// Revises the choice. Must follow every change to `servers`.
+    pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Micros) {
+        self.waiting = None;
+        let addresses = count_addresses(servers, |server| server.is_seed);
+        match &self.current {
+            // A cluster that is too small for the configured addresses may be one of several
+            // independent servers that has started first. Only a grant commits the client to it.
+            Some(current) if self.has_granted || current.peers.len() >= addresses => {
+                if let Some(next) = revise(current, self.address.as_ref(), servers, addresses) {
+                    self.current = Some(next.clone());
+                }
+            }
+            _ => self.choose(servers, addresses, now),
+        }
+        self.brief_wait_end = match self.deadline() {
+            Some(deadline) => self.brief_wait_end.or(Some(deadline)),
+            None => self.brief_wait_end.map(|end| end.min(now)),
+        };
+        let current = self.current.as_ref();
+        if let Some(server) = servers
+            .iter()
+            .find(|s| current.is_some() && s.cluster == current)
+        {
+            self.address = Some(server.address.clone());
+        }
+    }
+
+    /// Makes the first choice: the cluster that most configured servers report.
+    fn choose(&mut self, servers: &[ServerReport<'_>], addresses: usize, now: Micros) {
+        // Configured nodes without an ID can still lead the client to their peers.
+        let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
+        let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
+        let reporters: Vec<_> = reporters.copied().collect();
+        let Some(favourite) = most_reported(&reporters) else {
+            self.current = None;
+            return;
+        };
+        let rivals = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
+        let runner_up = rivals.map(|rival| reports_of(rival, &reporters)).max();
+        let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
+
+        // Later dials do not count, or dead addresses could take turns to extend the wait.
+        let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
+        let pending = count_addresses(&reporters, |server| {
+            let has_answered =
+                |s: &ServerReport| s.address == server.address && answered_at(s).is_some();
+            matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
+                && !reporters.iter().any(has_answered)
+        });
+        let deadline = (favourite.peers.len() >= addresses).then_some(first_answer + BRIEF_WAIT);
+        if pending > 0 && pending >= lead && deadline.is_none_or(|deadline| now < deadline) {
+            self.waiting = Some(deadline);
+        } else {
+            self.current = (lead > 0).then(|| favourite.clone());
+        }
+    }
+
+    /// Judges the cluster that one of `servers` reports.
+    pub(crate) fn verdict(
+        &self,
+        reported: Option<&ClusterReport>,
+        servers: &[ServerReport<'_>],
+    ) -> ClusterVerdict {
+        // A node reports its ID before its first result, so it is safe to send it requests.
+        let Some(reported) = reported else {
+            return ClusterVerdict::Use;
+        };
+        // Only a configured node can vouch for a second ID. The target of a redirect might be in
+        // another environment that has the same `peers`.
+        let includes = |current: &ClusterReport| {
+            let mut seeds = clusters(servers.iter().filter(|server| server.is_seed));
+            current.is(reported)
+                || seeds.any(|seed| seed.is(reported) && seed.is_or_will_merge_with(current))
+        };
+        match &self.current {
+            Some(current) if includes(current) => ClusterVerdict::Use,
+            _ if self.waiting.is_some() => ClusterVerdict::Wait,
+            Some(_) => ClusterVerdict::Foreign,
+            None => ClusterVerdict::Tie,
+        }
+    }
+}
+
+/// Returns the cluster to use after `current`, or `None` if there is no news of either.
+fn revise<'a>(
+    current: &ClusterReport,
+    address: Option<&Address>,
+    servers: &[ServerReport<'a>],
+    addresses: usize,
+) -> Option<&'a ClusterReport> {
+    let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
+    let majority =
+        most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > addresses);
+    let reports = servers
+        .iter()
+        .filter_map(|s| Some((answered_at(s), s.cluster?)));
+    // The latest report has the current `peers`.
+    let reports = reports.filter(|(_, cluster)| cluster.is(current));
+    let Some((_, latest)) = reports.max_by_key(|(at, _)| *at) else {
+        let successor = servers.iter().find_map(|server| {
+            let same_address = Some(server.address) == address;
+            server
+                .cluster
+                .filter(|cluster| cluster.succeeds(current, same_address))
+        });
+        return majority.or(successor);
+    };
+    // A client that started while only a stray server was up must join the other clients. One
+    // that finds its cluster only at discovered addresses knows better than its configuration.
+    let own = reports_of(current, &seeds);
+    let outnumbers = |other: &&ClusterReport| {
+        own > 0 && reports_of(other, &seeds) > own && !other.is_or_will_merge_with(current)
+    };
+    majority.filter(outnumbers).or(Some(latest))
+}
+
+fn clusters<'s, 'a: 's>(
+    servers: impl IntoIterator<Item = &'s ServerReport<'a>>,
+) -> impl Iterator<Item = &'a ClusterReport> {
+    servers.into_iter().filter_map(|server| server.cluster)
+}
+
+fn answered_at(server: &ServerReport<'_>) -> Option<Micros> {
+    match server.contact {
+        DialProgress::Answered { at } => Some(at),
+        _ => None,
+    }
+}
+
+/// Returns a cluster that the most addresses report.
+fn most_reported<'a>(reporters: &[ServerReport<'a>]) -> Option<&'a ClusterReport> {
+    clusters(reporters).max_by_key(|cluster| reports_of(cluster, reporters))
+}
+
+fn reports_of(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize {
+    count_addresses(reporters, |reporter| {
+        reporter
+            .cluster
+            .is_some_and(|own| own.is_or_will_merge_with(cluster))
+    })
+}
+
+/// Counts addresses instead of connections, because a single address has two.
+fn count_addresses(
+    servers: &[ServerReport<'_>],
+    filter: impl Fn(&ServerReport<'_>) -> bool,
+) -> usize {
+    let selected = servers.iter().filter(|server| filter(server));
+    BTreeSet::from_iter(selected.map(|server| server.address)).len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs steps that are separated by `;`: `grant`, `later` (the brief wait ends), or
+    /// `SERVERS => VERDICTS`.
+    ///
+    /// A server is `a=STATE`, with the address `a`, which is upper case if it was discovered. The
+    /// state is `down`, `dialing`, `redialing`, `empty` (no ID), or an ID and its peers. `1:abc` is
+    /// a Raft cluster or a single node, and `1:abc/7` a priority cluster with the peers hash 7.
+    /// There is one verdict for each server that has answered.
+    fn check(steps: &str) {
+        let address = |name: char| Address::parse(&format!("{}:1", name.to_lowercase())).unwrap();
+        let (mut selector, mut now) = (Selector::default(), 0);
+        for step in steps.split(';').map(str::trim) {
+            let Some((servers, expected)) = step.split_once("=>") else {
+                match step {
+                    "grant" => selector.record_grant(),
+                    "later" => now += BRIEF_WAIT,
+                    _ => panic!("invalid step {step}"),
+                }
+                continue;
+            };
+            let parse = |text: &str| {
+                let (name, state) = (text.chars().next().unwrap(), &text[2..]);
+                let cluster = state.split_once(':').map(|(id, rest)| {
+                    let (peers, hash) = rest.split_once('/').unwrap_or((rest, ""));
+                    ClusterReport {
+                        id: ClusterId(id.parse().unwrap()),
+                        peers: peers.chars().map(address).collect(),
+                        peers_hash: hash.parse().ok(),
+                    }
+                });
+                let contact = match state {
+                    "down" => DialProgress::Down,
+                    "dialing" => DialProgress::Dialing { since: 0 },
+                    "redialing" => DialProgress::Dialing { since: 1 },
+                    _ => DialProgress::Answered { at: 0 },
+                };
+                (address(name), name.is_lowercase(), contact, cluster)
+            };
+            let parsed: Vec<_> = servers.split_whitespace().map(parse).collect();
+            let servers = parsed
+                .iter()
+                .map(|(address, is_seed, contact, cluster)| ServerReport {
+                    address,
+                    is_seed: *is_seed,
+                    contact: *contact,
+                    cluster: cluster.as_ref(),
+                });
+            let servers: Vec<_> = servers.collect();
+            selector.update(&servers, now);
+            let answered = servers.iter().filter(|s| answered_at(s).is_some());
+            let verdicts = answered.map(|s| format!("{:?}", selector.verdict(s.cluster, &servers)));
+            assert_eq!(
+                Vec::from_iter(verdicts).join(" "),
+                expected.trim(),
+                "{step}"
+            );
+        }
+    }
+
+    macro_rules! cases {
+        ($($name:ident: $steps:literal,)*) => {
+            $(#[test]
+            fn $name() {
+                check($steps);
+            })*
+        };
+    }
+
+    // The first choice.
+    cases! {
+        independent_servers_tie: "a=1:a b=2:b c=3:c => Tie Tie Tie",
+        two_raft_clusters_with_the_same_peers_tie: "a=1:ab b=2:ab => Tie Tie",
+        most_servers_win: "a=2:a b=1:abc c=1:abc => Foreign Use Use",
+        dead_and_empty_servers_do_not_count:
+            "a=1:abcdef b=1:abcdef c=2:c d=down e=empty f=empty => Use Use Foreign Use Use",
+        member_that_lists_only_itself_is_foreign: "a=1:abc/7 b=1:abc/7 c=1:c => Use Use Foreign",
+        one_surviving_node_serves_new_clients: "a=down b=down c=1:abc/7 => Use",
+        split_brain_is_one_cluster: "a=1:axy/7 b=2:wby/7 c=3:c => Use Use Foreign",
+        priority_clusters_with_other_peers_tie: "a=1:ax/7 b=2:by/8 => Tie Tie",
+        changing_peers_keep_the_cluster: "a=1:ab/7 b=1:abc/8 c=empty => Use Use Use",
+        empty_node_leads_to_its_peers: "a=empty B=1:abcd C=2:c D=1:abcd => Use Use Foreign Use",
+        single_address_does_not_wait: "a=1:a a=dialing => Use",
+        real_cluster_waits_briefly:
+            "a=1:abc b=dialing c=dialing => Wait; later; a=1:abc b=dialing c=dialing => Use",
+        wait_ends_once_the_result_is_certain: "a=1:ab b=1:ab c=dialing => Use Use",
+        small_cluster_waits_for_all:
+            "a=2:a b=dialing c=dialing => Wait; later; a=2:a b=dialing c=down => Wait;
+             a=2:a b=down c=down => Use",
+        redials_do_not_extend_the_wait: "a=1:a b=redialing => Use",
+        late_independent_server_ties_before_a_grant: "a=1:a b=down => Use; a=1:a b=2:b => Tie Tie",
+    }
+
+    // Redirects and later changes.
+    cases! {
+        tie_keeps_the_cluster_in_use:
+            "a=1:a b=down => Use; grant; a=1:a b=2:b => Use Foreign",
+        rolling_restart_beside_a_stray_server:
+            "a=1:abc b=1:abc c=2:c => Use Use Foreign; a=down b=1:abc c=2:c => Use Foreign;
+             a=down b=down c=2:c => Foreign; a=1:abc b=down c=2:c => Use Foreign",
+        redirect_to_another_id_is_refused: "a=1:abc a=1:abc B=2:b C=1:abc => Use Use Foreign Use",
+        redirect_to_another_id_with_the_same_peers_is_refused: "a=1:ab/7 B=2:ab/7 => Use Foreign",
+        each_side_of_a_split_brain_can_redirect:
+            "a=1:abcd/7 b=2:abcd/7 C=1:abcd/7 D=2:abcd/7 => Use Use Use Use",
+        merge_changes_the_id: "b=2:ab/7 => Use; b=1:ab/7 A=1:ab/7 => Use Use",
+        discovered_node_keeps_the_id:
+            "a=1:abc => Use; a=2:a a=2:a B=1:abc => Foreign Foreign Use; a=2:a B=down => Use",
+        majority_outvotes_a_stray_server:
+            "a=2:a b=down c=down => Use; grant; a=2:a b=1:abc c=down => Use Foreign;
+             a=2:a b=1:abc c=1:abc => Foreign Use Use",
+        minority_does_not_outvote:
+            "a=1:abcde b=1:abcde c=1:abcde d=2:de e=2:de => Use Use Use Foreign Foreign;
+             a=1:abcde b=down c=down d=2:de e=2:de => Use Foreign Foreign",
+        ephemeral_restart_of_a_single_node: "a=1:a b=down => Use; grant; a=2:a b=down => Use",
+        single_node_at_another_address_is_no_successor:
+            "a=1:x b=down => Use; grant; a=1:x b=2:x => Use Foreign; a=dialing b=2:x => Foreign;
+             a=3:x b=2:x => Use Foreign",
+        ephemeral_survivor_has_not_learned_advertised_addresses:
+            "a=1:abc/7 b=1:abc/7 c=down => Use Use; a=down b=down c=2:xyc/7 => Use",
+        lost_disk_does_not_count:
+            "a=1:abc b=1:abc c=1:abc => Use Use Use; a=empty b=empty c=1:abc => Use Use Use",
+        membership_change_is_remembered:
+            "a=1:abc b=1:abc => Use Use; a=1:abd b=down => Use; a=2:abc b=down => Foreign;
+             a=2:abd b=down => Use",
+        other_peers_need_more_than_half:
+            "a=1:abcd b=down c=down d=down => Use; a=down b=2:bcd c=2:bcd d=down => Foreign Foreign;
+             a=down b=2:bcd c=2:bcd d=2:bcd => Use Use Use",
+        single_node_gains_peers: "a=1:a b=down => Use; grant; a=1:ab/7 b=down => Use",
+        load_balancer_replaces_its_backend:
+            "a=1:x a=dialing => Use; a=1:x a=2:y => Use Foreign; a=dialing a=2:y => Use",
+    }
+}

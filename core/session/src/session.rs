@@ -1,0 +1,468 @@
+//! The inputs of a session, and its lifecycle.
+
+use crate::ConnectionError;
+use crate::connection::{AttemptError, ConnectionState};
+use crate::error::{Error, LostReason};
+use crate::exchange::Trigger;
+use crate::identity::HelloIdentity;
+use crate::io::{
+    CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,
+};
+use crate::log::LogLevel;
+use crate::namespace::Namespace;
+use crate::operation::{OpContext, OpInput};
+use crate::ops::acquire::{AcquireOp, Purpose};
+use crate::ops::attach::AttachOp;
+use crate::ops::query::{QueryKind, QueryOp};
+use crate::ops::release::ReleaseOp;
+use crate::ops::renew::RenewOp;
+use crate::pool::Pool;
+use crate::retry::RetryConfig;
+use crate::router::Router;
+use crate::time::{Micros, SECOND, earliest, from_duration};
+use crate::{inbound, recovery};
+use bytes::BytesMut;
+use fairlock_protocol::{ErrorCode, Opcode, Wait};
+use std::fmt;
+
+/// With this many operations in flight, only releases and `Close` are accepted.
+pub(crate) const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
+/// How long closing waits for releases and cancels to be confirmed.
+const CLOSE_TIMEOUT: Micros = SECOND;
+
+#[derive(Debug)]
+enum ClientLifecycle {
+    Open,
+    /// The session ends when its operations have finished.
+    Draining,
+    /// Like `Draining`, but with a deadline and `Close` calls to complete.
+    Closing {
+        deadline: Micros,
+        calls: Vec<CallId>,
+    },
+    Closed,
+}
+
+/// The state of one client. Inputs that refer to a closed connection are ignored.
+pub struct Session {
+    identity: HelloIdentity,
+    namespace: Namespace,
+    retry: RetryConfig,
+    lifecycle: ClientLifecycle,
+    pub(crate) cx: OpContext,
+}
+
+impl Session {
+    /// Creates a session and starts connecting to the configured servers.
+    pub fn new(config: SessionConfig, now: Micros) -> Session {
+        Session {
+            identity: HelloIdentity::new(&config),
+            namespace: config.namespace.clone(),
+            retry: RetryConfig {
+                retry_for: from_duration(config.retry_for),
+                forever: false,
+            },
+            lifecycle: ClientLifecycle::Open,
+            cx: OpContext::new(Router::new(Pool::new(&config, now)), now),
+        }
+    }
+
+    /// Starts a call. Its [`ClientEvent::Completed`] may already be queued when this returns.
+    pub fn submit(&mut self, mut command: Command, now: Micros) -> CallId {
+        let call = CallId(self.context(now).scheduler.next_id());
+        let members = command.lock_mut().map(|lock| self.cx.locks.members(*lock));
+        match (self.admit(&command), members) {
+            (Err(error), _) => {
+                let error = error.or_key(command.key());
+                self.cx.complete(call, Err(error));
+            }
+            (Ok(()), Some(set)) if set.len() > 1 => self.execute_for_each(set, command, call),
+            (Ok(()), _) => self.execute(command, call),
+        }
+        call
+    }
+
+    /// Fails a call with `Cancelled`, unless it has completed.
+    ///
+    /// An acquire is withdrawn from the server. A release continues in the background, and `Close`
+    /// cannot be cancelled.
+    pub fn cancel(&mut self, call: CallId, now: Micros) {
+        self.context(now).locks.cancel_wait(call);
+        for part in self.cx.joins.parts(call) {
+            self.cx.dispatch(part.0, OpInput::Abort(Error::cancelled()));
+        }
+        self.finish_if_done();
+    }
+
+    /// Returns the state of a lock. If its lease has expired, this also reports the loss.
+    pub fn lock_status(&mut self, lock: LockId, now: Micros) -> LockStatus {
+        let cx = self.context(now);
+        cx.locks
+            .members(lock)
+            .for_each(|lock| cx.check_expiry(lock));
+        cx.locks
+            .members(lock)
+            .filter_map(|lock| Some(cx.locks.get(lock)?.status(now)))
+            .min_by_key(|status| (status.remaining, status.released))
+            .unwrap_or_default()
+    }
+
+    /// Forgets a lock, releasing it in the background if necessary.
+    pub fn drop_lock(&mut self, lock: LockId, now: Micros) {
+        let cx = self.context(now);
+        for lock in cx.locks.members(lock) {
+            ReleaseOp::implicit(lock, cx);
+            cx.locks.update(lock, |lock| lock.has_handle = false);
+        }
+    }
+
+    /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
+    pub fn detach_lock(&mut self, lock: LockId, now: Micros) {
+        let cx = self.context(now);
+        for lock in cx.locks.members(lock) {
+            cx.check_expiry(lock);
+            cx.stop_renewals(lock, Error::cancelled);
+            RenewOp::for_detach(lock, cx);
+            cx.log_release(lock, "detached");
+            cx.locks.detach(lock);
+        }
+    }
+
+    /// Disposes of a lock that the caller never received. It is released unless it was attached:
+    /// as with any abandoned attach, that grant is left to expire.
+    pub fn discard_lock(&mut self, lock: LockId, now: Micros) {
+        match self.cx.locks.get(lock) {
+            Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),
+            _ => self.drop_lock(lock, now),
+        }
+    }
+
+    /// Rejects new calls and ends the session once its background operations have finished.
+    pub fn drain(&mut self, now: Micros) {
+        self.cx.now = now;
+        if matches!(self.lifecycle, ClientLifecycle::Open) {
+            self.lifecycle = ClientLifecycle::Draining;
+        }
+        self.finish_if_done();
+    }
+
+    /// Reports that the socket requested by [`ClientEvent::Connect`] is ready.
+    pub fn handle_connected(&mut self, connection: PoolConnectionId, now: Micros) {
+        if let Some(connection) = self.cx.router.pool.get_mut(connection)
+            && connection.state == ConnectionState::Connecting
+        {
+            connection.start_handshake(&self.identity.hello(), now);
+        }
+    }
+
+    /// Replaces the secret for the connections that open from now on.
+    pub fn set_secret(&mut self, secret: &[u8]) {
+        self.identity.set_secret(secret);
+    }
+
+    /// Handles received bytes, which may end in the middle of a line.
+    pub fn handle_bytes(&mut self, connection: PoolConnectionId, bytes: &[u8], now: Micros) {
+        self.cx.now = now;
+        if let Err(failure) = inbound::receive(connection, bytes, &mut self.identity, &mut self.cx)
+        {
+            self.fail_connection(connection, failure, now);
+        }
+        recovery::verify_locks(&mut self.cx);
+        self.finish_if_done();
+    }
+
+    /// Reports that a connection attempt failed or a connection broke.
+    pub fn handle_disconnected(
+        &mut self,
+        connection: PoolConnectionId,
+        error: ConnectionError,
+        now: Micros,
+    ) {
+        self.fail_connection(connection, AttemptError::Transport(error), now);
+        self.finish_if_done();
+    }
+
+    /// Handles all deadlines up to `now`. Calling this early is harmless.
+    pub fn handle_timeout(&mut self, now: Micros) {
+        let cx = self.context(now);
+        while let Some((deadline, slot)) = cx.router.pool.next_deadline()
+            && deadline <= now
+        {
+            if let Some(transition) = cx.router.pool.handle_timeout(slot, now) {
+                recovery::handle_transition(transition, cx);
+            }
+        }
+        if cx
+            .router
+            .pool
+            .selector
+            .deadline()
+            .is_some_and(|at| at <= now)
+        {
+            recovery::select_cluster(cx);
+        }
+        if let Some(transition) = cx.router.pool.redial(now) {
+            recovery::handle_transition(transition, cx);
+        }
+        while let Some(id) = cx.scheduler.pop_due(now) {
+            cx.dispatch(id, OpInput::Trigger(Trigger::Timeout));
+        }
+        recovery::verify_locks(cx);
+        while let Some(lock) = cx.locks.pop_due(now) {
+            // This reports the loss instead if the lease has expired.
+            RenewOp::for_lock(lock, None, None, cx);
+        }
+        cx.replay.prune(now);
+        self.finish_if_done();
+    }
+
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Any input can change this.
+    pub fn poll_timeout(&self) -> Option<Micros> {
+        let close_deadline = match self.lifecycle {
+            ClientLifecycle::Closing { deadline, .. } => Some(deadline),
+            _ => None,
+        };
+        earliest([
+            self.cx.router.pool.next_deadline().map(|(at, _)| at),
+            self.cx.router.pool.redial_deadline(),
+            self.cx.router.pool.selector.deadline(),
+            self.cx.scheduler.next_deadline(),
+            self.cx.locks.next_deadline(),
+            close_deadline,
+        ])
+    }
+
+    /// Returns the next event. `Connect` and `Close` events come before the others.
+    pub fn poll_event(&mut self) -> Option<ClientEvent> {
+        let cx = &mut self.cx;
+        let mut event = (cx.router.pool.poll_event())
+            .or_else(|| cx.events.pop_front())
+            .or_else(|| cx.locks.poll_event());
+        if let Some(event) = &mut event {
+            self.namespace.strip(event);
+        }
+        event
+    }
+
+    /// Returns the unsent bytes of an open connection. The driver removes what it has written.
+    pub fn send_buffer(&mut self, connection: PoolConnectionId) -> Option<&mut BytesMut> {
+        Some(&mut self.cx.router.pool.get_mut(connection)?.stream.send_buffer)
+    }
+
+    /// Returns the number of unfinished operations, including those in the background.
+    pub fn in_flight(&self) -> usize {
+        self.cx.scheduler.len()
+    }
+
+    /// Returns the number of locks that have a handle or are being released.
+    pub fn lock_count(&self) -> usize {
+        self.cx.locks.len()
+    }
+
+    /// Returns [`LockStatus::held`] without side effects, for the simulator's invariant checks.
+    pub fn is_held(&self, lock: LockId, now: Micros) -> bool {
+        let locks = &self.cx.locks;
+        locks
+            .members(lock)
+            .all(|lock| locks.get(lock).is_some_and(|lock| lock.is_held(now)))
+    }
+
+    /// Returns until when the application can rely on a held lock, for the simulator's checks.
+    pub fn valid_until(&self, lock: LockId, now: Micros) -> Micros {
+        let locks = &self.cx.locks;
+        let members = locks.members(lock).filter_map(|lock| locks.get(lock));
+        members
+            .map(|lock| lock.valid_until(now))
+            .min()
+            .unwrap_or(now)
+    }
+
+    fn context(&mut self, now: Micros) -> &mut OpContext {
+        self.cx.now = now;
+        &mut self.cx
+    }
+
+    fn admit(&self, command: &Command) -> Result<(), Error> {
+        match command {
+            Command::Close | Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
+            Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
+            _ if !matches!(self.lifecycle, ClientLifecycle::Open) => Err(Error::closed()),
+            Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
+            _ if self.in_flight() < MAX_IN_FLIGHT => Ok(()),
+            _ => {
+                let message = format!("too many calls in flight (limit {MAX_IN_FLIGHT})");
+                Err(Error::from_wire(ErrorCode::Busy.as_str(), message))
+            }
+        }
+    }
+
+    /// Executes a command once for each lock of a set, and completes `call` with the joint result.
+    fn execute_for_each(
+        &mut self,
+        set: impl ExactSizeIterator<Item = LockId>,
+        mut command: Command,
+        call: CallId,
+    ) {
+        let parts = self.cx.split(call, set.len());
+        for (member, part) in set.zip(parts) {
+            *command.lock_mut().expect("the command names a lock") = member;
+            self.execute(command.clone(), part);
+        }
+    }
+
+    fn execute(&mut self, command: Command, call: CallId) {
+        let (cx, retry) = (&mut self.cx, self.retry);
+        let query = |kind, cx| QueryOp::start(kind, retry, call, cx);
+        match command {
+            Command::Connect if cx.router.pool.is_any_up() => {
+                cx.complete(call, Ok(CallOutcome::Done))
+            }
+            Command::Connect => query(QueryKind::Connect, cx),
+            Command::Acquire { key, options } => {
+                AcquireOp::start([key], options, Purpose::Lock, retry, call, cx)
+            }
+            Command::Campaign { key, options } => {
+                let unlimited = options.wait == Wait::Forever;
+                let retry = if unlimited { retry.forever() } else { retry };
+                AcquireOp::start([key], options, Purpose::Campaign, retry, call, cx);
+            }
+            Command::AcquireAll { keys, options } => {
+                AcquireOp::start(keys, options, Purpose::Lock, retry, call, cx)
+            }
+            Command::ReleaseLock { lock } => ReleaseOp::explicit(lock, call, cx),
+            Command::FinishLock { lock } => ReleaseOp::end_scope(lock, call, cx),
+            Command::WaitLost { lock } => {
+                cx.locks
+                    .members(lock)
+                    .for_each(|lock| cx.check_expiry(lock));
+                cx.locks.wait(lock, call);
+            }
+            Command::Attach {
+                key,
+                token,
+                options,
+            } => AttachOp::start(key, token, options, retry, call, cx),
+            Command::ForceRelease { key } => query(QueryKind::ForceRelease { key }, cx),
+            Command::RenewLock { lock, lease } => RenewOp::for_lock(lock, lease, Some(call), cx),
+            Command::Release { key, token, force } => {
+                ReleaseOp::by_token(key, token, force, Some(call), cx)
+            }
+            Command::Renew { key, token, lease } => RenewOp::by_token(key, token, lease, call, cx),
+            Command::Inspect { key } => query(QueryKind::Inspect { key }, cx),
+            Command::Waiters { key, limit } => query(QueryKind::Waiters { key, limit }, cx),
+            Command::Holders { key, after, limit } => {
+                query(QueryKind::Holders { key, after, limit }, cx)
+            }
+            Command::Leader { key } => query(QueryKind::Observe { key, known: None }, cx),
+            Command::Observe { key, known } => {
+                let known = Some(known);
+                QueryOp::start(QueryKind::Observe { key, known }, retry.forever(), call, cx);
+            }
+            Command::Locks {
+                prefix,
+                after,
+                limit,
+            } => query(
+                QueryKind::Locks {
+                    prefix,
+                    after,
+                    limit,
+                },
+                cx,
+            ),
+            Command::Members(change) => query(QueryKind::Members(change), cx),
+            Command::Status => query(QueryKind::Status, cx),
+            Command::Close => self.close(call),
+        }
+    }
+
+    fn fail_connection(
+        &mut self,
+        connection: PoolConnectionId,
+        failure: AttemptError,
+        now: Micros,
+    ) {
+        let cx = self.context(now);
+        if cx.router.pool.is_open(connection) {
+            let transition = cx.router.pool.fail(connection.slot, failure, now);
+            recovery::handle_transition(transition, cx);
+        }
+    }
+
+    fn close(&mut self, call: CallId) {
+        let cx = &mut self.cx;
+        match &mut self.lifecycle {
+            ClientLifecycle::Closed => return cx.complete(call, Ok(CallOutcome::Done)),
+            ClientLifecycle::Closing { calls, .. } => return calls.push(call),
+            ClientLifecycle::Open | ClientLifecycle::Draining => {}
+        }
+        self.lifecycle = ClientLifecycle::Closing {
+            deadline: cx.now + CLOSE_TIMEOUT,
+            calls: vec![call],
+        };
+        for id in cx.scheduler.ids() {
+            cx.dispatch(id, OpInput::Abort(Error::closed()));
+        }
+        for lock in cx.locks.ids() {
+            cx.check_expiry(lock);
+            cx.lose_lock(lock, LostReason::Closed);
+            // The other keys of a lost set may still have most of their lease.
+            if cx
+                .locks
+                .get(lock)
+                .is_some_and(|lock| cx.now < lock.lease.expires_at())
+                || !cx.locks.is_lost_or_released(lock)
+            {
+                ReleaseOp::implicit(lock, cx);
+            }
+        }
+        self.finish_if_done();
+    }
+
+    /// Ends a draining or closing session once it is idle or its deadline has passed.
+    fn finish_if_done(&mut self) {
+        let idle = self.in_flight() == 0;
+        let cx = &mut self.cx;
+        let calls = match &mut self.lifecycle {
+            ClientLifecycle::Draining if idle => Vec::new(),
+            ClientLifecycle::Closing { deadline, calls } if idle || cx.now >= *deadline => {
+                std::mem::take(calls)
+            }
+            _ => return,
+        };
+        self.lifecycle = ClientLifecycle::Closed;
+        for id in cx.scheduler.ids() {
+            if let Some(exchange) = cx.scheduler.exchange(id)
+                && let Some(key) = exchange.key().cloned()
+            {
+                // Closing has aborted every renewal, except those that a detach sends.
+                let unconfirmed = match exchange.opcode() {
+                    Opcode::Release => Some(("release_failed", "release")),
+                    Opcode::Renew => Some(("detach_failed", "detach")),
+                    _ => None,
+                };
+                if let Some((event, action)) = unconfirmed {
+                    let message = format!("{action} was not confirmed before the client closed");
+                    cx.log(LogLevel::Warn, event, &key, message);
+                }
+            }
+            cx.terminate(id, Error::closed());
+        }
+        debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
+        cx.router.pool.shut_down();
+        for call in calls {
+            cx.complete(call, Ok(CallOutcome::Done));
+        }
+        cx.events.push_back(ClientEvent::Finished);
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("lifecycle", &self.lifecycle)
+            .field("in_flight", &self.in_flight())
+            .field("locks", &self.lock_count())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,611 @@
+//! Redirects (`M`), failover notifications (`N`) and peer discovery.
+
+use super::*;
+
+/// Three nodes. The first became active after its hello, so the client does not know.
+fn cluster() -> Harness {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1"]);
+    let peers = "a:1,b:1,c:1";
+    h.accept_as(0, "starting", "-", peers);
+    h.accept_as(1, "standby", "a:1", peers);
+    h.accept_as(2, "standby", "a:1", peers);
+    h
+}
+
+#[test]
+fn hello_identifies_active_node() {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1"]);
+    let peers = "a:1,b:1,c:1";
+    h.accept_as(0, "standby", "b:1", peers);
+    h.accept_as(1, "active", "b:1", peers);
+    h.accept_as(2, "standby", "b:1", peers);
+    for _ in 0..4 {
+        h.acquire("k", Wait::Forever);
+        h.line(1);
+    }
+    h.disconnect(1);
+    let all = h.all_lines();
+    assert_eq!(all.len(), 4, "retried on standbys: {all:?}");
+}
+
+#[test]
+fn redirect_is_followed_and_remembered() {
+    let mut h = cluster();
+    let call = h.acquire("k", wait_ms(5000));
+    assert_eq!(h.line(1), "A k 30 5 #1");
+    h.advance(100 * MS);
+    h.reply(1, "M A k a:1 #1");
+    assert_eq!(h.line(0), "A k 30 4.9 #1");
+    h.reply(0, "A k 100 #1");
+    h.grant(call);
+    for _ in 0..5 {
+        h.acquire("x", Wait::Forever);
+        h.line(0);
+    }
+}
+
+#[test]
+fn redirect_opens_new_connection() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", wait_ms(5000));
+    let (index, _) = h.all_lines().pop().expect("sent");
+    h.reply(index, "M A k z:9 #1");
+    assert_eq!(h.sockets[&2].address, "z:9");
+    h.advance(50 * MS);
+    h.accept(2);
+    assert_eq!(h.line(2), "A k 30 4.95 #1");
+    h.reply(2, "A k 100 #1");
+    h.grant(call);
+}
+
+#[test]
+fn advertised_address_reuses_connection() {
+    let mut h = Harness::new(&["localhost:1"]);
+    h.accept_as(0, "standby", "-", "10.0.0.1:1");
+    h.connect(1);
+    h.reply(
+        1,
+        "H 1 role=active node=10.0.0.1:1 active=10.0.0.1:1 peers=10.0.0.1:1 server=0",
+    );
+    h.acquire("k", Wait::Forever);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("M A k 10.0.0.1:1 {}", tag(&line)));
+    assert_eq!(h.sockets.len(), 2, "no third connection to the same node");
+    assert_eq!(h.line(1), line);
+}
+
+#[test]
+fn listed_mode_ignores_unlisted_redirect() {
+    let mut h = Harness::with(&["a:1", "b:1"], |config| {
+        config.retry_for = Duration::ZERO;
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    h.accept_all();
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    let mut attempts = 0;
+    loop {
+        for (index, line) in h.all_lines() {
+            if line.starts_with('A') {
+                attempts += 1;
+                h.reply(index, &format!("M A k z:9 {}", tag(&line)));
+            } else {
+                h.reply(index, &line);
+            }
+        }
+        assert_eq!(h.sockets.len(), 2, "no new connection");
+        if let Some(result) = h.result(call) {
+            let error = result.expect_err("no active node");
+            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+            assert!(error.to_string().contains("z:9"), "{error}");
+            break;
+        }
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND);
+    }
+    assert_eq!(attempts, 18, "nine requests per attempt");
+}
+
+#[test]
+fn forbidden_redirect_demotes_sender() {
+    let mut h = Harness::with(&["a:1", "b:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    h.accept_as(0, "active", "a:1", "a:1");
+    h.accept_as(1, "standby", "a:1", "a:1");
+    h.acquire("k", Wait::Forever);
+    let line = h.line(0);
+    h.reply(0, &format!("M A k z:9 {}", tag(&line)));
+    h.advance(20 * MS);
+    assert!(h.line(1).starts_with('A'), "retried on the other node");
+}
+
+#[test]
+fn redirect_loop_is_bounded() {
+    let mut h = Harness::impatient(&["a:1", "b:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    let mut times = Vec::new();
+    while h.result(call).is_none() {
+        while let Some((index, line)) = h
+            .all_lines()
+            .into_iter()
+            .find(|(_, line)| line.starts_with('A'))
+        {
+            times.push((h.now - begin) / MS);
+            let other = ["b:1", "a:1"][index];
+            h.reply(index, &format!("M A k {other} {}", tag(&line)));
+        }
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND);
+    }
+    assert_eq!(times[..4], [0, 0, 0, 20], "{times:?}");
+    assert_eq!(times.len(), 18);
+}
+
+#[test]
+fn redirect_to_unreachable_node_backs_off() {
+    let mut h = cluster();
+    h.reply(1, "N a:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.line(0);
+    h.disconnect(0);
+    h.refuse(0);
+    let begin = h.now;
+    let mut times = Vec::new();
+    while h.now < begin + 2_900 * MS {
+        for (index, line) in h.all_lines() {
+            if line.starts_with('A') {
+                assert_eq!(line, "A k 30 0 #1.1");
+                times.push((h.now - begin) / MS);
+                h.reply(index, &format!("M A k a:1 {}", tag(&line)));
+            } else {
+                h.reply(index, &line);
+            }
+        }
+        if h.sockets.contains_key(&0) {
+            h.refuse(0);
+        }
+        h.advance(MS);
+        assert_eq!(h.result(call), None);
+    }
+    assert_eq!(
+        times[..2],
+        [0, 1],
+        "no delay until every connection was attempted"
+    );
+    assert!(
+        times[1..]
+            .windows(2)
+            .all(|pair| (18..=205).contains(&(pair[1] - pair[0]))),
+        "{times:?}"
+    );
+    // The standby becomes active.
+    h.advance(250 * MS);
+    let (index, line) = h
+        .all_lines()
+        .into_iter()
+        .rfind(|(_, line)| line.starts_with('A'))
+        .expect("a request");
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    h.grant(call);
+}
+
+#[test]
+fn unreachable_redirects_fail_after_retry_for() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    h.disconnect(1);
+    h.refuse(1);
+    let call = h.acquire("k", Wait::Forever);
+    let begin = h.now;
+    while h.result(call).is_none() {
+        for (index, line) in h.all_lines() {
+            if line.starts_with('A') {
+                h.reply(index, &format!("M A k b:1 {}", tag(&line)));
+            } else {
+                h.reply(index, &line);
+            }
+        }
+        if h.sockets.contains_key(&1) {
+            h.refuse(1);
+        }
+        h.advance(MS);
+        assert!(h.now < begin + 10 * SECOND, "call did not complete");
+    }
+    assert!((3000..3250).contains(&((h.now - begin) / MS)));
+}
+
+#[test]
+fn handoff_to_unreachable_node_fails_despite_preemption() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    h.disconnect(1);
+    h.refuse(1);
+    let change = fairlock_protocol::MemberChange::Handoff("b:1".to_owned());
+    let call = h.submit(Command::Members(Some(change)));
+    for step in 1..5000 {
+        if let Some(result) = h.result(call) {
+            let error = result.expect_err("never confirmed");
+            assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+            return assert!(
+                step > 3000 && error.to_string().contains("b:1: "),
+                "{error}"
+            );
+        }
+        for (index, line) in h.all_lines() {
+            match line.starts_with('G') {
+                true => h.reply(index, &format!("M G - b:1 {}", tag(&line))),
+                false => h.reply(index, &line),
+            }
+        }
+        if step % 2000 == 0 {
+            h.reply(0, "N a:1");
+        }
+        if h.sockets.contains_key(&1) {
+            h.refuse(1);
+        }
+        h.advance(MS);
+    }
+    panic!("the call did not complete");
+}
+
+#[test]
+fn accepted_request_resets_redirect_count() {
+    let mut h = Harness::connected(&["a:1", "b:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (mut index, mut line) = h.all_lines().pop().expect("an acquire");
+    for _ in 0..40 {
+        h.reply(
+            index,
+            &format!("M A k {} {}", ["b:1", "a:1"][index], tag(&line)),
+        );
+        (index, line) = h.all_lines().pop().expect("an immediate retry");
+        assert!(line.starts_with('A'), "{line}");
+        let until = h.now + 7 * SECOND;
+        while h.now < until {
+            h.advance(MS);
+            for (index, ping) in h.all_lines() {
+                h.reply(index, &ping);
+            }
+        }
+        assert_eq!(h.result(call), None);
+    }
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    h.grant(call);
+}
+
+#[test]
+fn failover_shortens_backoff() {
+    let mut h = cluster();
+    h.disconnect(0);
+    h.refuse(0);
+    h.reply(1, "N a:1");
+    h.advance(150 * MS);
+    assert!(h.sockets.contains_key(&0), "reconnects early");
+}
+
+#[test]
+fn late_duplicate_keeps_detached_lock() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.reply(2, "N b:1");
+    h.all_lines();
+    h.reply(1, "A k 100 #1.1");
+    let grant = h.grant(call);
+    h.session.detach_lock(grant.lock, h.now);
+    h.reply(0, "A k 100 #1");
+    assert_eq!(h.all_lines(), []);
+}
+
+#[test]
+fn failover_resends_pending_requests() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    let waiting = h.acquire("k", Wait::Forever);
+    let grant = h.hold_on("h");
+    let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
+    let lines = h.lines(0);
+    assert_eq!(lines.len(), 2, "{lines:?}");
+    // The active node pauses, and a standby announces its successor.
+    h.reply(2, "N b:1");
+    let lines = h.lines(1);
+    assert_eq!(lines.len(), 2, "{lines:?}");
+    assert_eq!(lines[0], "A k 30 0 #1.1");
+    assert!(lines[1].starts_with("R h 100 #"), "{lines:?}");
+    h.reply(1, "A k 200 #1.1");
+    assert_eq!(h.grant(waiting).token, token(200));
+    h.reply(1, &format!("R h stale {}", tag(&lines[1])));
+    assert_eq!(h.result(releasing), Some(Ok(CallOutcome::Confirmed)));
+    // The old node resumes. Its grants are released unless the token is in use.
+    h.reply(0, "A k 150 #1");
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 150 #"), "{line}");
+    h.reply(0, "A k 200 #1");
+    let all = h.all_lines();
+    assert!(all.is_empty(), "{all:?}");
+}
+
+#[test]
+fn failover_moves_pinned_keys() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    h.acquire("k", Wait::Forever);
+    let grant = h.hold_on("k");
+    h.submit(Command::ReleaseLock { lock: grant.lock });
+    assert_eq!(h.lines(0).len(), 2);
+    h.reply(2, "N b:1");
+    let lines = h.lines(1);
+    assert_eq!(lines, ["A k 30 0 #1.1", "R k 100 #4"]);
+}
+
+#[test]
+fn duplicate_grant_is_released_only_if_unused() {
+    let mut h = Harness::connected(&["a:1"]);
+    let mut held: Vec<Grant> = Vec::new();
+    let mut gone: Vec<Token> = Vec::new();
+    let mut last = 0;
+    for round in 0..41_usize {
+        for _ in 0..round {
+            let call = h.acquire("k", Wait::Forever);
+            let (index, line) = h.all_lines().pop().expect("sent");
+            last += 1;
+            h.reply(index, &format!("A k {last} {}", tag(&line)));
+            held.push(h.grant(call));
+        }
+
+        while held.len() > 40 * (round % 3) {
+            let lock = held.swap_remove(held.len() / 2);
+            gone.push(lock.token);
+            h.session.drop_lock(lock.lock, h.now);
+            h.pump();
+            let (index, line) = h.all_lines().pop().expect("a release");
+            h.reply(index, &format!("R k ok {}", tag(&line)));
+        }
+        if round % 2 == 0 {
+            continue;
+        }
+        for lock in &held {
+            h.reply(0, &format!("A k {} #1", lock.token));
+            assert_eq!(h.all_lines(), [], "token is in use");
+        }
+        for token in &gone {
+            h.reply(0, &format!("A k {token} #1"));
+            let (index, line) = h.all_lines().pop().expect("a release");
+            assert!(line.starts_with(&format!("R k {token} #")), "{line}");
+            h.reply(index, &format!("R k stale {}", tag(&line)));
+        }
+    }
+    assert!(held.len() > 10 && gone.len() > 100);
+}
+
+#[test]
+fn superseded_grant_is_never_used() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.line(0);
+    h.reply(2, "N b:1");
+    assert_eq!(h.line(1), "A k 30 0 #1.1");
+    h.reply(0, "A k 150 #1");
+    let (_, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 150 #"), "{line}");
+    // The grant was replicated, so the new node repeats it.
+    h.reply(1, "A k 150 #1.1");
+    assert_eq!(h.result(call), None);
+    let (index, line) = h.all_lines().pop().expect("a new request");
+    assert!(
+        line.starts_with("A k 30 0 #") && !line.ends_with("#1.2"),
+        "{line}"
+    );
+    h.reply(index, &format!("A k 160 {}", tag(&line)));
+    assert_eq!(h.grant(call).token, token(160));
+}
+
+#[test]
+fn failover_waits_for_connection() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    h.acquire("k", Wait::Forever);
+    h.line(0);
+    h.disconnect(1);
+    h.reply(2, "N b:1");
+    assert!(h.all_lines().is_empty(), "not resent before the handshake");
+    h.accept_as(1, "active", "b:1", "a:1,b:1,c:1");
+    assert_eq!(h.line(1), "A k 30 0 #1.1");
+}
+
+#[test]
+fn peers_are_dialed_when_seeds_are_down() {
+    let mut h = Harness::new(&["a:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,y:1,z:1");
+    h.accept_as(1, "active", "a:1", "a:1,y:1,z:1");
+    let call = h.acquire("k", Wait::Forever);
+    h.all_lines();
+    h.disconnect(0);
+    h.disconnect(1);
+    h.refuse(0);
+    h.refuse(1);
+    let addresses: Vec<String> = h
+        .sockets
+        .values()
+        .map(|socket| socket.address.clone())
+        .collect();
+    assert_eq!(addresses, ["y:1", "z:1"]);
+    assert_eq!(h.result(call), None);
+    h.accept_as(2, "active", "y:1", "a:1,y:1,z:1");
+    assert_eq!(h.line(2), "A k 30 0 #1.1");
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+}
+
+#[test]
+fn unsent_request_is_connection_error() {
+    for refuses in [false, true] {
+        let mut h = cluster();
+        h.disconnect(1);
+        h.reply(2, "N b:1");
+        let call = h.acquire("k", wait_ms(10));
+        assert_eq!(h.all_lines(), [], "b is still connecting");
+        if refuses {
+            h.refuse(1);
+        }
+        h.advance(10 * MS);
+        // After a refusal, the request goes to a standby, which has a second to reply.
+        h.advance(if refuses { SECOND } else { 0 });
+        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    }
+}
+
+/// A client whose only address leads to the active node of a cluster.
+fn load_balanced() -> Harness {
+    let mut h = Harness::new(&["svc:1"]);
+    for index in [0, 1] {
+        h.connect(index);
+        h.reply(index, &cluster_hello("active", "n0:1"));
+    }
+    h
+}
+
+fn cluster_hello(role: &str, node: &str) -> String {
+    format!("H 1 role={role} node={node} active=n0:1 peers=n0:1,n1:1,n2:1 server=0")
+}
+
+/// Returns the addresses of all open connections.
+fn addresses(h: &Harness) -> Vec<&str> {
+    h.sockets.values().map(|socket| &*socket.address).collect()
+}
+
+/// Advances time while only the active node is reachable.
+fn refuse_standbys(h: &mut Harness, time: Micros) {
+    let until = h.now + time;
+    while h.now < until {
+        for index in [2, 3] {
+            if h.sockets.contains_key(&index) {
+                h.refuse(index);
+            }
+        }
+        h.advance(10 * MS);
+        for (index, line) in h.all_lines() {
+            h.reply(index, &line);
+        }
+    }
+}
+
+#[test]
+fn discovered_standby_announces_failover() {
+    let mut h = load_balanced();
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n1:1"]);
+    h.connect(2);
+    h.reply(2, &cluster_hello("standby", "n1:1"));
+    let waiting = h.acquire("k", Wait::Forever);
+    assert!(h.lines(2).is_empty(), "sent to the active node");
+    h.advance(SECOND);
+    h.reply(2, "N n1:1");
+    let lines = h.lines(2);
+    assert_eq!(lines, ["A k 30 0 #1.1"]);
+    h.reply(2, "A k 200 #1.1");
+    h.grant(waiting);
+}
+
+#[test]
+fn keeps_one_standby_connection() {
+    let mut h = load_balanced();
+    h.refuse(2);
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
+    h.connect(3);
+    h.reply(3, &cluster_hello("standby", "n2:1"));
+    h.dials.clear();
+    for _ in 0..100 {
+        h.advance(SECOND);
+        for (index, line) in h.all_lines() {
+            h.reply(index, &line);
+        }
+    }
+    assert_eq!(addresses(&h), ["svc:1", "svc:1", "n2:1"]);
+    assert_eq!(h.dials, [], "no reconnects");
+    // With all standbys down, reconnects back off.
+    h.disconnect(3);
+    refuse_standbys(&mut h, 100 * SECOND);
+    let dials = h.dials.len();
+    assert!((8..=14).contains(&dials), "{:?}", h.dials);
+}
+
+#[test]
+fn seed_outage_ends_standby_backoff() {
+    let mut h = load_balanced();
+    refuse_standbys(&mut h, 60 * SECOND);
+    h.dials.clear();
+    h.disconnect(0);
+    h.refuse(0);
+    h.disconnect(1);
+    h.refuse(1);
+    let tried: Vec<PoolSlot> = h.dials.iter().map(|(_, index)| *index).collect();
+    assert!(tried.contains(&2) && tried.contains(&3), "{tried:?}");
+}
+
+#[test]
+fn listed_mode_does_not_dial_peers() {
+    let mut h = Harness::with(&["svc:1"], |config| {
+        config.follow_redirects = FollowRedirects::Listed
+    });
+    for index in [0, 1] {
+        h.connect(index);
+        h.reply(index, &cluster_hello("active", "n0:1"));
+    }
+    assert_eq!(addresses(&h), ["svc:1", "svc:1"]);
+}
+
+#[test]
+fn unused_discovered_connection_is_closed() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("k", Wait::No);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("M A k z:9 {}", tag(&line)));
+    h.accept_as(2, "active", "z:9", "a:1");
+    let line = h.line(2);
+    h.reply(2, &format!("M A k a:1 {}", tag(&line)));
+    h.advance(SECOND);
+    let (index, line) = h.all_lines().pop().expect("a retry");
+    h.reply(index, &format!("T k {}", tag(&line)));
+    for _ in 0..20 {
+        h.advance(SECOND);
+        for (index, line) in h.all_lines() {
+            h.reply(index, &line);
+        }
+    }
+    assert!(!h.sockets.contains_key(&2));
+    assert_eq!(h.sockets.len(), 2);
+}
+
+impl Harness {
+    /// Like `hold`, but preserves unread requests on connection 0.
+    fn hold_on(&mut self, key: &str) -> Grant {
+        let before = self.lines(0);
+        let grant = self.hold(key, 60_000, false);
+        if let Some(socket) = self.sockets.get_mut(&0) {
+            let mut lines = before;
+            lines.append(&mut socket.lines);
+            socket.lines = lines;
+        }
+        grant
+    }
+}
+
+#[test]
+fn busy_connection_to_unavailable_node_is_replaced() {
+    let mut h = load_balanced();
+    let lock = h.hold("held", 30_000, false).lock;
+    h.acquire("a", Wait::Forever);
+    h.acquire("b", Wait::Forever);
+    h.all_lines();
+    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = sockets(&h);
+    h.submit(Command::RenewLock { lock, lease: None });
+    let (slot, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(
+        slot,
+        &format!("E K held unavailable {} no quorum", tag(&line)),
+    );
+    h.advance(100 * MS);
+    assert_ne!(sockets(&h)[slot], before[slot]);
+}

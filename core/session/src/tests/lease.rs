@@ -1,0 +1,530 @@
+//! Lease accounting, renewal and loss.
+
+use super::*;
+
+/// Answers pings and returns all other requests.
+fn pong(h: &mut Harness) -> Vec<(PoolSlot, String)> {
+    let mut others = Vec::new();
+    for (index, line) in h.all_lines() {
+        if line.starts_with('P') {
+            h.reply(index, &line);
+        } else {
+            others.push((index, line));
+        }
+    }
+    others
+}
+
+/// Advances time while answering pings. Returns all other requests.
+fn idle(h: &mut Harness, time: Micros) -> Vec<(PoolSlot, String)> {
+    let mut lines = Vec::new();
+    let until = h.now + time;
+    while h.now < until {
+        h.advance((until - h.now).min(MS));
+        lines.extend(pong(h));
+    }
+    lines
+}
+
+#[test]
+fn lease_starts_when_request_was_sent() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.advance(3 * SECOND);
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 27 * SECOND);
+    h.advance(SECOND);
+    assert_eq!(h.status(grant.lock).remaining, 26 * SECOND);
+}
+
+#[test]
+fn pong_advances_lease_start() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.advance(5 * SECOND);
+    let ping = h.line(index);
+    h.advance(SECOND);
+    h.reply(index, &ping);
+    h.advance(2 * SECOND);
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(
+        h.status(grant.lock).remaining,
+        27 * SECOND,
+        "counted from the ping"
+    );
+}
+
+#[test]
+fn delayed_grant_is_confirmed() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.advance(1001 * MS);
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    assert_eq!(h.result(call), None);
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    assert!(line.starts_with("K k 100 8 #"), "{line}");
+    h.advance(100 * MS);
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 7_900 * MS);
+    // Exactly seven eighths of the lease needs no confirmation.
+    let call = h.submit(acquire("k", 8_000, Wait::Forever));
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.advance(SECOND);
+    h.reply(index, &format!("A k 101 {}", tag(&line)));
+    h.grant(call);
+}
+
+/// Delays a grant and returns the renewal that confirms it.
+fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
+    let call = h.submit(acquire("k", lease, wait));
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.advance(lease * MS / 4);
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    (call, index, line)
+}
+
+#[test]
+fn confirmation_is_retransmitted() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, first, _) = confirming(&mut h, 1200, Wait::Forever);
+    h.advance(100 * MS);
+    let (second, line) = h.all_lines().pop().expect("a retransmission");
+    assert_ne!(first, second);
+    h.reply(second, &format!("E K k unavailable {} none", tag(&line)));
+    h.advance(100 * MS);
+    let (index, line) = h.all_lines().pop().expect("a retransmission");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 1200 * MS);
+}
+
+#[test]
+fn stale_confirmation_restarts_acquire() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, index, line) = confirming(&mut h, 1200, wait_ms(5000));
+    h.reply(index, &format!("K k stale {}", tag(&line)));
+    let (index, line) = h.all_lines().pop().expect("a new acquire");
+    assert!(
+        line.starts_with("A k 1.2 4.7 #") && tag(&line) != "#1",
+        "{line}"
+    );
+    h.reply(index, &format!("A k 200 {}", tag(&line)));
+    assert_eq!(h.grant(call).token, token(200));
+}
+
+#[test]
+fn unconfirmed_grant_is_released() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 1200, wait_ms(5000));
+    let lines = idle(&mut h, 1200 * MS);
+    let released = lines.iter().any(|(_, line)| line.starts_with("R k 100 #"));
+    assert!(released, "{lines:?}");
+    let (_, line) = lines.last().expect("a new attempt");
+    assert!(
+        line.starts_with("A k 1.2 3.5 #") && tag(line) != "#1",
+        "{line}"
+    );
+    assert_eq!(h.result(call), None);
+}
+
+#[test]
+fn cancel_releases_unconfirmed_grant() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 1200, Wait::Forever);
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    let (index, line) = h.all_lines().pop().expect("a release");
+    assert!(line.starts_with("R k 100 #"), "{line}");
+    h.reply(index, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.session.in_flight(), 0);
+}
+
+#[test]
+fn wait_expires_during_confirmation() {
+    let mut h = Harness::connected(&["a:1"]);
+    let (call, ..) = confirming(&mut h, 12_000, wait_ms(3500));
+    idle(&mut h, 1499 * MS);
+    assert_eq!(h.result(call), None);
+    let lines = idle(&mut h, 2 * MS);
+    assert_eq!(h.error(call), ErrorKind::WaitTimeout);
+    assert!(lines.iter().any(|(_, line)| line.starts_with("R k 100 #")));
+}
+
+#[test]
+fn renewal_never_shortens_lease() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 8_000, false);
+    h.advance(2 * SECOND);
+    let lock = grant.lock;
+    let call = h.submit(Command::RenewLock { lock, lease: None });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    assert!(line.starts_with("K k 100 8 #"), "{line}");
+    h.advance(100 * MS);
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    assert_eq!(h.status(lock).remaining, 7_900 * MS);
+    let call = h.submit(Command::RenewLock {
+        lock,
+        lease: Some(Millis(1000)),
+    });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    let status = h.status(lock);
+    assert_eq!((status.remaining, status.lease), (7_900 * MS, 8 * SECOND));
+    h.submit(Command::RenewLock {
+        lock,
+        lease: Some(Millis(60_000)),
+    });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    let status = h.status(lock);
+    assert_eq!((status.remaining, status.lease), (60 * SECOND, 60 * SECOND));
+    // A shorter lease applies if it expires later.
+    idle(&mut h, 20 * SECOND);
+    h.submit(Command::RenewLock {
+        lock,
+        lease: Some(Millis(50_000)),
+    });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    let status = h.status(lock);
+    assert_eq!((status.remaining, status.lease), (50 * SECOND, 50 * SECOND));
+}
+
+#[test]
+fn unanswered_renewal_loses_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 8_000, false);
+    let call = h.submit(Command::RenewLock {
+        lock: grant.lock,
+        lease: None,
+    });
+    let lines = idle(&mut h, 7 * SECOND - MS);
+    assert_eq!(h.result(call), None);
+    assert!(lines.len() >= 10, "every twelfth: {lines:?}");
+    idle(&mut h, MS);
+    let reason = LostReason::Unconfirmed;
+    assert_eq!(h.error(call), ErrorKind::LockLost { reason });
+    assert_eq!(h.lost, [(grant.lock, reason)]);
+}
+
+#[test]
+fn loss_is_reported_before_expiry() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 8_000, false);
+    idle(&mut h, 7 * SECOND - MS);
+    assert!(h.status(grant.lock).held);
+    assert_eq!(h.lost, []);
+    idle(&mut h, MS);
+    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
+    let status = h.status(grant.lock);
+    assert_eq!(
+        (status.held, status.remaining, status.lost),
+        (false, 0, Some(LostReason::Expired))
+    );
+    // The lock is still released, so that waiters need not wait for expiry.
+    let call = h.submit(Command::ReleaseLock { lock: grant.lock });
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
+    let (index, line) = h.all_lines().pop().expect("in the background");
+    assert!(line.starts_with("R k 100 #"), "{line}");
+    h.reply(index, &format!("R k ok {}", tag(&line)));
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    assert!(h.all_lines().is_empty());
+    assert_eq!(h.lost.len(), 1, "once");
+    assert_eq!(h.session.lock_count(), 0);
+}
+
+#[test]
+fn keep_alive_renews_at_one_third() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+    for _ in 0..50 {
+        assert!(idle(&mut h, SECOND - MS).is_empty());
+        let lines = idle(&mut h, MS);
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        let (index, line) = &lines[0];
+        assert!(line.starts_with("K k 100 3 #"), "{line}");
+        h.reply(*index, &format!("K k ok {}", tag(line)));
+    }
+    assert!(h.status(grant.lock).held);
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    let (index, line) = h.all_lines().pop().expect("a release");
+    h.reply(index, &format!("R k ok {}", tag(&line)));
+    assert!(
+        idle(&mut h, 10 * SECOND).is_empty(),
+        "a renewal does not outlive the release"
+    );
+}
+
+#[test]
+fn keep_alive_is_retransmitted() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 12_000, true);
+    let begin = h.now;
+    idle(&mut h, 4 * SECOND - MS);
+    let mut slots = Vec::new();
+    while h.lost.is_empty() {
+        for (index, _) in idle(&mut h, MS) {
+            slots.push((index, (h.now - begin) / MS));
+        }
+    }
+    let times: Vec<u64> = slots.iter().map(|(_, at)| *at).collect();
+    assert_eq!(times, [4000, 5000, 6000, 7000, 8000, 9000, 10_000]);
+    assert!(
+        slots.iter().any(|(index, _)| *index == 0) && slots.iter().any(|(index, _)| *index == 1)
+    );
+    assert_eq!(h.now - begin, 10_500 * MS);
+    assert_eq!(h.lost, [(grant.lock, LostReason::Unconfirmed)]);
+}
+
+#[test]
+fn renewal_is_resent_on_disconnect() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 3_600_000, false).lock;
+    let call = h.submit(Command::RenewLock { lock, lease: None });
+    let (index, _) = h.all_lines().pop().expect("a renewal");
+    h.disconnect(index);
+    let (other, again) = h.all_lines().pop().expect("no delay");
+    assert_ne!(other, index);
+    h.reply(other, &format!("K k ok {}", tag(&again)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+}
+
+#[test]
+fn keep_alive_survives_refusal() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 12_000, true);
+    let lines = idle(&mut h, 4 * SECOND);
+    let (index, line) = lines.last().expect("a renewal");
+    h.reply(*index, &format!("E K k busy {} full", tag(line)));
+    let lines = idle(&mut h, SECOND);
+    let (index, line) = lines.last().expect("a retransmission");
+    h.reply(*index, &format!("K k ok {}", tag(line)));
+    idle(&mut h, 3 * SECOND);
+    assert!(h.status(grant.lock).held);
+}
+
+/// Advances time while answering pings and renewals. Returns the number of renewals.
+fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
+    let mut renewals = 0;
+    let until = h.now + time;
+    while h.now < until {
+        for (index, line) in idle(h, 100 * MS) {
+            h.reply(index, &format!("K k ok {}", tag(&line)));
+            renewals += 1;
+        }
+    }
+    renewals
+}
+
+#[test]
+fn keep_alive_survives_failed_renew_call() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 3_000, true).lock;
+    let renew = Command::RenewLock {
+        lock,
+        lease: Some(Millis(90_000_000)),
+    };
+    let call = h.submit(renew);
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("E K k lease {} too long", tag(&line)));
+    assert_eq!(h.error(call), ErrorKind::InvalidArgument);
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+
+    let call = h.submit(Command::RenewLock { lock, lease: None });
+
+    h.cancel(call);
+    assert_eq!(h.error(call), ErrorKind::Cancelled);
+    h.all_lines();
+    assert!(idle_renewed(&mut h, 10 * SECOND) >= 9);
+    assert_eq!(h.lost, []);
+    assert!(h.status(lock).held);
+}
+
+#[test]
+fn short_renewal_does_not_delay_keep_alive() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 12_000, true).lock;
+    for _ in 0..10 {
+        idle_renewed(&mut h, 3_500 * MS);
+        let renew = Command::RenewLock {
+            lock,
+            lease: Some(Millis(2_000)),
+        };
+        let call = h.submit(renew);
+        let (index, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(index, &format!("K k ok {}", tag(&line)));
+        assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    }
+    assert_eq!(h.lost, []);
+    assert!(h.status(lock).held);
+}
+
+#[test]
+fn stale_renewal_reports_taken() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+    let lines = idle(&mut h, SECOND);
+    let (index, line) = lines.last().expect("a renewal");
+    h.reply(*index, &format!("K k stale {}", tag(line)));
+    assert_eq!(h.lost, [(grant.lock, LostReason::Taken)]);
+    h.session.drop_lock(grant.lock, h.now);
+    h.pump();
+    assert!(h.all_lines().is_empty(), "there is nothing to release");
+    idle(&mut h, 10 * SECOND);
+    assert_eq!(h.lost.len(), 1, "once");
+}
+
+#[test]
+fn loss_is_reported_after_pause() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+    h.now += 3600 * SECOND;
+    h.session.handle_timeout(h.now);
+    h.pump();
+    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
+    assert!(!h.status(grant.lock).held);
+}
+
+#[test]
+fn late_reply_does_not_revive_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 8_000, false);
+    idle(&mut h, 6 * SECOND);
+    let renewing = h.submit(Command::RenewLock {
+        lock: grant.lock,
+        lease: None,
+    });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.now += SECOND;
+    let status = h.status(grant.lock);
+    let lost = Some(LostReason::Unconfirmed);
+    assert_eq!(
+        (status.held, status.remaining, status.lost),
+        (false, 0, lost)
+    );
+    assert_eq!(h.lost, [(grant.lock, LostReason::Unconfirmed)]);
+    let reason = LostReason::Unconfirmed;
+    assert_eq!(h.error(renewing), ErrorKind::LockLost { reason });
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    assert_eq!(h.status(grant.lock), status, "loss is final");
+    idle(&mut h, 10 * SECOND);
+    assert_eq!(h.status(grant.lock), status);
+    assert_eq!(h.lost.len(), 1, "once");
+}
+
+#[test]
+fn max_hold_stops_keep_alive() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.submit(Command::Acquire {
+        key: Key::encode(b"k").expect("a key"),
+        options: AcquireRequest {
+            log: false,
+            mode: Default::default(),
+            value: None,
+            lease: Millis(3000),
+            wait: Wait::Forever,
+            keep_alive: true,
+            min_hold: None,
+            release_after_disconnect: None,
+            max_hold: Some(Millis(2500)),
+        },
+    });
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    let grant = h.grant(call);
+    let mut renewed = 0;
+    while h.lost.is_empty() {
+        for (index, line) in idle(&mut h, MS) {
+            renewed += 1;
+            h.reply(index, &format!("K k ok {}", tag(&line)));
+        }
+    }
+    assert_eq!(renewed, 2, "at 1 s and 2 s");
+    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
+}
+
+#[test]
+fn detached_lock_is_left_alone() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 3_000, true);
+    h.session.detach_lock(grant.lock, h.now);
+    h.pump();
+    assert!(idle(&mut h, 10 * SECOND).is_empty());
+    assert_eq!(h.lost, []);
+}
+
+#[test]
+fn tiny_renewal_does_not_flood_server() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    let lease = Some(Millis(1));
+    h.submit(Command::RenewLock { lock, lease });
+    let sent = idle(&mut h, SECOND).len();
+    assert!((2..50).contains(&sent), "{sent} renewals in one second");
+}
+
+/// Attributing the reply to the later cancel would overestimate the lease.
+#[test]
+fn identical_requests_are_answered_oldest_first() {
+    let mut h = Harness::new(&["a:1"]);
+    h.accept(0);
+    h.acquire("other", wait_ms(1));
+    h.advance(SECOND + MS);
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(200 * MS);
+    assert_eq!(
+        h.lines(0)[1..],
+        ["C other #1.1", "A k 30 0 #2", "C other #1.1"]
+    );
+    h.reply(0, "C other ok #1.1");
+    h.reply(0, "A k 100 #2");
+    let grant = h.grant(call);
+    assert_eq!(h.status(grant.lock).remaining, 29_800 * MS);
+}
+
+#[test]
+fn ending_an_own_grant_by_token_loses_its_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 30_000, true);
+    h.submit(Command::Release {
+        key: Key::encode(b"k").expect("a key"),
+        token: token(100),
+        force: true,
+    });
+    assert_eq!(h.lost, [(grant.lock, LostReason::Taken)]);
+}
+
+#[test]
+fn refused_background_renewal_is_logged_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 1200, true);
+    h.advance(SECOND * 3 / 10);
+    for _ in 0..2 {
+        h.advance(SECOND / 10);
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(
+            slot,
+            &format!("E K k lease {} exceeds max_lease", tag(&line)),
+        );
+    }
+    let logged: Vec<_> = h
+        .logs
+        .iter()
+        .filter(|log| log.event == "renew_failed")
+        .collect();
+    assert!(
+        matches!(logged[..], [log] if log.message.contains("max_lease")),
+        "{logged:?}"
+    );
+}

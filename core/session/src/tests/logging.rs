@@ -1,0 +1,156 @@
+//! The log records that applications see.
+
+use super::*;
+
+#[test]
+fn logs_disconnect_failover_and_lost_lock() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.hold("k", 1_000, false);
+    h.logs.clear();
+
+    h.disconnect(0);
+    h.reply(1, "N b:1");
+    h.accept_as(0, "standby", "b:1", "a:1,b:1");
+    let logs: Vec<_> = h
+        .logs
+        .iter()
+        .map(|r| (r.level, r.message.as_str()))
+        .collect();
+    assert_eq!(
+        logs,
+        [
+            (
+                LogLevel::Warn,
+                "connection lost: connection reset (server a:1)"
+            ),
+            (LogLevel::Info, "active node changed (server b:1)"),
+            (LogLevel::Info, "connection restored (server a:1)"),
+        ]
+    );
+
+    h.advance(900 * MS);
+    let lost = h.logs.pop().unwrap();
+    assert_eq!((lost.level, lost.event), (LogLevel::Warn, "lock_lost"));
+    assert_eq!(lost.key.unwrap(), b"k");
+}
+
+#[test]
+fn close_logs_lock_that_was_taken() {
+    for (reply, warnings) in [("ok", 0), ("stale", 1)] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.hold("k", 60_000, false);
+        h.submit(Command::Close);
+        let (slot, line) = h.all_lines().pop().unwrap();
+        h.reply(slot, &format!("R k {reply} {}", tag(&line)));
+        let logs = h.logs.iter().filter(|log| log.level == LogLevel::Warn);
+        assert_eq!(logs.count(), warnings);
+    }
+}
+
+/// Advances by `seconds` while the server answers pings, and counts the new `self_wait` warnings.
+fn self_waits_after(h: &mut Harness, seconds: u64) -> usize {
+    for _ in 0..seconds {
+        h.advance(SECOND);
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('P') {
+                h.reply(slot, &line);
+            }
+        }
+    }
+    let logs = h.logs.drain(..).filter(|log| log.event == "self_wait");
+    logs.inspect(|log| assert!(log.message.contains(r#"(key "k")"#)))
+        .count()
+}
+
+#[test]
+fn wait_for_own_lock_warns_once_a_minute() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 600_000, false);
+    for key in ["k", "k", "other"] {
+        h.acquire(key, Wait::Forever);
+    }
+    assert_eq!(self_waits_after(&mut h, 4), 0);
+    assert_eq!(self_waits_after(&mut h, 1), 1);
+    h.hold("second", 600_000, false);
+    h.acquire("second", Wait::Forever);
+    assert_eq!(self_waits_after(&mut h, 55), 0);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(self_waits_after(&mut h, 5), 1);
+}
+
+#[test]
+fn campaign_for_own_key_does_not_warn() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 600_000, false);
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
+    h.submit(Command::Campaign { key, options });
+    assert_eq!(h.all_lines()[0].1, "A k 30 0 campaign=1 #2");
+    assert_eq!(self_waits_after(&mut h, 20), 0);
+}
+
+#[test]
+fn wait_for_permit_does_not_warn() {
+    let mut h = Harness::connected(&["a:1"]);
+    let mut command = acquire("k", 600_000, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.mode =
+            fairlock_protocol::Mode::Permit(fairlock_protocol::Permits::new(1, 1).unwrap());
+    }
+    h.submit(command.clone());
+    let (slot, line) = h.all_lines().pop().unwrap();
+    h.reply(slot, &format!("A k 1 {}", tag(&line)));
+    h.submit(command);
+    assert_eq!(self_waits_after(&mut h, 10), 0);
+}
+
+impl Harness {
+    /// Describes the `acquire` and `release` records. A missing token is 0.
+    pub(super) fn timings(&self) -> Vec<String> {
+        let describe = |record: &crate::LogRecord| {
+            let (outcome, duration) = record.outcome.zip(record.duration)?;
+            assert_eq!(record.level, LogLevel::Debug);
+            let (event, key) = (record.event, record.key.as_ref()?.escape_ascii());
+            let token = record.token.map_or(0, Token::get);
+            Some(format!("{event} {key} {outcome} {token} {duration:?}"))
+        };
+        self.logs.iter().filter_map(describe).collect()
+    }
+}
+
+#[test]
+fn logs_the_wait_of_an_acquire_that_fails() {
+    for (wait, reply, outcome) in [
+        (Wait::No, Some("T k"), "not_acquired"),
+        (wait_ms(50), Some("T k"), "timeout"),
+        (Wait::Forever, Some("E A k conflict"), "failed"),
+        (Wait::Forever, None, "cancelled"),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let Command::Acquire { key, mut options } = acquire("k", 30_000, wait) else {
+            unreachable!()
+        };
+        options.log = true;
+        let call = h.submit(Command::Acquire { key, options });
+        let (slot, line) = h.all_lines().pop().unwrap();
+        h.advance(50 * MS);
+        match reply {
+            Some("T k") => h.reply(slot, &format!("T k {}", tag(&line))),
+            Some(error) => h.reply(slot, &format!("{error} {} text", tag(&line))),
+            None => h.cancel(call),
+        }
+        assert_eq!(h.timings(), [format!("acquire k {outcome} 0 50ms")]);
+    }
+}
+
+#[test]
+fn logs_no_acquire_or_release_by_default() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.logs.clear();
+    let lock = h.hold("k", 30_000, false).lock;
+    h.submit(Command::ReleaseLock { lock });
+    assert_eq!(h.logs, []);
+}

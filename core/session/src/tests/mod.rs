@@ -1,0 +1,353 @@
+//! Tests of the session against scripted servers, in virtual time.
+
+mod acquire;
+mod close;
+mod clusters;
+mod connection;
+mod disconnect;
+mod failover;
+mod lease;
+mod logging;
+mod model;
+mod order;
+mod outage;
+mod query;
+mod random;
+mod reconnect;
+mod release;
+mod restart;
+mod scope;
+mod sets;
+
+use super::time::{MILLISECOND as MS, SECOND, from_duration};
+use super::*;
+use crate::Address;
+use crate::error::ErrorKind;
+use crate::io::PoolSlot;
+use crate::types::{FollowRedirects, KeyState};
+use fairlock_protocol::{ClientId, ErrorCode, Key, Millis, Token, Wait};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+/// Drives a session and records its output.
+struct Harness {
+    session: Session,
+    now: Micros,
+    sockets: BTreeMap<PoolSlot, Socket>,
+    results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
+    lost: Vec<(LockId, LostReason)>,
+    /// The time and slot of each connection attempt.
+    dials: Vec<(Micros, PoolSlot)>,
+    logs: Vec<crate::LogRecord>,
+    resets: u32,
+    finished: bool,
+}
+
+struct Socket {
+    id: PoolConnectionId,
+    address: String,
+    connected: bool,
+    /// Requests that the test has not read yet.
+    lines: Vec<String>,
+}
+
+struct Grant {
+    lock: LockId,
+    token: Token,
+}
+
+/// A [`LockStatus`] in the harness's time unit.
+#[derive(PartialEq, Debug)]
+struct Snapshot {
+    lease: Micros,
+    remaining: Micros,
+    held: bool,
+    lost: Option<LostReason>,
+}
+
+impl Harness {
+    fn new(servers: &[&str]) -> Harness {
+        Harness::with(servers, |_| {})
+    }
+
+    fn with(servers: &[&str], configure: impl FnOnce(&mut SessionConfig)) -> Harness {
+        let mut config = default_config(servers);
+        configure(&mut config);
+        let now = 1_000 * SECOND;
+        let mut h = Harness {
+            session: Session::new(config, now),
+            now,
+            sockets: BTreeMap::new(),
+            results: BTreeMap::new(),
+            lost: Vec::new(),
+            dials: Vec::new(),
+            logs: Vec::new(),
+            resets: 0,
+            finished: false,
+        };
+        h.pump();
+        h
+    }
+
+    /// Creates a session with all connections established.
+    fn connected(servers: &[&str]) -> Harness {
+        let mut h = Harness::new(servers);
+        h.accept_all();
+        h
+    }
+
+    /// Like `connected`, with `retry_for = 0`.
+    fn impatient(servers: &[&str]) -> Harness {
+        let mut h = Harness::with(servers, |config| config.retry_for = Duration::ZERO);
+        h.accept_all();
+        h
+    }
+
+    /// Collects the session's events and requests.
+    fn pump(&mut self) {
+        while let Some(event) = self.session.poll_event() {
+            match event {
+                ClientEvent::Connect {
+                    connection,
+                    address,
+                    ..
+                } => {
+                    self.dials.push((self.now, connection.slot));
+                    let socket = Socket {
+                        id: connection,
+                        address: address.to_string(),
+                        connected: false,
+                        lines: Vec::new(),
+                    };
+                    let previous = self.sockets.insert(connection.slot, socket);
+                    assert!(previous.is_none(), "previous socket was not closed");
+                }
+                ClientEvent::Close { connection, reset } => {
+                    self.resets += u32::from(reset);
+                    let closed = self.sockets.remove(&connection.slot);
+                    assert_eq!(closed.map(|socket| socket.id), Some(connection));
+                }
+                ClientEvent::Completed { call, result } => {
+                    let previous = self.results.insert(call, Some(result));
+                    assert!(previous.is_none(), "completed twice");
+                }
+                ClientEvent::Lost { lock, reason } => self.lost.push((lock, reason)),
+                ClientEvent::Log(record) => self.logs.push(record),
+                ClientEvent::Finished => self.finished = true,
+            }
+        }
+        for socket in self.sockets.values_mut() {
+            socket
+                .lines
+                .extend(take_lines(&mut self.session, socket.id));
+        }
+    }
+
+    /// Advances time, stopping at each deadline.
+    fn advance(&mut self, time: Micros) {
+        let until = self.now + time;
+        while let Some(deadline) = self.session.poll_timeout()
+            && deadline <= until
+        {
+            self.now = self.now.max(deadline);
+            self.session.handle_timeout(self.now);
+            self.pump();
+        }
+        self.now = until;
+    }
+
+    fn refuse(&mut self, slot: PoolSlot) {
+        let socket = &self.sockets[&slot];
+        if !socket.connected {
+            self.session
+                .handle_disconnected(socket.id, io_error("connection refused"), self.now);
+            self.pump();
+        }
+    }
+
+    fn disconnect(&mut self, slot: PoolSlot) {
+        let id = self.sockets[&slot].id;
+        self.session
+            .handle_disconnected(id, io_error("connection reset"), self.now);
+        self.pump();
+    }
+
+    /// Opens the socket and returns the client's hello without answering it.
+    fn connect(&mut self, slot: PoolSlot) -> String {
+        let socket = self.sockets.get_mut(&slot).expect("a connection attempt");
+        socket.connected = true;
+        self.session.handle_connected(socket.id, self.now);
+        self.pump();
+        self.line(slot)
+    }
+
+    /// Completes the handshake and returns the client's hello.
+    fn accept_as(&mut self, slot: PoolSlot, role: &str, active: &str, peers: &str) -> String {
+        let hello = self.connect(slot);
+        let node = &self.sockets[&slot].address;
+        let reply = format!("H 1 role={role} node={node} active={active} peers={peers} server=0");
+        self.reply(slot, &reply);
+        hello
+    }
+
+    fn accept(&mut self, slot: PoolSlot) -> String {
+        let node = self.sockets[&slot].address.clone();
+        self.accept_as(slot, "active", &node, &node)
+    }
+
+    fn accept_all(&mut self) {
+        for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
+            if !self.sockets[&slot].connected {
+                self.accept(slot);
+            }
+        }
+    }
+
+    fn reply(&mut self, slot: PoolSlot, line: &str) {
+        let id = self.sockets[&slot].id;
+        let bytes = format!("{line}\n");
+        self.session.handle_bytes(id, bytes.as_bytes(), self.now);
+        self.pump();
+    }
+
+    /// Takes the only unread request on a connection.
+    #[track_caller]
+    fn line(&mut self, slot: PoolSlot) -> String {
+        let mut lines = self.lines(slot);
+        assert_eq!(lines.len(), 1, "requests on {slot}: {lines:?}");
+        lines.remove(0)
+    }
+
+    fn lines(&mut self, slot: PoolSlot) -> Vec<String> {
+        match self.sockets.get_mut(&slot) {
+            Some(socket) => std::mem::take(&mut socket.lines),
+            None => Vec::new(),
+        }
+    }
+
+    /// Takes the unread requests of all connections.
+    fn all_lines(&mut self) -> Vec<(PoolSlot, String)> {
+        let mut all = Vec::new();
+        for (slot, socket) in &mut self.sockets {
+            all.extend(socket.lines.drain(..).map(|line| (*slot, line)));
+        }
+        all
+    }
+
+    fn submit(&mut self, command: Command) -> CallId {
+        let call = self.session.submit(command, self.now);
+        self.pump();
+        call
+    }
+
+    fn cancel(&mut self, call: CallId) {
+        self.session.cancel(call, self.now);
+        self.pump();
+    }
+
+    fn acquire(&mut self, key: &str, wait: Wait) -> CallId {
+        self.submit(acquire(key, 30_000, wait))
+    }
+
+    /// Takes the result of a call if it has completed.
+    fn result(&mut self, call: CallId) -> Option<Result<CallOutcome, Error>> {
+        self.results.get_mut(&call)?.take()
+    }
+
+    #[track_caller]
+    fn grant(&mut self, call: CallId) -> Grant {
+        match self.result(call) {
+            Some(Ok(CallOutcome::Acquired { lock, token, .. })) => Grant { lock, token },
+            other => panic!("expected a lock, got {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn error(&mut self, call: CallId) -> ErrorKind {
+        match self.result(call) {
+            Some(Err(error)) => error.kind().clone(),
+            other => panic!("expected an error, got {other:?}"),
+        }
+    }
+
+    fn status(&mut self, lock: LockId) -> Snapshot {
+        let status = self.session.lock_status(lock, self.now);
+        self.pump();
+        assert_ne!(status, LockStatus::default(), "unknown lock");
+        Snapshot {
+            lease: from_duration(status.lease),
+            remaining: from_duration(status.remaining),
+            held: status.held,
+            lost: status.lost,
+        }
+    }
+
+    /// Acquires a lock and grants it with token 100.
+    fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
+        let mut command = acquire(key, lease_ms, Wait::Forever);
+        if let Command::Acquire { options, .. } = &mut command {
+            options.keep_alive = keep_alive;
+        }
+        let call = self.submit(command);
+        let (slot, line) = self.all_lines().pop().expect("an acquire");
+        self.reply(slot, &format!("A {key} 100 {}", tag(&line)));
+        self.grant(call)
+    }
+}
+
+fn default_config(servers: &[&str]) -> SessionConfig {
+    let parse = |text: &&str| Address::parse(text).expect("an address");
+    SessionConfig {
+        id: ClientId([7; 16]),
+        name: b"me".to_vec(),
+        secret: None,
+        servers: servers.iter().map(parse).collect(),
+        connect_timeout: Duration::from_secs(3),
+        retry_for: crate::config::DEFAULT_RETRY_FOR,
+        namespace: Namespace::default(),
+        supports_tls: true,
+        follow_redirects: FollowRedirects::Any,
+        seed: 1,
+    }
+}
+
+fn take_lines(session: &mut Session, connection: PoolConnectionId) -> Vec<String> {
+    let bytes = session.send_buffer(connection).expect("open").split();
+    let text = std::str::from_utf8(&bytes).expect("UTF-8");
+    text.lines().map(str::to_owned).collect()
+}
+
+fn io_error(message: &str) -> ConnectionError {
+    ConnectionError::io(io::Error::other(message))
+}
+
+fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
+    Command::Acquire {
+        key: Key::encode(key.as_bytes()).expect("a key"),
+        options: AcquireRequest {
+            mode: Default::default(),
+            value: None,
+            lease: Millis(lease_ms),
+            wait,
+            keep_alive: false,
+            min_hold: None,
+            release_after_disconnect: None,
+            max_hold: None,
+            log: false,
+        },
+    }
+}
+
+/// Returns the tag of a request, including the `#`.
+fn tag(line: &str) -> &str {
+    line.rsplit(' ').next().expect("a field")
+}
+
+fn token(number: u64) -> Token {
+    Token::new(number).expect("a valid token")
+}
+
+fn wait_ms(ms: u64) -> Wait {
+    Wait::For(Millis(ms))
+}

@@ -1,0 +1,240 @@
+//! Plain data types of the public API.
+
+use fairlock_protocol::{GrantState, MemberHealth, MemberRole, Mode, Role, Token};
+use std::borrow::Cow;
+use std::time::Duration;
+
+/// Which redirects to the active node a client follows.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[non_exhaustive]
+pub enum FollowRedirects {
+    /// Follow redirects to any address.
+    #[default]
+    Any,
+    /// Follow redirects only to the configured servers. Addresses are compared as text.
+    Listed,
+}
+
+/// A held lock, as reported by the server.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct HeldLock {
+    /// The locked key. [`key`](Self::key) returns it as text.
+    pub key_bytes: Vec<u8>,
+    /// The holder's fencing token.
+    pub token: Token,
+    /// The mode of the grant.
+    pub mode: Mode,
+    /// The number of holders of the key. `Client::holders` lists them.
+    pub holders: u64,
+    /// The sum of the [weights](Mode::weight) of the key's holders: the permits that are in use.
+    pub held_weight: u64,
+    /// The value that the holder published. [`value`](Self::value) returns it as text.
+    pub value_bytes: Option<Vec<u8>>,
+    /// Whether the grant is still valid. If not, only its `min_hold` keeps the key held.
+    pub state: GrantState,
+    /// The time since the grant.
+    pub age: Duration,
+    /// The time until the lease expires, or until the `min_hold` of an ended grant has passed.
+    pub remaining: Duration,
+    /// The number of requests queued for the key.
+    pub waiters: u64,
+    /// The holder's authenticated user, or `None` if it did not log in as a user.
+    pub user: Option<String>,
+    /// The holder's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The holder's `ip:port`, as seen by the server.
+    pub address: String,
+    /// The waits of a possible deadlock that the key is part of, for `fairlock inspect`.
+    #[doc(hidden)]
+    pub deadlock: Vec<DeadlockWait>,
+}
+
+impl HeldLock {
+    /// Returns the locked key. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn key(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.key_bytes)
+    }
+
+    /// Returns the value that the holder published. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn value(&self) -> Option<Cow<'_, str>> {
+        self.value_bytes.as_deref().map(String::from_utf8_lossy)
+    }
+
+    /// Describes the holder for a message, as in `"worker-7" at 10.0.0.5:4242 for 12.3s`. Text from
+    /// the network is escaped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe_holder(&self) -> String {
+        let name = match &self.name {
+            Some(name) => format!("{:?}", String::from_utf8_lossy(name)),
+            None => "a client".to_owned(),
+        };
+        let user = (self.user.as_ref()).map_or_else(String::new, |user| format!(" (user {user})"));
+        let (address, age) = (self.address.escape_debug(), self.age.as_secs_f64());
+        let mut text = format!("{name}{user} at {address} for {age:.1}s");
+        if self.state != GrantState::Held {
+            let (state, left) = (self.state.as_str(), self.remaining.as_secs_f64());
+            text += &format!(" ({state}; its minimum hold time ends in {left:.1}s)");
+        }
+        if self.holders > 1 {
+            text += &format!(", and by {} more", self.holders - 1);
+        }
+        text
+    }
+}
+
+/// One wait of a possible deadlock.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DeadlockWait {
+    /// The requested key.
+    pub key_bytes: Vec<u8>,
+    /// The time spent in the queue.
+    pub waited: Duration,
+    /// The waiting client's name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The waiting client's `ip:port`.
+    pub address: String,
+    /// The name of the client that it waits for, if that sent one.
+    pub blocker_name: Option<Vec<u8>>,
+    /// The `ip:port` of the client that it waits for.
+    pub blocker_address: String,
+}
+
+/// The result of `Client::inspect`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+#[allow(clippy::large_enum_variant, reason = "a box would hinder matching")]
+pub enum KeyState {
+    /// The key has no holder.
+    Free {
+        /// The number of queued requests. It is nonzero only while the key is reserved for a
+        /// waiter that is reconnecting.
+        waiters: u64,
+    },
+    /// The key is held. With several holders, this describes the latest.
+    Held(HeldLock),
+}
+
+/// The result of `Client::holders`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Holders {
+    /// The number of holders.
+    pub count: u64,
+    /// The first holders in token order, up to the requested limit.
+    pub first: Vec<HeldLock>,
+}
+
+/// The leader of an `Election`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The value that the leader campaigned with. [`value`](Self::value) returns it as text.
+    pub value_bytes: Vec<u8>,
+    /// The fencing token of this leadership.
+    pub token: Token,
+    /// The leader's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
+}
+
+impl Leader {
+    /// Returns the value that the leader campaigned with. Invalid UTF-8 is replaced with U+FFFD.
+    #[must_use]
+    pub fn value(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.value_bytes)
+    }
+}
+
+/// A queued acquire request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Waiter {
+    /// The position in the queue, starting at 1.
+    pub position: u64,
+    /// The requested mode.
+    pub mode: Mode,
+    /// The time spent in the queue so far.
+    pub waited: Duration,
+    /// The waiter's authenticated user, or `None` if it did not log in as a user.
+    pub user: Option<String>,
+    /// The waiter's client name, if it sent one.
+    pub name: Option<Vec<u8>>,
+    /// The waiter's `ip:port`, as seen by the server.
+    pub address: String,
+}
+
+/// The result of `Client::waiters`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Waiters {
+    /// The length of the whole queue.
+    pub count: u64,
+    /// The first waiters in queue order, up to the requested limit.
+    pub first: Vec<Waiter>,
+}
+
+/// The result of `Client::locks`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct LockPage {
+    /// The locks on this page, in unspecified order.
+    pub locks: Vec<HeldLock>,
+    /// The `after` argument for the next page, or `None` on the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+/// The result of `Client::status`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Status {
+    /// The ID of the node's cluster as 16 hex digits, or `None` until it has formed or joined one.
+    pub cluster_id: Option<String>,
+    /// The node's software version, such as `0.1.0`.
+    pub version: String,
+    /// The node's role in its cluster.
+    pub role: Role,
+    /// The node's address.
+    pub node: String,
+    /// The active node's address, if known.
+    pub active: Option<String>,
+    /// The current term, which forms the upper 32 bits of new fencing tokens.
+    pub term: u32,
+    /// The number of held keys.
+    pub held: u64,
+    /// The number of queued acquire requests.
+    pub waiting: u64,
+    /// The number of client connections.
+    pub connections: u64,
+    /// The addresses of the standbys that replicate this node.
+    pub standbys: Vec<String>,
+    /// The number of voting members in Raft mode, or `None` in priority mode.
+    pub voters: Option<u64>,
+    /// Whether the node stays active although it does not have the highest priority, because of
+    /// `Client::handoff`.
+    pub preemption_suspended: bool,
+    /// The addresses of all nodes in the cluster, highest priority first.
+    pub peers: Vec<String>,
+    /// The misconfiguration that keeps the node from serving, and what to change
+    /// ("Misconfiguration" in `docs/semantics.md`).
+    pub config_error: Option<String>,
+}
+
+/// A member of a cluster in Raft mode. See `Client::members`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its `node` setting.
+    pub address: String,
+    /// The random ID of its data directory.
+    pub id: u64,
+    /// Its role.
+    pub role: MemberRole,
+    /// Its state, as seen from the leader.
+    pub health: MemberHealth,
+    /// The number of log entries that it has not acknowledged.
+    pub lag: u64,
+}
