@@ -3,7 +3,7 @@
 use crate::io::{PoolConnectionId, PoolSlot};
 use crate::liveness::Liveness;
 use crate::selector::{ClusterReport, DialProgress, ServerReport};
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Timestamp};
 use crate::{Address, ConnectionError};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Request, Role, Tag};
@@ -40,7 +40,7 @@ pub(crate) enum ConnectionState {
     Unused,
     /// Disconnected until the next attempt.
     Backoff {
-        until: Micros,
+        until: Timestamp,
     },
     /// Waiting for the driver to open the socket.
     Connecting,
@@ -55,7 +55,7 @@ pub(crate) enum ConnectionState {
 #[derive(Clone)]
 pub(crate) struct Greeting {
     /// When the first hello on the socket arrived.
-    pub(crate) received_at: Micros,
+    pub(crate) received_at: Timestamp,
     pub(crate) role: Role,
     pub(crate) node: Option<Address>,
     pub(crate) knows_active: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Transmission {
     pub(crate) connection: PoolConnectionId,
     /// The position among the requests on that connection, from 1.
     pub(crate) sequence: u64,
-    pub(crate) sent_at: Micros,
+    pub(crate) sent_at: Timestamp,
 }
 
 /// The state that lasts only as long as one socket.
@@ -87,14 +87,14 @@ pub(crate) struct SocketState {
     /// it has accepted every earlier request that is still unanswered.
     pub(crate) served_sequence: u64,
     /// The latest send time of any answered request. Later replies were produced after this time.
-    pub(crate) last_answered_sent_at: Micros,
+    pub(crate) last_answered_sent_at: Timestamp,
     /// Whether requests should avoid the connection, because its node does not seem to serve them.
     pub(crate) suspect: bool,
     /// Whether a request on it has enabled `release_after_disconnect`. Only the end of such a
     /// connection lets its node start a timer.
     pub(crate) uses_disconnect_timer: bool,
     last_sequence: u64,
-    established_at: Micros,
+    established_at: Timestamp,
 }
 
 pub(crate) struct Connection {
@@ -113,10 +113,10 @@ pub(crate) struct Connection {
     pub(crate) role: Option<Role>,
 
     /// When and why the connection last failed. Cleared by a successful handshake.
-    failure: Option<(Micros, AttemptError)>,
+    failure: Option<(Timestamp, AttemptError)>,
     /// When and why a request last failed here. It outlives reconnects, for error messages.
-    error: Option<(Micros, AttemptError)>,
-    pub(crate) attempt_started_at: Micros,
+    error: Option<(Timestamp, AttemptError)>,
+    pub(crate) attempt_started_at: Timestamp,
     pub(crate) finished_attempts: usize,
     pub(crate) consecutive_failures: u32,
     flaps: u32,
@@ -138,7 +138,7 @@ impl Connection {
             role: None,
             failure: None,
             error: None,
-            attempt_started_at: 0,
+            attempt_started_at: Timestamp::ZERO,
             finished_attempts: 0,
             consecutive_failures: 0,
             flaps: 0,
@@ -210,11 +210,11 @@ impl Connection {
         self.failure.as_ref().map(|(_, failure)| failure)
     }
 
-    pub(crate) fn failed_at(&self) -> Option<Micros> {
+    pub(crate) fn failed_at(&self) -> Option<Timestamp> {
         self.failure.as_ref().map(|(at, _)| *at)
     }
 
-    pub(crate) fn failed_within(&self, period: Micros, now: Micros) -> bool {
+    pub(crate) fn failed_within(&self, period: Micros, now: Timestamp) -> bool {
         self.failed_at().is_some_and(|at| now < at + period)
     }
 
@@ -232,16 +232,16 @@ impl Connection {
     }
 
     /// Returns why the connection is down, or else why a request has failed on it since `since`.
-    pub(crate) fn last_error(&self, since: Micros) -> Option<&AttemptError> {
+    pub(crate) fn last_error(&self, since: Timestamp) -> Option<&AttemptError> {
         let recent = self.error.as_ref().filter(|(at, _)| *at >= since);
         self.failure().or(recent.map(|(_, failure)| failure))
     }
 
-    pub(crate) fn record_error(&mut self, failure: AttemptError, now: Micros) {
+    pub(crate) fn record_error(&mut self, failure: AttemptError, now: Timestamp) {
         self.error = Some((now, failure));
     }
 
-    pub(crate) fn deadline(&self, connect_timeout: Micros) -> Option<Micros> {
+    pub(crate) fn deadline(&self, connect_timeout: Micros) -> Option<Timestamp> {
         match self.state {
             // The wait for a verdict ends with the attempts of the other connections.
             ConnectionState::Unused | ConnectionState::Answered => None,
@@ -253,7 +253,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn start_attempt(&mut self, generation: u64, now: Micros) {
+    pub(crate) fn start_attempt(&mut self, generation: u64, now: Timestamp) {
         // The driver would never close the previous socket.
         debug_assert!(self.is_down());
         self.id.generation = generation;
@@ -261,12 +261,12 @@ impl Connection {
         self.attempt_started_at = now;
     }
 
-    pub(crate) fn start_handshake(&mut self, hello: &Request<'_>, now: Micros) {
+    pub(crate) fn start_handshake(&mut self, hello: &Request<'_>, now: Timestamp) {
         self.state = ConnectionState::Handshaking;
         self.write(hello, now);
     }
 
-    pub(crate) fn finish_handshake(&mut self, hello: &Greeting, now: Micros) {
+    pub(crate) fn finish_handshake(&mut self, hello: &Greeting, now: Timestamp) {
         // Requests may use only a connection whose cluster the selector has judged.
         debug_assert_eq!(self.state, ConnectionState::Answered);
         self.node.clone_from(&hello.node);
@@ -279,7 +279,7 @@ impl Connection {
     }
 
     /// Records that the attempt failed or the established connection broke.
-    pub(crate) fn record_failure(&mut self, failure: AttemptError, now: Micros) {
+    pub(crate) fn record_failure(&mut self, failure: AttemptError, now: Timestamp) {
         self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
@@ -295,7 +295,7 @@ impl Connection {
         };
     }
 
-    pub(crate) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Micros) -> Transmission {
+    pub(crate) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Timestamp) -> Transmission {
         self.write(request, now);
         if matches!(request, Request::Status) {
             self.stream.status_tags.push_back(tag);
@@ -310,12 +310,12 @@ impl Connection {
         }
     }
 
-    pub(crate) fn send_ping(&mut self, tag: Tag, now: Micros) {
+    pub(crate) fn send_ping(&mut self, tag: Tag, now: Timestamp) {
         self.stream.ping = Some(self.send(&Request::Ping { tag: Some(tag) }, tag, now));
         self.stream.liveness.on_ping(now);
     }
 
-    fn write(&mut self, request: &Request<'_>, now: Micros) {
+    fn write(&mut self, request: &Request<'_>, now: Timestamp) {
         request.encode(&mut self.stream.send_buffer);
         self.stream.liveness.on_send(now);
     }

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::io::{CallId, KeyHash, OperationId, PoolSlot};
 use crate::pool::{Pool, Reachability, Transition};
 use crate::router::{Route, Router};
-use crate::time::{MILLISECOND, Micros};
+use crate::time::{MILLISECOND, Micros, Timestamp};
 use fairlock_protocol::{Key, Opcode, Request, Tag, Wait};
 
 /// The number of consecutive redirects that a request follows.
@@ -25,7 +25,7 @@ pub(crate) enum RouteState {
     Sent,
     /// Waiting to be resent.
     Backoff {
-        until: Micros,
+        until: Timestamp,
     },
     Finished,
 }
@@ -39,7 +39,7 @@ pub(crate) enum Trigger {
     /// A connection attempt failed in state [`RouteState::AwaitingAny`].
     ConnectFailed,
     /// The connection broke before the reply to the transmission that was sent at `sent_at`.
-    Disconnected { sent_at: Micros },
+    Disconnected { sent_at: Timestamp },
     /// The server replied that no node is active, or redirected the request once too often.
     Declined,
     /// Another node became active, or a better route opened, before the reply.
@@ -66,7 +66,7 @@ pub(crate) struct Exchange {
     /// Set when an attempt ends that the active node is known to have queued.
     pub(crate) accepted: bool,
     /// The start of an acquire or attach whose result is to be logged.
-    pub(crate) logged_since: Option<Micros>,
+    pub(crate) logged_since: Option<Timestamp>,
     key: Option<Key>,
     key_hash: Option<KeyHash>,
     opcode: Opcode,
@@ -141,7 +141,7 @@ impl Exchange {
         router.route(self.key_hash, self.id, self.last_slot)
     }
 
-    pub(crate) fn backoff_deadline(&self) -> Option<Micros> {
+    pub(crate) fn backoff_deadline(&self) -> Option<Timestamp> {
         match self.state {
             RouteState::Backoff { until } => Some(until),
             _ => None,
@@ -149,7 +149,7 @@ impl Exchange {
     }
 
     /// Delays the request by a time that grows linearly with `step`.
-    pub(crate) fn back_off(&mut self, step: u32, now: Micros) {
+    pub(crate) fn back_off(&mut self, step: u32, now: Timestamp) {
         let until = now + (BACKOFF_STEP * u64::from(step)).min(MAX_BACKOFF);
         self.state = RouteState::Backoff { until };
     }
@@ -167,7 +167,7 @@ impl Exchange {
         tag: Tag,
         slot: PoolSlot,
         router: &mut Router,
-        now: Micros,
+        now: Timestamp,
     ) {
         // Nothing would remove the tag and the pin of a finished operation.
         debug_assert_ne!(self.state, RouteState::Finished);
@@ -312,7 +312,7 @@ impl Exchange {
         slot: PoolSlot,
         address: &str,
         pool: &mut Pool,
-        now: Micros,
+        now: Timestamp,
     ) -> Option<Trigger> {
         let reachability = pool.handle_redirect(slot, address, now);
         if reachability != Reachability::Unreachable {

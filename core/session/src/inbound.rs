@@ -11,7 +11,7 @@ use crate::ops::renew::RenewOp;
 use crate::option_name::option;
 use crate::pool::Pool;
 use crate::recovery;
-use crate::time::Micros;
+use crate::time::Timestamp;
 use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
@@ -218,7 +218,7 @@ impl InboundReply<'_> {
         current: bool,
         exchange: &mut Exchange,
         pool: &mut Pool,
-        now: Micros,
+        now: Timestamp,
     ) -> Option<OpInput<'_>> {
         let (slot, reply) = (self.slot, &self.reply);
         let served = !matches!(reply, Reply::Redirect { .. } | Reply::Error { .. });

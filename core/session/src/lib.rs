@@ -32,6 +32,7 @@ pub mod validate;
 
 // Connections: the choice of a cluster, pings, reconnects and the active node.
 
+mod active;
 mod connection;
 mod identity;
 mod liveness;
@@ -76,7 +77,7 @@ pub use log::{LogLevel, LogRecord};
 pub use namespace::Namespace;
 pub use options::{AcquireOptions, DEFAULT_LEASE, Target, WaitLimit};
 pub use session::Session;
-pub use time::Micros;
+pub use time::{Micros, Timestamp};
 pub use types::{
     DeadlockWait, FollowRedirects, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status,
     Waiter, Waiters,

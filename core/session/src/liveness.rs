@@ -1,6 +1,6 @@
 //! Failure detection for one socket: when to ping and when to give up.
 
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Timestamp};
 
 /// The idle time, in either direction, before a ping. Also the time allowed for a response.
 const PING_INTERVAL: Micros = 5 * SECOND;
@@ -15,23 +15,23 @@ const MAX_SILENCE: Micros = 15 * SECOND;
 /// acquire or observation that may wait.
 #[derive(Default)]
 pub(crate) struct Liveness {
-    last_sent: Micros,
-    last_received: Micros,
+    last_sent: Timestamp,
+    last_received: Timestamp,
     /// When the last ping was sent, if nothing has been received since.
-    pinged_at: Option<Micros>,
+    pinged_at: Option<Timestamp>,
     /// Whether to ping at once, however recent the traffic is.
     ping_requested: bool,
     in_flight: usize,
     urgent: usize,
-    urgent_since: Micros,
+    urgent_since: Timestamp,
 }
 
 impl Liveness {
-    pub(crate) fn on_send(&mut self, now: Micros) {
+    pub(crate) fn on_send(&mut self, now: Timestamp) {
         self.last_sent = now;
     }
 
-    pub(crate) fn on_ping(&mut self, now: Micros) {
+    pub(crate) fn on_ping(&mut self, now: Timestamp) {
         self.ping_requested = false;
         self.pinged_at.get_or_insert(now);
     }
@@ -42,12 +42,12 @@ impl Liveness {
     }
 
     /// Any byte counts as a response to a ping, since the pong may be behind a long reply.
-    pub(crate) fn on_receive(&mut self, now: Micros) {
+    pub(crate) fn on_receive(&mut self, now: Timestamp) {
         self.last_received = now;
         self.pinged_at = None;
     }
 
-    pub(crate) fn add_request(&mut self, urgent: bool, now: Micros) {
+    pub(crate) fn add_request(&mut self, urgent: bool, now: Timestamp) {
         if urgent && self.urgent == 0 {
             self.urgent_since = now;
         }
@@ -65,16 +65,16 @@ impl Liveness {
     }
 
     /// Returns whether to give up instead of pinging, now that the deadline has passed.
-    pub(crate) fn has_failed(&self, now: Micros) -> bool {
+    pub(crate) fn has_failed(&self, now: Timestamp) -> bool {
         (self.pinged_at.is_some() && !self.ping_requested) || self.silent_for(now) >= MAX_SILENCE
     }
 
-    pub(crate) fn silent_for(&self, now: Micros) -> Micros {
-        now.saturating_sub(self.last_received)
+    pub(crate) fn silent_for(&self, now: Timestamp) -> Micros {
+        now - self.last_received
     }
 
     /// Returns when the pending ping times out or, if there is none, when to send one.
-    pub(crate) fn deadline(&self) -> Micros {
+    pub(crate) fn deadline(&self) -> Timestamp {
         if self.ping_requested {
             return self.last_sent;
         }

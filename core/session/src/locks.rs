@@ -6,7 +6,7 @@ use crate::io::{
 };
 use crate::lease::Lease;
 use crate::maps;
-use crate::time::{Micros, Timers, micros};
+use crate::time::{Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Tag, Token};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,9 +51,9 @@ pub(crate) struct TrackedLock {
     pub(crate) lease: Lease,
     pub(crate) release_after_disconnect: Option<Millis>,
     /// When a node may have started the timer of that option. Cleared by a later verification.
-    pub(crate) disconnected_at: Option<Micros>,
+    pub(crate) disconnected_at: Option<Timestamp>,
     pub(crate) state: LockState,
-    pub(crate) acquired_at: Micros,
+    pub(crate) acquired_at: Timestamp,
     /// The member of its set whose loss caused this lock to be lost.
     pub(crate) lost_with: Option<LockId>,
     /// The tag that cancels all attempts of the acquire. An attached lock has none.
@@ -71,7 +71,7 @@ pub(crate) struct TrackedLock {
     /// The calls that wait for the lock to end.
     waits: Vec<CallId>,
     /// When automatic renewal stops. `None` if it is disabled.
-    renew_until: Option<Micros>,
+    renew_until: Option<Timestamp>,
     /// Whether a release that failed may nevertheless have reached a server.
     maybe_released: bool,
 }
@@ -83,11 +83,11 @@ impl TrackedLock {
         lease: Lease,
         cancel_tag: Option<Tag>,
         options: &AcquireRequest,
-        now: Micros,
+        now: Timestamp,
     ) -> TrackedLock {
         let hold_until = options
             .max_hold
-            .map_or(Micros::MAX, |limit| now + micros(limit));
+            .map_or(Timestamp::NEVER, |limit| now + micros(limit));
         TrackedLock {
             key,
             token,
@@ -111,25 +111,25 @@ impl TrackedLock {
     }
 
     /// Adds the lock to a complete set. Its `max_hold` starts now.
-    pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Micros) {
+    pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Timestamp) {
         self.membership = SetMembership::Set(set);
         if let Some(until) = &mut self.renew_until {
-            *until = until.saturating_add(now - self.acquired_at);
+            *until = *until + (now - self.acquired_at);
         }
     }
 
-    pub(crate) fn is_held(&self, now: Micros) -> bool {
+    pub(crate) fn is_held(&self, now: Timestamp) -> bool {
         self.state == LockState::Held && now < self.lost_at()
     }
 
     /// Returns the time that `release_after_disconnect` leaves after a disconnect at `start`.
-    fn after_disconnect(&self, start: Micros) -> Option<Lease> {
+    fn after_disconnect(&self, start: Timestamp) -> Option<Lease> {
         let length = self.release_after_disconnect?;
         Some(Lease { start, length })
     }
 
     /// Returns when the lock is reported lost, unless it is renewed or verified.
-    fn lost_at(&self) -> Micros {
+    fn lost_at(&self) -> Timestamp {
         match self.disconnected_at {
             Some(start) => self.valid_until(start),
             None => self.lease.lost_at(),
@@ -137,17 +137,17 @@ impl TrackedLock {
     }
 
     /// Like [`Self::lost_at`], if the connection breaks at `now` or has already broken.
-    pub(crate) fn valid_until(&self, now: Micros) -> Micros {
+    pub(crate) fn valid_until(&self, now: Timestamp) -> Timestamp {
         let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
-        (self.lease.lost_at()).min(limit.map_or(Micros::MAX, Lease::lost_at))
+        (self.lease.lost_at()).min(limit.map_or(Timestamp::NEVER, Lease::lost_at))
     }
 
-    pub(crate) fn status(&self, now: Micros) -> LockStatus {
+    pub(crate) fn status(&self, now: Timestamp) -> LockStatus {
         let held = self.is_held(now);
         let remaining = if held {
             // The connection could break right now.
             let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
-            (self.lease.expires_at()).min(limit.map_or(Micros::MAX, Lease::expires_at)) - now
+            (self.lease.expires_at()).min(limit.map_or(Timestamp::NEVER, Lease::expires_at)) - now
         } else {
             0
         };
@@ -187,7 +187,7 @@ impl TrackedLock {
         }
     }
 
-    fn deadline(&self) -> Option<Micros> {
+    fn deadline(&self) -> Option<Timestamp> {
         if self.state != LockState::Held {
             return None;
         }
@@ -267,7 +267,7 @@ impl TrackedLocks {
     }
 
     /// Returns whether a lock on `key` has been held since `since`.
-    pub(crate) fn has_held_since(&self, key: &Key, since: Micros, now: Micros) -> bool {
+    pub(crate) fn has_held_since(&self, key: &Key, since: Timestamp, now: Timestamp) -> bool {
         let hash = KeyHash::of(key);
         let range = (hash, LockId(0))..=(hash, LockId(u64::MAX));
         let locks = self.keys.range(range).map(|(_, id)| &self.locks[id]);
@@ -362,12 +362,12 @@ impl TrackedLocks {
         self.events.pop_front()
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Micros> {
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.timers.next_deadline()
     }
 
     /// Returns a lock that must be renewed or reported lost.
-    pub(crate) fn pop_due(&mut self, now: Micros) -> Option<LockId> {
+    pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<LockId> {
         self.timers.pop_expired(now)
     }
 }

@@ -4,7 +4,7 @@ use crate::ConnectionError;
 use crate::connection::{AttemptError, Connection};
 use crate::error::{Error, ErrorKind};
 use crate::pool::Pool;
-use crate::time::{Micros, seconds};
+use crate::time::{Micros, Timestamp, seconds};
 use crate::types::HeldLock;
 use fairlock_protocol::Key;
 
@@ -72,7 +72,7 @@ pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
 }
 
 /// Lists each address with its last failure since `since`, or else with its state.
-pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
+pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
     let failure_of = |connection: &'a Connection| connection.last_error(since);
     let detail = |connection: &'a Connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
@@ -100,7 +100,12 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Micros) -> Error {
     with_last_cause(error, pool, cause)
 }
 
-pub(crate) fn release_unconfirmed(key: &Key, pool: &Pool, since: Micros, timeout: Micros) -> Error {
+pub(crate) fn release_unconfirmed(
+    key: &Key,
+    pool: &Pool,
+    since: Timestamp,
+    timeout: Micros,
+) -> Error {
     let (key, timeout) = (quote_key(key), seconds(timeout));
     let mut details = describe(pool, |c| c.last_error(since).map(AttemptError::to_string));
     if !details.is_empty() {

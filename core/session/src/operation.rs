@@ -12,7 +12,7 @@ use crate::messages::quote_key;
 use crate::replay::ReplayLog;
 use crate::router::Router;
 use crate::scheduler::{OpTask, Scheduler};
-use crate::time::Micros;
+use crate::time::{Micros, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -42,7 +42,7 @@ pub(crate) trait Operation: Send {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext);
 
     /// Returns when the operation needs a [`Trigger::Timeout`]. Called after every input.
-    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros>;
+    fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp>;
 }
 
 /// The components that operations share.
@@ -50,7 +50,7 @@ pub(crate) trait Operation: Send {
 /// An operation is taken out of the scheduler while it runs, so it can start and notify others.
 pub(crate) struct OpContext {
     /// The time of the input that the session is handling.
-    pub(crate) now: Micros,
+    pub(crate) now: Timestamp,
     pub(crate) router: Router,
     pub(crate) locks: TrackedLocks,
     pub(crate) joins: Joins,
@@ -58,11 +58,11 @@ pub(crate) struct OpContext {
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
     /// The earliest time for another `self_wait` warning.
-    pub(crate) next_self_wait_warning: Micros,
+    pub(crate) next_self_wait_warning: Timestamp,
 }
 
 impl OpContext {
-    pub(crate) fn new(router: Router, now: Micros) -> OpContext {
+    pub(crate) fn new(router: Router, now: Timestamp) -> OpContext {
         OpContext {
             now,
             router,
@@ -153,8 +153,8 @@ impl OpContext {
 
     /// Logs the result of an acquire or attach that started at `since`. A set that was granted has
     /// a record for each key.
-    fn log_acquire(&mut self, key: &Key, since: Micros, result: &Result<CallOutcome, Error>) {
-        let waited = self.now.saturating_sub(since);
+    fn log_acquire(&mut self, key: &Key, since: Timestamp, result: &Result<CallOutcome, Error>) {
+        let waited = self.now - since;
         let outcome = match result.as_ref().map_err(Error::kind) {
             Ok(&CallOutcome::Acquired { lock, .. }) => {
                 for id in self.locks.members(lock) {
@@ -179,7 +179,7 @@ impl OpContext {
         if self.locks.get(id).is_some_and(|lock| lock.logs_release) {
             self.events.extend(self.locks.update(id, |lock| {
                 lock.logs_release = false;
-                let held = self.now.saturating_sub(lock.acquired_at);
+                let held = self.now - lock.acquired_at;
                 timing("release", outcome, &lock.key, Some(lock.token), held)
             }));
         }

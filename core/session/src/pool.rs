@@ -1,9 +1,10 @@
-//! The connection pool: which servers to connect to, when to reconnect, and which node is active.
+//! The connection pool: which servers to connect to, and when to reconnect.
 //!
 //! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
 //! connections go to addresses learned from servers and are closed when no longer needed.
 
 use crate::Address;
+use crate::active::{ActiveNode, Observation};
 use crate::connection::{
     AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission,
 };
@@ -12,7 +13,7 @@ use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::log::{LogLevel, LogRecord};
 use crate::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use crate::text::escape_line;
-use crate::time::{MILLISECOND, Micros, SECOND, from_duration, seconds};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
 use fairlock_protocol::{HelloReply, Role, Tag};
 use std::collections::VecDeque;
@@ -49,17 +50,11 @@ pub(crate) enum Reachability {
     Forbidden,
 }
 
-struct ActiveNode {
-    address: Address,
-    /// Whether it was announced by a failover notification (`N`) and not only by a redirect.
-    announced: bool,
-}
-
 /// The schedule for reopening seed connections until one leads to the active node.
 #[derive(Clone, Copy)]
 struct Redial {
-    next_at: Micros,
-    until: Micros,
+    next_at: Timestamp,
+    until: Timestamp,
 }
 
 pub(crate) struct Pool {
@@ -71,12 +66,7 @@ pub(crate) struct Pool {
     multiple_seeds: bool,
     discovery: bool,
     connect_timeout: Micros,
-    active: Option<ActiveNode>,
-    /// The node last known to be active. Unlike `active`, this outlives its connections.
-    last_active: Option<Address>,
-    failovers: u64,
-    /// Whether grants may have been lost since the held locks were last verified.
-    needs_verification: bool,
+    active: ActiveNode,
     /// The last tag that was allocated before a node may have started a disconnect timer.
     last_tag_before_disconnect: u64,
     redial: Option<Redial>,
@@ -91,7 +81,7 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// Creates the pool and starts connecting. A single address gets two connections.
-    pub(crate) fn new(config: &SessionConfig, now: Micros) -> Pool {
+    pub(crate) fn new(config: &SessionConfig, now: Timestamp) -> Pool {
         let addresses = config
             .servers
             .iter()
@@ -109,10 +99,7 @@ impl Pool {
             multiple_seeds: config.servers.len() > 1,
             discovery: config.follow_redirects != FollowRedirects::Listed,
             connect_timeout: from_duration(config.connect_timeout),
-            active: None,
-            last_active: None,
-            failovers: 0,
-            needs_verification: false,
+            active: ActiveNode::default(),
             last_tag_before_disconnect: 0,
             redial: None,
             peers: Vec::new(),
@@ -173,14 +160,12 @@ impl Pool {
     /// Returns a counter that increases when a node takes over. Redirects, which can loop, do not
     /// count.
     pub(crate) fn failovers(&self) -> u64 {
-        self.failovers
+        self.active.failovers()
     }
 
     /// Returns true once after a reconnect, or when a new active node is connected.
     pub(crate) fn take_needs_verification(&mut self) -> bool {
-        self.needs_verification
-            && self.active().is_none_or(|node| self.is_connected_to(node))
-            && std::mem::take(&mut self.needs_verification)
+        self.active.take_needs_verification(&self.connections)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -193,7 +178,7 @@ impl Pool {
     }
 
     /// Returns whether every seed connection is down, and has failed at or after `since`.
-    pub(crate) fn all_failed_since(&self, since: Micros) -> bool {
+    pub(crate) fn all_failed_since(&self, since: Timestamp) -> bool {
         self.seeds().iter().all(|seed| {
             // A rejected seed is not redialed early, so a new client's first attempt counts too.
             let first_rejection = seed.finished_attempts == 1 && seed.is_rejected();
@@ -204,15 +189,12 @@ impl Pool {
 
     /// Returns the active node, if a redirect or a notification has named one.
     pub(crate) fn active(&self) -> Option<&Address> {
-        self.active.as_ref().map(|active| &active.address)
+        self.active.address()
     }
 
     /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
     pub(crate) fn is_active(&self, slot: PoolSlot) -> bool {
-        match self.active() {
-            Some(address) => self[slot].leads_to(address),
-            None => self[slot].role == Some(Role::Active),
-        }
+        self.active.is_behind(&self[slot])
     }
 
     /// Returns whether `slot` is a healthy connection to the active node.
@@ -222,7 +204,7 @@ impl Pool {
 
     /// Returns whether `slot` leads to the node announced by the last failover notification.
     pub(crate) fn is_failover_target(&self, slot: PoolSlot) -> bool {
-        self.active.as_ref().is_some_and(|active| active.announced) && self.is_active(slot)
+        self.active.is_announced() && self.is_active(slot)
     }
 
     /// Allocates a tag that is unique across all connections.
@@ -241,14 +223,14 @@ impl Pool {
     }
 
     /// Returns the earliest connection deadline and its slot.
-    pub(crate) fn next_deadline(&self) -> Option<(Micros, PoolSlot)> {
+    pub(crate) fn next_deadline(&self) -> Option<(Timestamp, PoolSlot)> {
         self.iter()
             .filter_map(|c| Some((c.deadline(self.connect_timeout)?, c.id.slot)))
             .min()
     }
 
     /// Handles the expired deadline of `slot`.
-    pub(crate) fn handle_timeout(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
+    pub(crate) fn handle_timeout(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
         let liveness = &self[slot].stream.liveness;
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
@@ -272,7 +254,7 @@ impl Pool {
         Some(self.fail(slot, AttemptError::Other(message), now))
     }
 
-    fn ping_or_close(&mut self, slot: PoolSlot, now: Micros) -> Option<Transition> {
+    fn ping_or_close(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
         if self[slot].stream.liveness.is_idle() && self.is_seed_healthy() && !self.is_needed(slot) {
             return Some(self.close(slot, false));
         }
@@ -283,7 +265,7 @@ impl Pool {
 
     /// Records a hello, which a server repeats if its cluster ID changes. The caller must then
     /// [apply the verdicts](Self::apply_verdict).
-    pub(crate) fn handle_hello(&mut self, slot: PoolSlot, hello: &HelloReply<'_>, now: Micros) {
+    pub(crate) fn handle_hello(&mut self, slot: PoolSlot, hello: &HelloReply<'_>, now: Timestamp) {
         // Servers that were down a while ago may have started too, and should have their vote.
         if hello.cluster.is_some()
             && self.selector.current().is_none()
@@ -316,7 +298,7 @@ impl Pool {
     }
 
     /// Updates the choice of cluster, and refuses or establishes one connection accordingly.
-    pub(crate) fn apply_verdict(&mut self, now: Micros) -> Option<Transition> {
+    pub(crate) fn apply_verdict(&mut self, now: Timestamp) -> Option<Transition> {
         let servers: Vec<_> = self.connections.iter().map(Connection::server).collect();
         let previous = self.selector.current();
         self.selector.update(&servers, now);
@@ -327,7 +309,7 @@ impl Pool {
         {
             let message = format!("cluster ID changed from {old} to {new}; locks may be lost");
             self.warn("cluster_changed", message);
-            self.needs_verification = true;
+            self.observe(Observation::Discontinuity);
         }
         // Refuse first, so that two clusters are never connected at once. An established connection
         // cannot wait for a verdict, because a grant may follow the hello.
@@ -351,7 +333,7 @@ impl Pool {
         Some(self.establish(slot, now))
     }
 
-    fn refuse(&mut self, slot: PoolSlot, verdict: ClusterVerdict, now: Micros) -> Transition {
+    fn refuse(&mut self, slot: PoolSlot, verdict: ClusterVerdict, now: Timestamp) -> Transition {
         let greeting = self[slot].greeting.take();
         let cluster = greeting.as_ref().and_then(|hello| hello.cluster.as_ref());
         let id = cluster.expect("a server without an ID is not refused").id;
@@ -373,7 +355,7 @@ impl Pool {
         transition
     }
 
-    fn establish(&mut self, slot: PoolSlot, now: Micros) -> Transition {
+    fn establish(&mut self, slot: PoolSlot, now: Timestamp) -> Transition {
         let hello = self[slot]
             .greeting
             .clone()
@@ -386,7 +368,7 @@ impl Pool {
                 &address,
                 "connection restored",
             );
-            self.needs_verification = true;
+            self.observe(Observation::Discontinuity);
         } else {
             self.log(
                 LogLevel::Debug,
@@ -403,25 +385,20 @@ impl Pool {
             self[slot].stream.suspect = !hello.knows_active && self.peers.len() > 1;
         } else if let Some(address) = self[slot].node.clone() {
             self.forget_unreachable_active();
-            if self.observe_active(&address) {
-                self.log(LogLevel::Info, "failover", &address, "active node changed");
-                self.failovers += 1;
-            }
+            self.observe(Observation::Hello(&address));
         }
         Transition::Established(slot)
     }
 
-    /// Records that `address` is active, and returns whether it replaces another node.
-    fn observe_active(&mut self, address: &Address) -> bool {
-        let previous = self.last_active.replace(address.clone());
-        let changed = previous.is_some_and(|previous| previous != *address);
-        self.needs_verification |= changed;
-        changed
+    fn observe(&mut self, observation: Observation<'_>) {
+        if let Some(node) = self.active.observe(observation) {
+            self.log(LogLevel::Info, "failover", node, "active node changed");
+        }
     }
 
     /// Prefers other nodes to the one at `slot`, which may be cut off from its cluster. This lasts
     /// until it serves a request or is reported to be active.
-    pub(crate) fn suspect(&mut self, slot: PoolSlot, now: Micros) {
+    pub(crate) fn suspect(&mut self, slot: PoolSlot, now: Timestamp) {
         if self.can_fail_over() {
             self.set_suspect(slot, true);
             self.connect_to_peers(now);
@@ -441,20 +418,20 @@ impl Pool {
         }
     }
 
-    fn start_redial(&mut self, now: Micros) {
+    fn start_redial(&mut self, now: Timestamp) {
         self.redial = Some(Redial {
             next_at: self.redial_deadline().unwrap_or(now + MIN_RECONNECT_DELAY),
             until: now + self.connect_timeout,
         });
     }
 
-    pub(crate) fn redial_deadline(&self) -> Option<Micros> {
+    pub(crate) fn redial_deadline(&self) -> Option<Timestamp> {
         self.redial.map(|redial| redial.next_at)
     }
 
     /// Reopens one seed connection, if that is due and the active node is still out of reach. A
     /// load balancer may then choose another node.
-    pub(crate) fn redial(&mut self, now: Micros) -> Option<Transition> {
+    pub(crate) fn redial(&mut self, now: Timestamp) -> Option<Transition> {
         let Redial { until, .. } = self.redial.take_if(|redial| redial.next_at <= now)?;
         if now > until || self.iter().any(|c| self.is_serving(c.id.slot)) {
             return None;
@@ -503,25 +480,24 @@ impl Pool {
         &mut self,
         from: PoolSlot,
         address: &str,
-        now: Micros,
+        now: Timestamp,
     ) -> Reachability {
         // The sender is not active, even if the redirect cannot be followed.
         self[from].role.take_if(|role| *role == Role::Active);
         let reachability = self.set_active(address, false, now);
         if reachability == Reachability::Forbidden && self.is_active(from) {
-            self.active = None;
+            self.observe(Observation::Gone);
         }
         reachability
     }
 
     /// Handles a failover notification (`N`).
-    pub(crate) fn handle_failover(&mut self, address: &str, now: Micros) -> Reachability {
+    pub(crate) fn handle_failover(&mut self, address: &str, now: Timestamp) -> Reachability {
         let reachability = self.set_active(address, true, now);
         // Even a node that succeeds itself has forgotten `release_after_disconnect`.
-        self.needs_verification |= self
-            .connections
-            .iter()
-            .any(|c| c.stream.uses_disconnect_timer);
+        if self.iter().any(|c| c.stream.uses_disconnect_timer) {
+            self.observe(Observation::Discontinuity);
+        }
         // The node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
@@ -534,7 +510,7 @@ impl Pool {
         reachability
     }
 
-    fn set_active(&mut self, address: &str, announced: bool, now: Micros) -> Reachability {
+    fn set_active(&mut self, address: &str, announced: bool, now: Timestamp) -> Reachability {
         let Ok(address) = Address::parse(address) else {
             return Reachability::Forbidden;
         };
@@ -553,24 +529,15 @@ impl Pool {
                 connection.role.take_if(|role| *role == Role::Active);
             }
         }
-        self.observe_active(&address);
-        let is_repeated = |active: &ActiveNode| active.announced && active.address == address;
-        if announced && !self.active.as_ref().is_some_and(is_repeated) {
-            self.failovers += 1;
-            self.needs_verification = true;
-        }
-        match &mut self.active {
-            Some(active) if active.address == address => active.announced |= announced,
-            _ => {
-                self.log(LogLevel::Info, "failover", &address, "active node changed");
-                self.active = Some(ActiveNode { address, announced });
-            }
-        }
+        self.observe(match announced {
+            true => Observation::Announcement(&address),
+            false => Observation::Redirect(&address),
+        });
         reachability
     }
 
     /// Connects to `address` unless a connection exists or has just failed.
-    fn ensure_connection(&mut self, address: &Address, now: Micros) -> Reachability {
+    fn ensure_connection(&mut self, address: &Address, now: Timestamp) -> Reachability {
         if self.is_connected_to(address) {
             return Reachability::Connected;
         }
@@ -605,7 +572,7 @@ impl Pool {
     }
 
     /// Connects to all peers while no seed is healthy, or to one if there is no standby connection.
-    pub(crate) fn connect_to_peers(&mut self, now: Micros) {
+    pub(crate) fn connect_to_peers(&mut self, now: Timestamp) {
         let seed_healthy = self.is_seed_healthy();
         if !self.discovery || (seed_healthy && self.has_standby_connection(None)) {
             return;
@@ -660,7 +627,7 @@ impl Pool {
     }
 
     /// Ends the backoff of seeds that failed at least `delay` ago, unless they rejected the client.
-    pub(crate) fn reconnect_seeds(&mut self, delay: Micros, now: Micros) {
+    pub(crate) fn reconnect_seeds(&mut self, delay: Micros, now: Timestamp) {
         for slot in 0..self.seed_count {
             let seed = &self[slot];
             if matches!(seed.state, ConnectionState::Backoff { .. })
@@ -672,7 +639,7 @@ impl Pool {
         }
     }
 
-    fn connect(&mut self, slot: PoolSlot, now: Micros) {
+    fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
         self.last_generation += 1;
         let connection = &mut self.connections[slot];
         connection.start_attempt(self.last_generation, now);
@@ -701,7 +668,12 @@ impl Pool {
     }
 
     /// Resets the open connection in `slot` and schedules its reconnect.
-    pub(crate) fn fail(&mut self, slot: PoolSlot, error: AttemptError, now: Micros) -> Transition {
+    pub(crate) fn fail(
+        &mut self,
+        slot: PoolSlot,
+        error: AttemptError,
+        now: Timestamp,
+    ) -> Transition {
         let was_up = self[slot].is_up();
         let address = self[slot].address.clone();
         let reconnect_at = if was_up {
@@ -735,18 +707,9 @@ impl Pool {
 
     /// Forgets which node is active if no connection leads to it, or soon may.
     fn forget_unreachable_active(&mut self) {
-        let connections = &self.connections;
-        let is_reachable = |address| {
-            connections
-                .iter()
-                .any(|c| c.leads_to(address) && !c.is_down())
-        };
-        if self
-            .active
-            .as_ref()
-            .is_some_and(|active| !is_reachable(&active.address))
-        {
-            self.active = None;
+        let is_reachable = |node| self.iter().any(|c| c.leads_to(node) && !c.is_down());
+        if !self.active().is_none_or(is_reachable) {
+            self.observe(Observation::Gone);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::Address;
 use crate::connection::Connection;
 use crate::io::PoolSlot;
 use crate::router::{Route, Router};
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Tag, Token};
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ pub(crate) enum Replay {
 
 struct ReplayEntry {
     request: Replay,
-    confirmed_at: Micros,
+    confirmed_at: Timestamp,
     slot: PoolSlot,
     node: Option<Address>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct ReplayLog {
 }
 
 impl ReplayLog {
-    pub(crate) fn record(&mut self, request: Replay, confirmed_by: &Connection, now: Micros) {
+    pub(crate) fn record(&mut self, request: Replay, confirmed_by: &Connection, now: Timestamp) {
         self.prune(now);
         if self.confirmed.len() >= MAX_ENTRIES {
             self.confirmed.pop_front();
@@ -57,7 +57,7 @@ impl ReplayLog {
         });
     }
 
-    pub(crate) fn prune(&mut self, now: Micros) {
+    pub(crate) fn prune(&mut self, now: Timestamp) {
         while self
             .confirmed
             .front()
@@ -67,15 +67,15 @@ impl ReplayLog {
         }
     }
 
-    pub(crate) fn on_connection_lost(&mut self, slot: PoolSlot, now: Micros) {
+    pub(crate) fn on_connection_lost(&mut self, slot: PoolSlot, now: Timestamp) {
         self.mark_pending(now, |entry| entry.slot == slot);
     }
 
-    pub(crate) fn on_failover(&mut self, active: &Address, now: Micros) {
+    pub(crate) fn on_failover(&mut self, active: &Address, now: Timestamp) {
         self.mark_pending(now, |entry| entry.node.as_ref() != Some(active));
     }
 
-    fn mark_pending(&mut self, now: Micros, affected: impl Fn(&ReplayEntry) -> bool) {
+    fn mark_pending(&mut self, now: Timestamp, affected: impl Fn(&ReplayEntry) -> bool) {
         self.prune(now);
         let (mut pending, confirmed) = self.confirmed.drain(..).partition(affected);
         self.pending.append(&mut pending);

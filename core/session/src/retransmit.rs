@@ -7,16 +7,16 @@ use crate::io::PoolSlot;
 use crate::messages;
 use crate::pool::Pool;
 use crate::router::{Route, Router};
-use crate::time::{MILLISECOND, Micros, SECOND, earliest};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, earliest};
 
 const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
 pub(crate) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
 
 pub(crate) struct Retransmit {
-    started_at: Micros,
+    started_at: Timestamp,
     interval: Micros,
-    next_at: Micros,
-    expires_at: Option<Micros>,
+    next_at: Timestamp,
+    expires_at: Option<Timestamp>,
     fail_if_rejected: bool,
     send_count: u32,
     /// The number of redirects to an unreachable node in the current interval.
@@ -25,7 +25,7 @@ pub(crate) struct Retransmit {
 
 impl Retransmit {
     /// Retransmits at the default interval for [`RETRANSMIT_TIMEOUT`].
-    pub(crate) fn new(now: Micros) -> Retransmit {
+    pub(crate) fn new(now: Timestamp) -> Retransmit {
         Retransmit {
             expires_at: Some(now + RETRANSMIT_TIMEOUT),
             ..Retransmit::every(RETRANSMIT_INTERVAL, now)
@@ -33,7 +33,7 @@ impl Retransmit {
     }
 
     /// Retransmits without a time limit.
-    pub(crate) fn every(interval: Micros, now: Micros) -> Retransmit {
+    pub(crate) fn every(interval: Micros, now: Timestamp) -> Retransmit {
         Retransmit {
             started_at: now,
             interval,
@@ -51,7 +51,7 @@ impl Retransmit {
         self
     }
 
-    pub(crate) fn started_at(&self) -> Micros {
+    pub(crate) fn started_at(&self) -> Timestamp {
         self.started_at
     }
 
@@ -59,11 +59,11 @@ impl Retransmit {
         self.send_count
     }
 
-    pub(crate) fn is_expired(&self, now: Micros) -> bool {
+    pub(crate) fn is_expired(&self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    pub(crate) fn deadline(&self, exchange: &Exchange) -> Option<Micros> {
+    pub(crate) fn deadline(&self, exchange: &Exchange) -> Option<Timestamp> {
         earliest([
             Some(self.next_at),
             self.expires_at,
@@ -81,7 +81,7 @@ impl Retransmit {
         trigger: Trigger,
         exchange: &mut Exchange,
         router: &mut Router,
-        now: Micros,
+        now: Timestamp,
     ) -> Delivery {
         match trigger {
             Trigger::Ready | Trigger::Superseded | Trigger::Disconnected { .. } => {
@@ -112,7 +112,7 @@ impl Retransmit {
         &mut self,
         exchange: &mut Exchange,
         router: &mut Router,
-        now: Micros,
+        now: Timestamp,
     ) -> Delivery {
         self.next_at += self.interval;
         if self.next_at <= now {
@@ -134,7 +134,7 @@ impl Retransmit {
         self.route(exchange, router, now)
     }
 
-    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Timestamp) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => self.send_on(slot),
             Route::Connecting(slot) => {

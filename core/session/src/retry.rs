@@ -10,7 +10,7 @@ use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::messages;
 use crate::pool::{MIN_RECONNECT_DELAY, Pool};
 use crate::router::{Route, Router};
-use crate::time::Micros;
+use crate::time::{Micros, Timestamp};
 
 #[derive(Clone, Copy)]
 pub(crate) struct RetryConfig {
@@ -32,7 +32,7 @@ impl RetryConfig {
 /// A period in which a call has not reached an active node.
 #[derive(Clone, Copy)]
 struct Outage {
-    since: Micros,
+    since: Timestamp,
     failed_attempts: u32,
     logged: bool,
 }
@@ -53,15 +53,15 @@ impl Retry {
         }
     }
 
-    pub(crate) fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+    pub(crate) fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
         // Reconnect less often as the outage goes on, but more often again towards its deadline, so
         // that the call does not fail on the basis of an old attempt.
         let since = self.outage?.since;
-        let delay = now.saturating_sub(since) / 4;
-        let delay = match (since + self.config.retry_for).saturating_sub(now) {
+        let delay = (now - since) / 4;
+        let delay = match since + self.config.retry_for - now {
             0 => delay.max(MIN_RECONNECT_DELAY),
             left => delay.min(left / 2).max(MIN_RECONNECT_DELAY).min(left),
         };
@@ -73,7 +73,7 @@ impl Retry {
         trigger: Trigger,
         exchange: &mut Exchange,
         router: &mut Router,
-        now: Micros,
+        now: Timestamp,
     ) -> Delivery {
         let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
         if std::mem::take(&mut exchange.accepted) || failovers != self.failovers {
@@ -101,10 +101,10 @@ impl Retry {
     /// Counts an attempt which shows that no node was active at `observed_at`, and starts the next.
     pub(crate) fn fail_attempt(
         &mut self,
-        observed_at: Micros,
+        observed_at: Timestamp,
         exchange: &mut Exchange,
         router: &mut Router,
-        now: Micros,
+        now: Timestamp,
     ) -> Delivery {
         exchange.redirects = 0;
         let retry_for = self.config.retry_for;
@@ -129,11 +129,11 @@ impl Retry {
         self.outage = None;
     }
 
-    pub(crate) fn connection_failed(&self, pool: &Pool, now: Micros) -> Error {
+    pub(crate) fn connection_failed(&self, pool: &Pool, now: Timestamp) -> Error {
         messages::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
     }
 
-    fn outage(&mut self, now: Micros) -> &mut Outage {
+    fn outage(&mut self, now: Timestamp) -> &mut Outage {
         self.outage.get_or_insert(Outage {
             since: now,
             failed_attempts: 0,
@@ -141,7 +141,7 @@ impl Retry {
         })
     }
 
-    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Micros) -> Delivery {
+    fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Timestamp) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => {
                 self.outage.take_if(|outage| outage.failed_attempts == 0);
@@ -163,7 +163,7 @@ impl Retry {
     }
 
     /// Applies the rule while no connection is established. Failed dials are the attempts.
-    fn await_connection(&mut self, pool: &mut Pool, now: Micros) -> Delivery {
+    fn await_connection(&mut self, pool: &mut Pool, now: Timestamp) -> Delivery {
         let since = self.outage(now).since;
         if pool.all_failed_since(since) {
             if pool.seeds().iter().all(Connection::is_rejected)
@@ -183,7 +183,7 @@ impl Retry {
     }
 
     /// Returns the error to fail with. A call that retries forever logs it instead, once.
-    fn give_up(&mut self, pool: &mut Pool, now: Micros) -> Option<Error> {
+    fn give_up(&mut self, pool: &mut Pool, now: Timestamp) -> Option<Error> {
         let error = self.connection_failed(pool, now);
         if !self.config.forever {
             return Some(messages::rejected_by_all(pool).unwrap_or(error));

@@ -3,7 +3,7 @@
 use crate::exchange::{Exchange, RouteState};
 use crate::io::{OperationId, PoolConnectionId};
 use crate::maps;
-use crate::time::{Micros, Timers};
+use crate::time::{Timers, Timestamp};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ impl<T: ?Sized> Scheduler<T> {
     }
 
     /// Stores a task until its next input or `deadline`, or drops it if it has finished.
-    pub(crate) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Micros>) {
+    pub(crate) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Timestamp>) {
         let Exchange { id, state, .. } = task.exchange;
         debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
         let waiting = matches!(
@@ -78,11 +78,11 @@ impl<T: ?Sized> Scheduler<T> {
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Micros> {
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.timers.next_deadline()
     }
 
-    pub(crate) fn pop_due(&mut self, now: Micros) -> Option<OperationId> {
+    pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<OperationId> {
         self.timers.pop_expired(now)
     }
 

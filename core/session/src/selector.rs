@@ -6,7 +6,7 @@
 //! cluster.
 
 use crate::Address;
-use crate::time::{MILLISECOND, Micros};
+use crate::time::{MILLISECOND, Micros, Timestamp};
 use fairlock_protocol::ClusterId;
 use std::collections::BTreeSet;
 
@@ -58,8 +58,8 @@ pub(crate) struct ServerReport<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum DialProgress {
     Down,
-    Dialing { since: Micros },
-    Answered { at: Micros },
+    Dialing { since: Timestamp },
+    Answered { at: Timestamp },
 }
 
 /// What to do with a server that has answered.
@@ -82,9 +82,9 @@ pub(crate) struct Selector {
     /// Whether the client has received a grant.
     has_granted: bool,
     /// Set while the first choice waits, to the end of the wait if it has one.
-    waiting: Option<Option<Micros>>,
+    waiting: Option<Option<Timestamp>>,
     /// When the first brief wait ends or has ended.
-    brief_wait_end: Option<Micros>,
+    brief_wait_end: Option<Timestamp>,
 }
 
 impl Selector {
@@ -93,15 +93,15 @@ impl Selector {
     }
 
     /// Returns when to call [`update`](Self::update), even if no server has changed.
-    pub(crate) fn deadline(&self) -> Option<Micros> {
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.waiting.flatten()
     }
 
     /// Returns the earliest deadline for an acquire with this `wait`. The brief wait must not use
     /// up a short one, which would then fail without an attempt.
-    pub(crate) fn earliest_deadline(&self, wait: Micros) -> Micros {
+    pub(crate) fn earliest_deadline(&self, wait: Micros) -> Timestamp {
         self.brief_wait_end
-            .map_or(0, |end| end + wait.min(BRIEF_WAIT))
+            .map_or(Timestamp::ZERO, |end| end + wait.min(BRIEF_WAIT))
     }
 
     pub(crate) fn record_grant(&mut self) {
@@ -109,7 +109,7 @@ impl Selector {
     }
 
     /// Revises the choice. Must follow every change to `servers`.
-    pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Micros) {
+    pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
         self.waiting = None;
         let addresses = count_addresses(servers, |server| server.is_seed);
         match &self.current {
@@ -136,7 +136,7 @@ impl Selector {
     }
 
     /// Makes the first choice: the cluster that most configured servers report.
-    fn choose(&mut self, servers: &[ServerReport<'_>], addresses: usize, now: Micros) {
+    fn choose(&mut self, servers: &[ServerReport<'_>], addresses: usize, now: Timestamp) {
         // Configured nodes without an ID can still lead the client to their peers.
         let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
         let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
@@ -230,7 +230,7 @@ fn clusters<'s, 'a: 's>(
     servers.into_iter().filter_map(|server| server.cluster)
 }
 
-fn answered_at(server: &ServerReport<'_>) -> Option<Micros> {
+fn answered_at(server: &ServerReport<'_>) -> Option<Timestamp> {
     match server.contact {
         DialProgress::Answered { at } => Some(at),
         _ => None,
@@ -294,9 +294,15 @@ mod tests {
                 });
                 let contact = match state {
                     "down" => DialProgress::Down,
-                    "dialing" => DialProgress::Dialing { since: 0 },
-                    "redialing" => DialProgress::Dialing { since: 1 },
-                    _ => DialProgress::Answered { at: 0 },
+                    "dialing" => DialProgress::Dialing {
+                        since: Timestamp::ZERO,
+                    },
+                    "redialing" => DialProgress::Dialing {
+                        since: Timestamp(1),
+                    },
+                    _ => DialProgress::Answered {
+                        at: Timestamp::ZERO,
+                    },
                 };
                 (address(name), name.is_lowercase(), contact, cluster)
             };
@@ -310,7 +316,7 @@ mod tests {
                     cluster: cluster.as_ref(),
                 });
             let servers: Vec<_> = servers.collect();
-            selector.update(&servers, now);
+            selector.update(&servers, Timestamp(now));
             let answered = servers.iter().filter(|s| answered_at(s).is_some());
             let verdicts = answered.map(|s| format!("{:?}", selector.verdict(s.cluster, &servers)));
             assert_eq!(

@@ -19,7 +19,7 @@ use crate::ops::renew::RenewOp;
 use crate::pool::Pool;
 use crate::retry::RetryConfig;
 use crate::router::Router;
-use crate::time::{Micros, SECOND, earliest, from_duration};
+use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
 use crate::{inbound, recovery};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
@@ -37,7 +37,7 @@ enum ClientLifecycle {
     Draining,
     /// Like `Draining`, but with a deadline and `Close` calls to complete.
     Closing {
-        deadline: Micros,
+        deadline: Timestamp,
         calls: Vec<CallId>,
     },
     Closed,
@@ -54,7 +54,7 @@ pub struct Session {
 
 impl Session {
     /// Creates a session and starts connecting to the configured servers.
-    pub fn new(config: SessionConfig, now: Micros) -> Session {
+    pub fn new(config: SessionConfig, now: Timestamp) -> Session {
         Session {
             identity: HelloIdentity::new(&config),
             namespace: config.namespace.clone(),
@@ -68,7 +68,7 @@ impl Session {
     }
 
     /// Starts a call. Its [`ClientEvent::Completed`] may already be queued when this returns.
-    pub fn submit(&mut self, mut command: Command, now: Micros) -> CallId {
+    pub fn submit(&mut self, mut command: Command, now: Timestamp) -> CallId {
         let call = CallId(self.context(now).scheduler.next_id());
         let members = command.lock_mut().map(|lock| self.cx.locks.members(*lock));
         match (self.admit(&command), members) {
@@ -86,7 +86,7 @@ impl Session {
     ///
     /// An acquire is withdrawn from the server. A release continues in the background, and `Close`
     /// cannot be cancelled.
-    pub fn cancel(&mut self, call: CallId, now: Micros) {
+    pub fn cancel(&mut self, call: CallId, now: Timestamp) {
         self.context(now).locks.cancel_wait(call);
         for part in self.cx.joins.parts(call) {
             self.cx.dispatch(part.0, OpInput::Abort(Error::cancelled()));
@@ -95,7 +95,7 @@ impl Session {
     }
 
     /// Returns the state of a lock. If its lease has expired, this also reports the loss.
-    pub fn lock_status(&mut self, lock: LockId, now: Micros) -> LockStatus {
+    pub fn lock_status(&mut self, lock: LockId, now: Timestamp) -> LockStatus {
         let cx = self.context(now);
         cx.locks
             .members(lock)
@@ -108,7 +108,7 @@ impl Session {
     }
 
     /// Forgets a lock, releasing it in the background if necessary.
-    pub fn drop_lock(&mut self, lock: LockId, now: Micros) {
+    pub fn drop_lock(&mut self, lock: LockId, now: Timestamp) {
         let cx = self.context(now);
         for lock in cx.locks.members(lock) {
             ReleaseOp::implicit(lock, cx);
@@ -117,7 +117,7 @@ impl Session {
     }
 
     /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
-    pub fn detach_lock(&mut self, lock: LockId, now: Micros) {
+    pub fn detach_lock(&mut self, lock: LockId, now: Timestamp) {
         let cx = self.context(now);
         for lock in cx.locks.members(lock) {
             cx.check_expiry(lock);
@@ -130,7 +130,7 @@ impl Session {
 
     /// Disposes of a lock that the caller never received. It is released unless it was attached:
     /// as with any abandoned attach, that grant is left to expire.
-    pub fn discard_lock(&mut self, lock: LockId, now: Micros) {
+    pub fn discard_lock(&mut self, lock: LockId, now: Timestamp) {
         match self.cx.locks.get(lock) {
             Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),
             _ => self.drop_lock(lock, now),
@@ -138,7 +138,7 @@ impl Session {
     }
 
     /// Rejects new calls and ends the session once its background operations have finished.
-    pub fn drain(&mut self, now: Micros) {
+    pub fn drain(&mut self, now: Timestamp) {
         self.cx.now = now;
         if matches!(self.lifecycle, ClientLifecycle::Open) {
             self.lifecycle = ClientLifecycle::Draining;
@@ -147,7 +147,7 @@ impl Session {
     }
 
     /// Reports that the socket requested by [`ClientEvent::Connect`] is ready.
-    pub fn handle_connected(&mut self, connection: PoolConnectionId, now: Micros) {
+    pub fn handle_connected(&mut self, connection: PoolConnectionId, now: Timestamp) {
         if let Some(connection) = self.cx.router.pool.get_mut(connection)
             && connection.state == ConnectionState::Connecting
         {
@@ -161,7 +161,7 @@ impl Session {
     }
 
     /// Handles received bytes, which may end in the middle of a line.
-    pub fn handle_bytes(&mut self, connection: PoolConnectionId, bytes: &[u8], now: Micros) {
+    pub fn handle_bytes(&mut self, connection: PoolConnectionId, bytes: &[u8], now: Timestamp) {
         self.cx.now = now;
         if let Err(failure) = inbound::receive(connection, bytes, &mut self.identity, &mut self.cx)
         {
@@ -176,14 +176,14 @@ impl Session {
         &mut self,
         connection: PoolConnectionId,
         error: ConnectionError,
-        now: Micros,
+        now: Timestamp,
     ) {
         self.fail_connection(connection, AttemptError::Transport(error), now);
         self.finish_if_done();
     }
 
     /// Handles all deadlines up to `now`. Calling this early is harmless.
-    pub fn handle_timeout(&mut self, now: Micros) {
+    pub fn handle_timeout(&mut self, now: Timestamp) {
         let cx = self.context(now);
         while let Some((deadline, slot)) = cx.router.pool.next_deadline()
             && deadline <= now
@@ -217,7 +217,7 @@ impl Session {
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout). Any input can change this.
-    pub fn poll_timeout(&self) -> Option<Micros> {
+    pub fn poll_timeout(&self) -> Option<Timestamp> {
         let close_deadline = match self.lifecycle {
             ClientLifecycle::Closing { deadline, .. } => Some(deadline),
             _ => None,
@@ -260,7 +260,7 @@ impl Session {
     }
 
     /// Returns [`LockStatus::held`] without side effects, for the simulator's invariant checks.
-    pub fn is_held(&self, lock: LockId, now: Micros) -> bool {
+    pub fn is_held(&self, lock: LockId, now: Timestamp) -> bool {
         let locks = &self.cx.locks;
         locks
             .members(lock)
@@ -268,7 +268,7 @@ impl Session {
     }
 
     /// Returns until when the application can rely on a held lock, for the simulator's checks.
-    pub fn valid_until(&self, lock: LockId, now: Micros) -> Micros {
+    pub fn valid_until(&self, lock: LockId, now: Timestamp) -> Timestamp {
         let locks = &self.cx.locks;
         let members = locks.members(lock).filter_map(|lock| locks.get(lock));
         members
@@ -277,7 +277,7 @@ impl Session {
             .unwrap_or(now)
     }
 
-    fn context(&mut self, now: Micros) -> &mut OpContext {
+    fn context(&mut self, now: Timestamp) -> &mut OpContext {
         self.cx.now = now;
         &mut self.cx
     }
@@ -380,7 +380,7 @@ impl Session {
         &mut self,
         connection: PoolConnectionId,
         failure: AttemptError,
-        now: Micros,
+        now: Timestamp,
     ) {
         let cx = self.context(now);
         if cx.router.pool.is_open(connection) {

@@ -5,16 +5,59 @@ use fairlock_protocol::Millis;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::hash::Hash;
+use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
-/// An instant or a duration in microseconds, on a monotonic clock that counts system suspend.
-///
-/// Threads read the clock independently, so successive instants may be slightly out of order.
+/// A duration in microseconds.
 pub type Micros = u64;
+
+/// A reading of a monotonic clock that counts system suspend, in microseconds from any origin.
+///
+/// Threads read the clock independently, so successive readings may be slightly out of order.
+/// Subtraction therefore saturates.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Timestamp(pub u64);
+
+impl Timestamp {
+    /// Precedes every reading.
+    pub const ZERO: Self = Self(0);
+    /// Follows every reading.
+    pub const NEVER: Self = Self(u64::MAX);
+}
+
+impl Add<Micros> for Timestamp {
+    type Output = Self;
+
+    fn add(self, duration: Micros) -> Self {
+        Self(self.0.saturating_add(duration))
+    }
+}
+
+impl AddAssign<Micros> for Timestamp {
+    fn add_assign(&mut self, duration: Micros) {
+        *self = *self + duration;
+    }
+}
+
+impl Sub<Micros> for Timestamp {
+    type Output = Self;
+
+    fn sub(self, duration: Micros) -> Self {
+        Self(self.0.saturating_sub(duration))
+    }
+}
+
+impl Sub for Timestamp {
+    type Output = Micros;
+
+    fn sub(self, earlier: Self) -> Micros {
+        self.0.saturating_sub(earlier.0)
+    }
+}
 
 pub(crate) const MILLISECOND: Micros = 1_000;
 pub(crate) const SECOND: Micros = 1_000_000;
-/// The longest duration that can be added to an instant without overflow.
+/// Leaves room to add and multiply durations without overflow.
 const MAX_DURATION: Micros = Micros::MAX / 4;
 
 pub(crate) fn micros(time: Millis) -> Micros {
@@ -30,17 +73,20 @@ pub(crate) fn seconds(time: Micros) -> f64 {
     time as f64 / SECOND as f64
 }
 
-pub(crate) fn earliest<const N: usize>(deadlines: [Option<Micros>; N]) -> Option<Micros> {
+pub(crate) fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
     // `flatten().min()` compiles to a branch on the unused payload of `None`. That is harmless, but
     // valgrind reports it in every C program.
-    let deadlines = deadlines.map(|deadline| deadline.unwrap_or(Micros::MAX));
-    deadlines.into_iter().min().filter(|at| *at != Micros::MAX)
+    let deadlines = deadlines.map(|deadline| deadline.unwrap_or(Timestamp::NEVER));
+    deadlines
+        .into_iter()
+        .min()
+        .filter(|at| *at != Timestamp::NEVER)
 }
 
 /// At most one deadline per key. Equal deadlines expire in key order.
 pub(crate) struct Timers<K> {
-    queue: BTreeSet<(Micros, K)>,
-    deadlines: FxHashMap<K, Micros>,
+    queue: BTreeSet<(Timestamp, K)>,
+    deadlines: FxHashMap<K, Timestamp>,
 }
 
 impl<K> Default for Timers<K> {
@@ -54,7 +100,7 @@ impl<K> Default for Timers<K> {
 
 impl<K: Copy + Ord + Hash> Timers<K> {
     /// Replaces or clears the deadline of `key`.
-    pub(crate) fn set(&mut self, key: K, deadline: Option<Micros>) {
+    pub(crate) fn set(&mut self, key: K, deadline: Option<Timestamp>) {
         let previous = match deadline {
             Some(deadline) => self.deadlines.insert(key, deadline),
             None => maps::remove(&mut self.deadlines, &key),
@@ -70,11 +116,11 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Micros> {
+    pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.queue.first().map(|(deadline, _)| *deadline)
     }
 
-    pub(crate) fn pop_expired(&mut self, now: Micros) -> Option<K> {
+    pub(crate) fn pop_expired(&mut self, now: Timestamp) -> Option<K> {
         let &(_, key) = self
             .queue
             .first()

@@ -5,7 +5,7 @@
 
 use super::state::{ClientState, SharedClient};
 use crate::sys::clock;
-use fairlock_session::Micros;
+use fairlock_session::{Micros, Timestamp};
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
 
@@ -13,19 +13,19 @@ use std::sync::{Arc, Weak};
 const MAX_DELAY: Micros = 2_000;
 
 thread_local! {
-    static CORKED_UNTIL: Cell<Micros> = const { Cell::new(0) };
+    static CORKED_UNTIL: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
     /// The clients to flush when this thread is uncorked.
     static CLIENTS: RefCell<Vec<Weak<SharedClient>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Buffers the requests that this thread submits, until [`uncork`] or for about 2 ms.
 pub fn cork() {
-    CORKED_UNTIL.set(clock::now() + MAX_DELAY);
+    CORKED_UNTIL.set(Timestamp(clock::now()) + MAX_DELAY);
 }
 
 /// Writes the requests that were buffered since [`cork`].
 pub fn uncork() {
-    CORKED_UNTIL.set(0);
+    CORKED_UNTIL.set(Timestamp::ZERO);
     // In an `atexit` handler the list is gone, and the driver writes once the cork expires.
     let clients = CLIENTS.try_with(RefCell::take).unwrap_or_default();
     for shared in clients.iter().filter_map(Weak::upgrade) {
@@ -34,7 +34,7 @@ pub fn uncork() {
 }
 
 /// If this thread is corked, registers a client to be flushed and returns when the cork expires.
-pub(super) fn register(shared: &Arc<SharedClient>, now: Micros) -> Option<Micros> {
+pub(super) fn register(shared: &Arc<SharedClient>, now: Timestamp) -> Option<Timestamp> {
     let deadline = CORKED_UNTIL.get();
     if now >= deadline {
         return None;

@@ -3,7 +3,7 @@
 use super::state::SharedClient;
 use crate::sys::clock;
 use crate::worker;
-use fairlock_session::Micros;
+use fairlock_session::{Micros, Timestamp};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn drive(shared: Arc<SharedClient>) {
 /// Fires due timeouts, then performs I/O until the next one. Returns false if the session is over.
 async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
-    let mut armed = clock::now() + MAX_SLEEP;
+    let mut armed = Timestamp(clock::now()) + MAX_SLEEP;
     let mut timeouts_due = true;
     poll_fn(|cx| {
         let deadline = shared.with(|state, now| {
@@ -54,7 +54,7 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         armed = deadline;
         // Tokio's clock stops during a system suspend, so the timer can be late even if the
         // deadline is unchanged.
-        let remaining = Duration::from_micros(deadline.saturating_sub(clock::now()));
+        let remaining = Duration::from_micros(deadline - Timestamp(clock::now()));
         if remaining.is_zero() {
             return Poll::Ready(true);
         }

@@ -7,7 +7,7 @@ use super::{cork, driver, log, runtime};
 use crate::sys::clock;
 use crate::sys::fork::PerProcess;
 use fairlock_protocol::{ClientId, Key, Token};
-use fairlock_session::{CallId, Command, LockId, LockStatus, Session};
+use fairlock_session::{CallId, Command, LockId, LockStatus, Session, Timestamp};
 use fairlock_session::{Error, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -191,7 +191,10 @@ fn spawn_session(config: &LoadedConfig) -> io::Result<Arc<SharedClient>> {
     let session_config = config
         .client
         .session(ClientId(id), seed, config.name(), config.secret());
-    let shared = SharedClient::new(Session::new(session_config, clock::now()), config);
+    let shared = SharedClient::new(
+        Session::new(session_config, Timestamp(clock::now())),
+        config,
+    );
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)
 }

@@ -13,7 +13,7 @@ use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
 use fairlock_session::Error;
 use fairlock_session::{
-    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session,
+    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session, Timestamp,
 };
 use fairlock_session::{LogLevel, LogRecord, maps};
 use rustc_hash::FxHashMap;
@@ -73,12 +73,12 @@ impl SharedClient {
     /// Calls `f` with the locked state and the current time, then runs deferred actions.
     ///
     /// Returns `None` without calling `f` if the state is inherited.
-    pub(super) fn with<T>(&self, f: impl FnOnce(&mut ClientState, Micros) -> T) -> Option<T> {
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut ClientState, Timestamp) -> T) -> Option<T> {
         if self.is_inherited() {
             return None;
         }
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = clock::now();
+        let now = Timestamp(clock::now());
         let result = f(&mut state, now);
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
@@ -110,9 +110,9 @@ pub(super) struct ClientState {
     logs: Vec<Action>,
     driver: Waker,
     /// The latest time at which the driver will run without being woken.
-    driver_deadline: Micros,
+    driver_deadline: Timestamp,
     /// The driver does not write before this time. See the `cork` module.
-    corked_until: Option<Micros>,
+    corked_until: Option<Timestamp>,
     finished: bool,
 }
 
@@ -133,7 +133,7 @@ impl ClientState {
             deferred: Vec::new(),
             logs: Vec::new(),
             driver: Waker::noop().clone(),
-            driver_deadline: 0,
+            driver_deadline: Timestamp::ZERO,
             corked_until: None,
             finished: false,
         }
@@ -144,7 +144,7 @@ impl ClientState {
         &mut self,
         command: Command,
         completion: Completion,
-        now: Micros,
+        now: Timestamp,
     ) -> CallId {
         let released = match command {
             Command::ReleaseLock { lock } | Command::FinishLock { lock } => Some(lock),
@@ -184,17 +184,17 @@ impl ClientState {
     }
 
     /// Postpones the driver's writes until `deadline` or the next flush.
-    pub(super) fn cork(&mut self, deadline: Micros) {
+    pub(super) fn cork(&mut self, deadline: Timestamp) {
         self.corked_until.get_or_insert(deadline);
     }
 
     pub(super) fn wake_driver(&mut self) {
-        self.driver_deadline = 0;
+        self.driver_deadline = Timestamp::ZERO;
         self.driver.wake_by_ref();
     }
 
     /// Writes buffered requests without blocking. If a socket is full, the driver writes the rest.
-    pub(super) fn flush(&mut self, now: Micros) {
+    pub(super) fn flush(&mut self, now: Timestamp) {
         self.corked_until = None;
         self.drain_events();
         // After a failure, the session resends the requests on other connections.
@@ -219,7 +219,7 @@ impl ClientState {
     }
 
     /// Passes completed dials and received bytes to the session. Called by the driver.
-    pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Micros) {
+    pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
         self.driver.clone_from(cx.waker());
         self.drain_events();
         let connected = self.transports.len();
@@ -267,7 +267,11 @@ impl ClientState {
     ///
     /// `armed` is the current deadline of the driver's timer. An armed timer is never postponed, so
     /// that callers rarely have to wake the driver to shorten it.
-    pub(super) fn finish_iteration(&mut self, armed: Micros, now: Micros) -> Option<Micros> {
+    pub(super) fn finish_iteration(
+        &mut self,
+        armed: Timestamp,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
         match self.corked_until {
             Some(deadline) if now < deadline => self.drain_events(),
             _ => self.flush(now),
@@ -281,14 +285,18 @@ impl ClientState {
         Some(self.driver_deadline)
     }
 
-    fn next_deadline(&self, now: Micros) -> Micros {
+    fn next_deadline(&self, now: Timestamp) -> Timestamp {
         let suspend_check = (!self.watchers.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
         let deadlines = [
             self.session.poll_timeout(),
             self.corked_until,
             suspend_check,
         ];
-        deadlines.into_iter().flatten().min().unwrap_or(Micros::MAX)
+        deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(Timestamp::NEVER)
     }
 
     pub(super) fn drain_events(&mut self) {

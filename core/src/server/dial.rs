@@ -106,7 +106,7 @@ mod tests {
         ));
         let error = failure("no-such-host.invalid:1".into()).await;
         assert!(matches!(error, DialError::Unresolved(text) if !text.is_empty()));
-        let of = |kind| classify(&io::Error::from(kind).into());
+        let of = |kind| classify(&ConnectionError::io(io::Error::from(kind)));
         assert!(matches!(of(ErrorKind::ConnectionReset), DialError::Aborted));
         assert!(matches!(of(ErrorKind::UnexpectedEof), DialError::Aborted));
         assert!(matches!(

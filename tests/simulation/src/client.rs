@@ -10,7 +10,7 @@ use crate::workload::Workload;
 use fairlock_protocol::ClientId;
 use fairlock_session::config::DEFAULT_CONNECT_TIMEOUT;
 use fairlock_session::{Address, ConnectionError};
-use fairlock_session::{ClientEvent, PoolConnectionId, Session, SessionConfig};
+use fairlock_session::{ClientEvent, PoolConnectionId, Session, SessionConfig, Timestamp};
 use fairlock_session::{FollowRedirects, Namespace};
 use std::collections::BTreeMap;
 use std::io;
@@ -53,7 +53,7 @@ impl Client {
         Self {
             index,
             clock,
-            session: Session::new(config, clock.read(cx.now)),
+            session: Session::new(config, Timestamp(clock.read(cx.now))),
             workload: Workload::new(index, clock, retry_seconds > 0),
             connections: BTreeMap::new(),
             paused_until: 0,
@@ -105,7 +105,7 @@ impl Client {
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context) {
-        let now = self.clock.read(cx.now);
+        let now = Timestamp(self.clock.read(cx.now));
         for socket in cx.network.take_ready(Host::Client(self.index)) {
             self.read(cx, socket, now);
         }
@@ -128,11 +128,11 @@ impl Client {
         let timeout = self
             .session
             .poll_timeout()
-            .map_or(NEVER, |at| self.clock.time_of(at));
+            .map_or(NEVER, |at| self.clock.time_of(at.0));
         self.next_step = timeout.min(self.workload.next_step()).max(cx.now + 1);
     }
 
-    fn read(&mut self, cx: &mut Context, socket: Socket, now: u64) {
+    fn read(&mut self, cx: &mut Context, socket: Socket, now: Timestamp) {
         while let Some(packet) = cx.network.read(socket) {
             let (session, id) = (&mut self.session, self.connections[&socket]);
             let error = |kind: io::ErrorKind| ConnectionError::io(kind.into());

@@ -11,7 +11,7 @@ use crate::history::Hold;
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
-use fairlock_session::{AcquireRequest, CallId, CallOutcome, Command, LockId, Session};
+use fairlock_session::{AcquireRequest, CallId, CallOutcome, Command, LockId, Session, Timestamp};
 use fairlock_session::{Error, ErrorKind, LostReason};
 use std::collections::BTreeMap;
 
@@ -100,12 +100,12 @@ impl Workload {
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
-        let now = self.clock.read(cx.now);
+        let now = Timestamp(self.clock.read(cx.now));
         let mut done = Vec::new();
         for (id, lock) in &mut self.locks {
             let status = session.lock_status(*id, now);
             // This leaves the last eighth as the margin for clock drift (Leases 5).
-            let valid_until = self.clock.time_of(session.valid_until(*id, now));
+            let valid_until = self.clock.time_of(session.valid_until(*id, now).0);
             if status.held && valid_until != lock.valid_until {
                 lock.valid_until = valid_until;
                 for hold in &lock.holds {
@@ -139,7 +139,7 @@ impl Workload {
     }
 
     fn act(&mut self, cx: &mut Context, session: &mut Session) {
-        let (rng, plan, now) = (&mut cx.rng, &cx.plan, self.clock.read(cx.now));
+        let (rng, plan, now) = (&mut cx.rng, &cx.plan, Timestamp(self.clock.read(cx.now)));
         let long = one_in(rng, 3);
         let mode = match rng.u8(..8) {
             0 | 1 => Mode::Shared,
@@ -181,7 +181,7 @@ impl Workload {
                     _ => Wait::For(Millis(rng.u64(100..6000))),
                 };
                 let deadline = match wait {
-                    Wait::For(wait) => self.clock.time_of(now + wait.0 * MS),
+                    Wait::For(wait) => self.clock.time_of(now.0 + wait.0 * MS),
                     _ => NEVER,
                 };
                 let min_hold = (!long && one_in(rng, 10)).then(|| Millis(rng.u64(1..2000)));
@@ -252,7 +252,7 @@ impl Workload {
     }
 
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
-        let now = self.clock.read(cx.now);
+        let now = Timestamp(self.clock.read(cx.now));
         let Lock {
             holds, release_at, ..
         } = self.locks.remove(&lock).expect("a held lock");
@@ -317,7 +317,7 @@ impl Workload {
                 }
                 self.acquired(cx, detached.mode, &result);
             }
-            Call::Release(lock) => session.drop_lock(lock, self.clock.read(cx.now)),
+            Call::Release(lock) => session.drop_lock(lock, Timestamp(self.clock.read(cx.now))),
             Call::Observe(known) => {
                 // An observer outlasts any outage (Elections 2).
                 may_fail &= known.is_none();
@@ -357,7 +357,7 @@ impl Workload {
         for hold in &holds {
             cx.checker.release(cx.now, hold);
         }
-        session.drop_lock(lock, self.clock.read(cx.now));
+        session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
         if cx.now > valid_until.max(self.paused_until) + MS {
             self.fail(
                 cx,

@@ -18,7 +18,7 @@ use crate::log::LogLevel;
 use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
-use crate::time::{MILLISECOND, Micros, SECOND, earliest, micros};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, earliest, micros};
 use fairlock_protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, Wait};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(crate) enum Purpose {
 struct UnconfirmedGrant {
     token: Token,
     renewal: OperationId,
-    deadline: Micros,
+    deadline: Timestamp,
 }
 
 pub(crate) struct AcquireOp {
@@ -53,11 +53,11 @@ pub(crate) struct AcquireOp {
     acquired: Vec<LockId>,
     options: AcquireRequest,
     purpose: Purpose,
-    started_at: Micros,
+    started_at: Timestamp,
     /// When to check whether the wait for `key` is a wait for this client. It is checked once.
-    self_check_at: Option<Micros>,
+    self_check_at: Option<Timestamp>,
     /// The wait does not end before this, so that it outlasts the choice of a cluster.
-    earliest_deadline: Micros,
+    earliest_deadline: Timestamp,
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
@@ -92,7 +92,7 @@ impl AcquireOp {
             purpose,
             started_at: cx.now,
             self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
-            earliest_deadline: 0,
+            earliest_deadline: Timestamp::ZERO,
             tag,
             last_sent_attempt: None,
             reached_active: false,
@@ -103,7 +103,7 @@ impl AcquireOp {
         cx.start(exchange, acquire);
     }
 
-    fn wait_deadline(&self) -> Option<Micros> {
+    fn wait_deadline(&self) -> Option<Timestamp> {
         match self.options.wait {
             Wait::For(wait) => Some((self.started_at + micros(wait)).max(self.earliest_deadline)),
             Wait::Forever | Wait::No => None,
@@ -119,7 +119,7 @@ impl AcquireOp {
     }
 
     /// Returns when to stop waiting for the grant or its confirmation.
-    fn expires_at(&self, exchange: &Exchange) -> Option<Micros> {
+    fn expires_at(&self, exchange: &Exchange) -> Option<Timestamp> {
         let grace = if exchange.state == RouteState::Sent {
             REPLY_GRACE
         } else {
@@ -220,7 +220,7 @@ impl AcquireOp {
 
     /// Warns if this client has held the key since before the wait, as it does when a scope is
     /// nested in another for the same key. A client's tasks routinely wait for each other's permits.
-    fn check_self_wait(&self, wait_start: Micros, cx: &mut OpContext) {
+    fn check_self_wait(&self, wait_start: Timestamp, cx: &mut OpContext) {
         if self.unconfirmed.is_none()
             && self.options.mode.limit().is_none()
             && cx.next_self_wait_warning <= cx.now
@@ -368,9 +368,9 @@ impl AcquireOp {
         self.give_up(Err(error), exchange, cx);
     }
 
-    fn waited(&self, now: Micros) -> Micros {
+    fn waited(&self, now: Timestamp) -> Micros {
         let end = self.wait_deadline().unwrap_or(now);
-        end.saturating_sub(self.started_at)
+        end - self.started_at
     }
 
     fn give_up(
@@ -462,7 +462,7 @@ impl Operation for AcquireOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         earliest([
             self.expires_at(exchange),
             self.self_check_at,

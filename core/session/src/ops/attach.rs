@@ -11,7 +11,7 @@ use crate::lease::Lease;
 use crate::locks::TrackedLock;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
-use crate::time::Micros;
+use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 
 pub(crate) struct AttachOp {
@@ -66,7 +66,7 @@ impl AttachOp {
     fn succeed(
         &mut self,
         token: Token,
-        start: Micros,
+        start: Timestamp,
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {
@@ -115,7 +115,7 @@ impl Operation for AttachOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         self.retry.deadline(exchange, now)
     }
 }

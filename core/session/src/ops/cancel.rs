@@ -6,7 +6,7 @@ use crate::io::CallOutcome;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::replay::Replay;
 use crate::retransmit::Retransmit;
-use crate::time::Micros;
+use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
 
 pub(crate) struct CancelOp {
@@ -40,7 +40,7 @@ impl CancelOp {
         }
     }
 
-    fn new(key: Key, tag: Tag, now: Micros) -> CancelOp {
+    fn new(key: Key, tag: Tag, now: Timestamp) -> CancelOp {
         CancelOp {
             key,
             tag,
@@ -106,7 +106,7 @@ impl Operation for CancelOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.retransmit.deadline(exchange)
     }
 }

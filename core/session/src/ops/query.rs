@@ -8,7 +8,7 @@ use crate::io::{CallId, CallOutcome, PoolSlot};
 use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
-use crate::time::Micros;
+use crate::time::{Micros, Timestamp};
 use crate::types::{
     DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
 };
@@ -57,7 +57,7 @@ pub(crate) struct QueryOp {
     retry: Retry,
     retry_for: Micros,
     /// When a handoff was first redirected to a node that cannot be reached.
-    unreachable_since: Option<Micros>,
+    unreachable_since: Option<Timestamp>,
     rows: QueryRows,
 }
 
@@ -363,7 +363,7 @@ impl Operation for QueryOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         self.retry.deadline(exchange, now)
     }
 }

@@ -11,7 +11,7 @@ use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::replay::{REPLAY_WINDOW, Replay};
 use crate::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
-use crate::time::Micros;
+use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use std::mem;
 
@@ -51,7 +51,7 @@ pub(crate) struct ReleaseOp {
     retransmit: Retransmit,
     /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
     /// waits until then for the remaining replies.
-    stale_deadline: Option<Micros>,
+    stale_deadline: Option<Timestamp>,
 }
 
 impl ReleaseOp {
@@ -188,7 +188,7 @@ impl ReleaseOp {
         }
     }
 
-    fn new(key: Key, token: Token, now: Micros) -> ReleaseOp {
+    fn new(key: Key, token: Token, now: Timestamp) -> ReleaseOp {
         ReleaseOp {
             key,
             token,
@@ -340,7 +340,7 @@ impl Operation for ReleaseOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.stale_deadline
             .or_else(|| self.retransmit.deadline(exchange))
     }

@@ -14,7 +14,7 @@ use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retransmit::Retransmit;
-use crate::time::{MILLISECOND, Micros, SECOND, micros};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, micros};
 use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
 
 /// Keeps a very short lease from flooding an unresponsive server with retransmissions.
@@ -310,7 +310,7 @@ impl Operation for RenewOp {
         }
     }
 
-    fn deadline(&self, exchange: &Exchange, _now: Micros) -> Option<Micros> {
+    fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.retransmit.deadline(exchange)
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn tolerates_out_of_order_timestamps() {
     let mut h = Harness::connected(&["a:1", "b:1"]);
-    h.now -= MS;
+    h.now = h.now - MS;
     h.disconnect(0);
     assert!(h.sockets.contains_key(&0), "reconnects immediately");
 }
@@ -131,7 +131,7 @@ fn reconnects_immediately_then_with_jitter() {
         }
     }
     let dials = h.dials.iter().filter(|(_, index)| *index == 0);
-    let times: Vec<Micros> = dials.map(|(at, _)| at - start).collect();
+    let times: Vec<Micros> = dials.map(|(at, _)| *at - start).collect();
     assert_eq!(times[0], 0);
     for pair in times.windows(2) {
         let gap = pair[1] - pair[0];

@@ -33,12 +33,12 @@ use std::time::Duration;
 /// Drives a session and records its output.
 struct Harness {
     session: Session,
-    now: Micros,
+    now: Timestamp,
     sockets: BTreeMap<PoolSlot, Socket>,
     results: BTreeMap<CallId, Option<Result<CallOutcome, Error>>>,
     lost: Vec<(LockId, LostReason)>,
     /// The time and slot of each connection attempt.
-    dials: Vec<(Micros, PoolSlot)>,
+    dials: Vec<(Timestamp, PoolSlot)>,
     logs: Vec<crate::LogRecord>,
     resets: u32,
     finished: bool,
@@ -74,7 +74,7 @@ impl Harness {
     fn with(servers: &[&str], configure: impl FnOnce(&mut SessionConfig)) -> Harness {
         let mut config = default_config(servers);
         configure(&mut config);
-        let now = 1_000 * SECOND;
+        let now = Timestamp(1_000 * SECOND);
         let mut h = Harness {
             session: Session::new(config, now),
             now,

@@ -31,16 +31,16 @@ struct Holder {
     client: usize,
     tag: u64,
     token: Token,
-    expires_at: Micros,
+    expires_at: Timestamp,
 }
 
 struct Waiter {
     client: usize,
     tag: Tag,
     lease: Millis,
-    until: Option<Micros>,
+    until: Option<Timestamp>,
     socket: Option<SocketId>,
-    detached_at: Micros,
+    detached_at: Timestamp,
 }
 
 impl Model {
@@ -71,7 +71,7 @@ impl Model {
         self.replies.push((socket, text));
     }
 
-    pub(super) fn close(&mut self, socket: SocketId, now: Micros) {
+    pub(super) fn close(&mut self, socket: SocketId, now: Timestamp) {
         self.clients.remove(&socket);
         for lock in self.keys.values_mut() {
             for waiter in &mut lock.queue {
@@ -96,7 +96,7 @@ impl Model {
         }
     }
 
-    pub(super) fn handle(&mut self, socket: SocketId, text: &str, now: Micros) {
+    pub(super) fn handle(&mut self, socket: SocketId, text: &str, now: Timestamp) {
         let Some(client) = self.clients.get(&socket).copied() else {
             return;
         };
@@ -174,7 +174,7 @@ impl Model {
         lease: Millis,
         wait: Wait,
         tag: Tag,
-        now: Micros,
+        now: Timestamp,
     ) {
         let seen = self.attempts.entry((client, tag.number)).or_default();
         if tag.attempt < *seen {
@@ -216,19 +216,19 @@ impl Model {
             lease,
             until,
             socket: Some(socket),
-            detached_at: 0,
+            detached_at: Timestamp::ZERO,
         });
         self.serve(key, now);
     }
 
     /// Expires leases and waits, and grants free keys.
-    pub(super) fn advance(&mut self, now: Micros) {
+    pub(super) fn advance(&mut self, now: Timestamp) {
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             self.serve(&key, now);
         }
     }
 
-    fn serve(&mut self, key: &[u8], now: Micros) {
+    fn serve(&mut self, key: &[u8], now: Timestamp) {
         let text = String::from_utf8_lossy(key).into_owned();
         let Some(lock) = self.keys.get_mut(key) else {
             return;

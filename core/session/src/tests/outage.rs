@@ -3,7 +3,7 @@
 use super::*;
 
 /// Runs a server that confirms every request while `is_up` returns true.
-fn serve(h: &mut Harness, is_up: impl Fn(Micros) -> bool, until: Micros) {
+fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
     while h.now < until {
         let up = is_up(h.now);
         for index in h.sockets.keys().copied().collect::<Vec<_>>() {

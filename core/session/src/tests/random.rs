@@ -32,9 +32,9 @@ struct Path {
     client: usize,
     id: PoolConnectionId,
     socket: SocketId,
-    up: VecDeque<(Micros, String)>,
-    down: VecDeque<(Micros, String)>,
-    stalled_until: Micros,
+    up: VecDeque<(Timestamp, String)>,
+    down: VecDeque<(Timestamp, String)>,
+    stalled_until: Timestamp,
     /// The client has server_closed its end. Lines in transit may still reach the server.
     client_closed: bool,
     /// The server has server_closed its end.
@@ -42,27 +42,27 @@ struct Path {
 }
 
 struct Simulation {
-    now: Micros,
+    now: Timestamp,
     rng: Rng,
     model: Model,
     sessions: Vec<Session>,
     calls: Vec<BTreeSet<CallId>>,
     acquires: Vec<Vec<CallId>>,
     /// The deadline of each acquire with a limited wait.
-    deadlines: BTreeMap<(usize, CallId), Micros>,
+    deadlines: BTreeMap<(usize, CallId), Timestamp>,
     locks: Vec<Vec<(LockId, Token, &'static str)>>,
-    connecting: Vec<(Micros, usize, PoolConnectionId)>,
+    connecting: Vec<(Timestamp, usize, PoolConnectionId)>,
     paths: Vec<Path>,
     last_socket: SocketId,
     lost: Vec<(usize, LockId)>,
-    down_until: Micros,
+    down_until: Timestamp,
     faults: bool,
     granted: u32,
 }
 
 impl Simulation {
     fn new(seed: u64) -> Simulation {
-        let now = 50 * SECOND;
+        let now = Timestamp(50 * SECOND);
         let session = |nth: usize| {
             let config = SessionConfig {
                 id: ClientId([nth as u8; 16]),
@@ -86,7 +86,7 @@ impl Simulation {
             paths: Vec::new(),
             last_socket: 0,
             lost: Vec::new(),
-            down_until: 0,
+            down_until: Timestamp::ZERO,
             faults: true,
             granted: 0,
         }
@@ -296,7 +296,7 @@ impl Simulation {
                     socket: self.last_socket,
                     up: VecDeque::new(),
                     down: VecDeque::new(),
-                    stalled_until: 0,
+                    stalled_until: Timestamp::ZERO,
                     client_closed: false,
                     server_closed: false,
                 });
@@ -389,9 +389,9 @@ impl Simulation {
     /// Stops the faults, checks that clients and server agree, then checks for leaks.
     fn end(&mut self) {
         self.faults = false;
-        self.down_until = 0;
+        self.down_until = Timestamp::ZERO;
         for path in &mut self.paths {
-            path.stalled_until = 0;
+            path.stalled_until = Timestamp::ZERO;
         }
         // Let clients reconnect and the leases of unconfirmed releases expire.
         for _ in 0..9_000 {
