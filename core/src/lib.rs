@@ -29,7 +29,6 @@ pub use server::{Server, ServerBuilder, ServerError};
 pub mod __internal {
     pub use crate::client::call::Block;
     pub use crate::client::cork::{cork, uncork};
-    pub use crate::client::registry::LockRegistry;
     pub use crate::client::runtime::join_background_thread;
     pub use crate::sys::clock::now as lease_clock;
     pub use crate::sys::fork::{PerProcess, generation as fork_generation};
@@ -41,6 +40,10 @@ pub mod __internal {
     pub use fairlock_session::option_name::spell_options_with;
     pub use fairlock_session::text::{escape_json, escape_line, format_duration, is_printable};
     pub use fairlock_session::{DeadlockWait, InvalidDuration};
+
+    pub mod queue {
+        pub use crate::client::queue::*;
+    }
 
     pub mod net {
         pub use crate::net::*;

@@ -43,7 +43,7 @@ pub(crate) fn log(emit: impl FnOnce() + Send + 'static) {
 /// Like [`log`], but drops the record if `limit` are waiting.
 pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
-        wait_until_idle(&[&LOGS], Instant::now() + FLUSH_TIMEOUT);
+        LOGS.wait_until_idle(Instant::now() + FLUSH_TIMEOUT);
     }
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     if !REGISTERED.swap(true, Ordering::Relaxed) {
@@ -68,15 +68,11 @@ pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     // The time spent behind other flushes counts, so that their timeouts do not add up.
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     FLUSHES.push(move || {
-        wait_until_idle(&[&LOSSES, &LOGS], deadline);
+        // A loss callback may cause log records.
+        LOSSES.wait_until_idle(deadline);
+        LOGS.wait_until_idle(deadline);
         action();
     });
-}
-
-fn wait_until_idle(workers: &[&Worker], deadline: Instant) {
-    while !workers.iter().all(|worker| worker.is_idle()) && Instant::now() < deadline {
-        std::thread::sleep(Duration::from_micros(200));
-    }
 }
 
 /// Stops the idle threads and joins the stopped ones. Returns whether none is left.
@@ -97,6 +93,8 @@ struct ActionQueue {
     state: ThreadState,
     thread: Option<JoinHandle<()>>,
     dropped: u64,
+    /// The number of threads in `wait_until_idle`. They share the condition variable.
+    flushing: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Default)]
@@ -129,7 +127,7 @@ impl Worker {
         let mut queue = self.lock();
         match queue.state {
             ThreadState::Busy => {}
-            ThreadState::Idle | ThreadState::Stopping => self.condvar().notify_one(),
+            ThreadState::Idle | ThreadState::Stopping => self.condvar().notify_all(),
             ThreadState::Stopped => match thread::spawn(self.name, || self.work()) {
                 Ok(thread) => queue.thread = Some(thread),
                 Err(_) => return Err(action),
@@ -156,6 +154,9 @@ impl Worker {
         let mut queue = self.lock();
         if queue.actions.is_empty() {
             queue.state = ThreadState::Idle;
+            if queue.flushing > 0 {
+                self.condvar().notify_all();
+            }
             let idle = |queue: &mut ActionQueue| queue.state == ThreadState::Idle;
             let woken = self.condvar().wait_timeout_while(queue, IDLE_TIMEOUT, idle);
             (queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
@@ -172,11 +173,20 @@ impl Worker {
         self.lock().state != ThreadState::Busy
     }
 
+    fn wait_until_idle(&self, deadline: Instant) {
+        let mut queue = self.lock();
+        queue.flushing += 1;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let busy = |queue: &mut ActionQueue| queue.state == ThreadState::Busy;
+        let woken = self.condvar().wait_timeout_while(queue, timeout, busy);
+        woken.unwrap_or_else(PoisonError::into_inner).0.flushing -= 1;
+    }
+
     fn try_join(&self) -> bool {
         let mut queue = self.lock();
         if queue.state == ThreadState::Idle {
             queue.state = ThreadState::Stopping;
-            self.condvar().notify_one();
+            self.condvar().notify_all();
         }
         let finished = queue.thread.take_if(|thread| thread.is_finished());
         let joined = queue.thread.is_none();

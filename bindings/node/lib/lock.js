@@ -5,14 +5,17 @@ const { nextTick } = require('node:process')
 const { throwIfAborted } = require('./abort')
 const { fromNative, rangeError, typeError } = require('./errors')
 const native = require('./native')
-const { call, submit } = require('./queue')
+const { call, getQueue, submit } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, toJSON } = require('./util')
 const validate = require('./validate')
 
 const RENEW_OPTIONS = { leaseMs: validate.number, signal: validate.signal }
 
+let nativeLocks
+const locks = () => (nativeLocks ??= new (native().Locks)(getQueue()))
+
 /** Frees the handles that no release has freed, and warns about the locks that are still held. */
-const unreleased = new FinalizationRegistry((handle) => native().lockCollected(handle))
+const unreleased = new FinalizationRegistry((handle) => locks().collect(handle))
 
 /** Documented in index.d.ts. */
 class Lock {
@@ -32,7 +35,7 @@ class Lock {
     this.#clientState = clientState
     this.#handle = grant.shift()
     // The batch that delivered the grant may also have aborted the signal, if it is a `lostSignal`.
-    if (acquireSignal?.aborted) native().lockDiscard(this.#handle)
+    if (acquireSignal?.aborted) locks().discard(this.#handle)
     throwIfAborted(acquireSignal)
     this.#keysAndTokens = grant
     unreleased.register(this, this.#handle, this)
@@ -67,15 +70,15 @@ class Lock {
   }
 
   get leaseMs() {
-    return this.#released ? this.#leaseMsAtRelease : native().lockLeaseMs(this.#handle)
+    return this.#released ? this.#leaseMsAtRelease : locks().leaseMs(this.#handle)
   }
 
   get remainingMs() {
-    return this.#released ? 0 : native().lockRemainingMs(this.#handle)
+    return this.#released ? 0 : locks().remainingMs(this.#handle)
   }
 
   get held() {
-    return !this.#released && native().lockIsHeld(this.#handle)
+    return !this.#released && locks().isHeld(this.#handle)
   }
 
   get lostSignal() {
@@ -90,18 +93,18 @@ class Lock {
     const { signal } = validate.options(options, { signal: validate.signal })
     throwIfAborted(signal)
     if (this.#released) return 'released'
-    const lost = await call((id) => native().lockWaitLost(id, this.#handle), signal)
+    const lost = await call((id) => locks().waitLost(id, this.#handle), signal)
     return lost?.reason ?? 'released'
   }
 
   check() {
     if (this.#released) throw rangeError('lock was released or detached')
-    const error = native().lockCheck(this.#handle)
+    const error = locks().check(this.#handle)
     if (error !== null) throw fromNative(error)
   }
 
   detach() {
-    if (!this.#released) native().lockDetach(this.#handle)
+    if (!this.#released) locks().detach(this.#handle)
     return this.token
   }
 
@@ -113,11 +116,11 @@ class Lock {
       throw fromNative({ code: 'ERR_CLOSED', message: 'client is closed', keyBytes: this.keyBytes })
     }
     if (this.#released) throw rangeError('cannot renew a released lock')
-    await call((id) => native().lockRenew(id, this.#handle, leaseMs), signal)
+    await call((id) => locks().renew(id, this.#handle, leaseMs), signal)
   }
 
   release() {
-    return this.#runRelease((id) => native().lockRelease(id, this.#handle))
+    return this.#runRelease((id) => locks().release(id, this.#handle))
   }
 
   resign() {
@@ -125,7 +128,7 @@ class Lock {
   }
 
   async [asyncDispose]() {
-    await this.#runRelease((id) => native().lockFinish(id, this.#handle))
+    await this.#runRelease((id) => locks().finish(id, this.#handle))
   }
 
   /** Resolves with whether the lock was held. See `CallValue` in src/queue.rs. */
@@ -157,11 +160,11 @@ const toText = (key) => Buffer.from(key, 'latin1').toString()
 /** Defined outside the class so that the callback does not keep a discarded `Lock` reachable. */
 function abortOnLoss(handle, controller) {
   const abort = (error) => controller.abort(fromNative(error))
-  const error = native().lockLostError(handle)
+  const error = locks().lostError(handle)
   if (error !== null) return abort(error)
   // A tick runs after the batch, but before the promise continuations that the batch triggers.
   const onEnd = AsyncResource.bind((_, lost) => lost && nextTick(abort, lost))
-  submit((id) => native().lockWaitLost(id, handle), onEnd)
+  submit((id) => locks().waitLost(id, handle), onEnd)
 }
 
 module.exports = { Lock, RENEW_OPTIONS }

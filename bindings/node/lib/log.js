@@ -1,6 +1,6 @@
 'use strict'
 
-const { setImmediate, setTimeout } = require('node:timers')
+const { setImmediate } = require('node:timers')
 const diagnostics = require('node:diagnostics_channel')
 
 const channel = diagnostics.channel('fairlock')
@@ -8,8 +8,6 @@ const channel = diagnostics.channel('fairlock')
 const locksChannel = diagnostics.channel('fairlock:locks')
 const logsLocks = () => locksChannel.hasSubscribers
 
-/** A loss is queued just after its log record. The delay lets it overtake a slow subscriber. */
-const DELAY_MS = 10
 let scheduled = false
 
 /** Publishes one record per event loop iteration, so that losses overtake the remaining ones. */
@@ -23,7 +21,7 @@ function scheduleLogs(queue) {
     setImmediate(publishNext)
     publish(record, false)
   }
-  setTimeout(() => setImmediate(publishNext), DELAY_MS).unref()
+  setImmediate(publishNext)
 }
 
 function flushLogs(queue, exiting) {

@@ -320,7 +320,7 @@ impl PackedOptions {
 
 fn build_client(options: ClientOptions, queue: CompletionQueue) -> Result<fairlock::Client> {
     let mut builder =
-        fairlock::Client::builder().on_log_inline(move |record| queue.log_from_client(record));
+        fairlock::Client::builder().on_log_inline(move |record| queue.inner.log(record));
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),

@@ -22,5 +22,4 @@ mod fence;
 mod lock;
 mod queue;
 mod server;
-mod table;
 mod types;

@@ -1,60 +1,37 @@
-//! Delivers the results of asynchronous calls to JavaScript.
-//!
-//! Each environment (the main thread or a worker) has one queue. Any thread may push a completion,
-//! and the first one of a batch wakes the event loop. The client's background thread never runs or
-//! waits for JavaScript, so a blocked event loop delays neither renewals nor other environments.
+//! Delivers the results in the core's completion queue to JavaScript. Each environment (the main
+//! thread or a worker) has one queue.
 
 use crate::error::{ErrorInfo, Result};
-use crate::table::{Handle, LockTable};
 use crate::types::{LogRecord, to_millis};
-use fairlock::__internal::{LockRegistry, at_exit};
-use fairlock::{Call, CancelHandle};
+use fairlock::__internal::queue::{self, Completer, LockNumber, UndeliveredLock};
+use fairlock::{Call, LogLevel};
 use napi::bindgen_prelude::{Array, Function, ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status};
 use napi_derive::napi;
-use rustc_hash::FxHashMap;
-use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Assigned by `lib/queue.js` and never reused.
 pub(crate) type CallId = i64;
 
 /// The id of the completion that announces log records.
 const LOG_ID: CallId = -1;
-/// Further records are counted and dropped.
-const MAX_QUEUED_LOGS: usize = 1024;
-
-/// The queues of the environments that have not exited.
-static OPEN_QUEUES: Mutex<Vec<CompletionQueue>> = Mutex::new(Vec::new());
-
-/// All environments share this, so a client is never called, or a lock dropped, under the mutex.
-static LOCKS: Mutex<LockTable<CompletionQueue>> = Mutex::new(LockTable::new());
-
-/// Returns a lock and the queue of the environment that owns it.
-pub(crate) fn find_lock(handle: Handle) -> Option<(fairlock::Lock, CompletionQueue)> {
-    lock(&LOCKS).get(handle)
-}
-
-/// Like [`find_lock`], but frees the handle.
-pub(crate) fn take_lock(handle: Handle) -> Option<(fairlock::Lock, CompletionQueue)> {
-    lock(&LOCKS).remove(handle)
-}
 
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
 
 type Convert = Box<dyn FnOnce(&Env) -> napi::Result<Unknown<'_>> + Send>;
 
+type Queue = queue::CompletionQueue<CallValue>;
+
 /// A result that is converted once it reaches the JavaScript thread.
 pub(crate) enum CallValue {
     /// Becomes `[handle, key, token, ...]`, with each byte of a key as one Latin-1 character.
-    Grant(Undelivered),
+    Grant(UndeliveredLock),
     /// Becomes the lock's lease in milliseconds if this has freed the handle, or else the flag,
     /// which is whether the lock was held.
-    Release(Handle, bool),
+    Release(LockNumber, bool),
     Other(Convert),
     Failure(Box<ErrorInfo>),
 }
@@ -65,47 +42,41 @@ impl CallValue {
     }
 
     pub(crate) fn grant(lock: fairlock::Lock) -> Self {
-        Self::Grant(Undelivered(Some(lock)))
+        Self::Grant(lock.into())
     }
 
-    fn failure(error: impl Into<ErrorInfo>) -> Self {
-        Self::Failure(Box::new(error.into()))
+    pub(crate) fn of<V: ToNapiValue + Send + 'static>(result: Result<V>) -> Self {
+        result.map_or_else(
+            |error| Self::Failure(Box::new(error)),
+            |value| Self::new(|| value),
+        )
     }
 
-    fn deliver<'a>(self, env: &'a Env, queue: &CompletionQueue) -> napi::Result<Unknown<'a>> {
+    fn deliver<'a>(self, env: &'a Env, queue: &Queue) -> napi::Result<Unknown<'a>> {
         match self {
-            Self::Grant(mut grant) => {
-                let granted = grant.0.take().expect("only this takes the lock");
+            Self::Grant(grant) => {
+                let (handle, lock) = queue.deliver(grant).expect("Node.js does not fork");
                 let mut array = env.create_array(3)?;
-                for (index, (key, token)) in (1..).step_by(2).zip(granted.tokens()) {
+                array.set(0, handle as i64)?;
+                for (index, (key, token)) in (1..).step_by(2).zip(lock.tokens()) {
                     array.set(index, env.create_string_latin1(key)?)?;
                     array.set(index + 1, token.get())?;
                 }
-                let handle = lock(&LOCKS).insert(granted, queue.clone());
-                array.set(0, handle)?;
                 array.into_unknown(env)
             }
-            Self::Release(handle, was_held) => {
-                match find_lock(handle).map(|(lock, _)| lock.status()) {
-                    Some(status) if status.released => {
-                        take_lock(handle);
-                        to_millis(status.lease).into_unknown(env)
-                    }
-                    _ => was_held.into_unknown(env),
-                }
-            }
+            Self::Release(handle, was_held) => match queue.free_if_released(handle) {
+                Some(lease) => to_millis(lease).into_unknown(env),
+                None => was_held.into_unknown(env),
+            },
             Self::Other(convert) => convert(env),
             Self::Failure(error) => (*error).into_unknown(env),
         }
     }
 }
 
-/// Undoes an acquire or attach whose result JavaScript never receives.
-pub(crate) struct Undelivered(Option<fairlock::Lock>);
-
-impl Drop for Undelivered {
-    fn drop(&mut self) {
-        self.0.iter().for_each(fairlock::Lock::discard);
+impl From<fairlock::Error> for CallValue {
+    fn from(error: fairlock::Error) -> Self {
+        Self::Failure(Box::new(error.into()))
     }
 }
 
@@ -113,27 +84,8 @@ impl Drop for Undelivered {
 #[napi]
 #[derive(Clone)]
 pub(crate) struct CompletionQueue {
-    shared: Arc<EnvironmentQueue>,
-}
-
-struct EnvironmentQueue {
-    /// Never cancel a call or drop a [`CallValue`] under this mutex: both can push a completion.
-    state: Mutex<QueueContents>,
-    waker: Mutex<Waker>,
-    /// The held locks of this environment that no longer have a handle.
-    locks: LockRegistry,
-}
-
-#[derive(Default)]
-struct QueueContents {
-    /// The calls that JavaScript is waiting for. Other results are discarded.
-    pending: FxHashMap<CallId, Option<CancelHandle>>,
-    /// At most one entry per call.
-    completed: Vec<(CallId, CallValue)>,
-    logs: VecDeque<LogRecord>,
-    dropped_logs: u64,
-    /// Set when the environment exits.
-    closed: bool,
+    pub(crate) inner: Arc<Queue>,
+    waker: Arc<Mutex<Waker>>,
 }
 
 #[napi]
@@ -145,23 +97,17 @@ impl CompletionQueue {
             .build_threadsafe_function::<()>()
             .weak::<true>()
             .build_callback(|_| Ok(()))?;
-        let queue = Self {
-            shared: Arc::new(EnvironmentQueue {
-                state: Mutex::default(),
-                waker: Mutex::new(waker),
-                locks: LockRegistry::new(),
-            }),
-        };
-        env.add_env_cleanup_hook(queue.clone(), |queue| queue.close())?;
+        let waker = Arc::new(Mutex::new(waker));
+        let shared = waker.clone();
+        let inner = Queue::new(move || {
+            let waker = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            // This fails only while the environment exits, and `close` then drops the result.
+            waker.call((), ThreadsafeFunctionCallMode::NonBlocking);
+        });
+        env.add_env_cleanup_hook(inner.clone(), |queue| close(&queue))?;
         // Cleanup hooks do not run after `process.exit()` or an uncaught exception.
-        extern "C" fn close_all() {
-            let queues = mem::take(&mut *lock(&OPEN_QUEUES));
-            queues.iter().for_each(CompletionQueue::close);
-        }
-        static REGISTERED: Once = Once::new();
-        REGISTERED.call_once(|| at_exit(close_all));
-        lock(&OPEN_QUEUES).push(queue.clone());
-        Ok(queue)
+        inner.at_exit(close);
+        Ok(Self { inner, waker })
     }
 
     /// Removes all completions, and returns three elements for each: its id, error and value.
@@ -170,23 +116,23 @@ impl CompletionQueue {
     /// are written together. The caller must then call [`uncork`](Self::uncork).
     #[napi(catch_unwind)]
     pub fn drain<'a>(&self, env: &'a Env) -> napi::Result<Array<'a>> {
-        let mut state = self.state();
-        let mut batch = mem::take(&mut state.completed);
-        let mut is_cancelled = |id| state.pending.remove(&id).is_none() && id != LOG_ID;
-        let cancelled: Vec<_> = batch.extract_if(.., |(id, _)| is_cancelled(*id)).collect();
-        drop(state);
-        // This releases the locks that they have acquired.
-        drop(cancelled);
-        if batch.len() > 1 {
+        // This is read first, so that the batch has every loss whose record it announces.
+        let has_logs = self.inner.has_logs();
+        let batch = self.inner.drain();
+        let count =
+            batch.iter().filter(|(_, value)| value.is_some()).count() + usize::from(has_logs);
+        if count > 1 {
             fairlock::__internal::cork();
         }
-        let mut array = env.create_array(3 * batch.len() as u32)?;
-        for (index, (id, value)) in (0..).step_by(3).zip(batch) {
+        let wanted = (batch.into_iter()).filter_map(|(id, value)| Some((id as CallId, value?)));
+        let logs = has_logs.then(|| (LOG_ID, CallValue::new(|| ())));
+        let mut array = env.create_array(3 * count as u32)?;
+        for (index, (id, value)) in (0..).step_by(3).zip(wanted.chain(logs)) {
             let is_error = matches!(value, CallValue::Failure(_));
             array.set(index, id)?;
             array.set(
                 index + if is_error { 1 } else { 2 },
-                value.deliver(env, self)?,
+                value.deliver(env, &self.inner)?,
             )?;
         }
         Ok(array)
@@ -201,27 +147,19 @@ impl CompletionQueue {
     /// Cancels a call and discards its result, even if that is already queued.
     #[napi(catch_unwind)]
     pub fn cancel(&self, id: CallId) {
-        let handle = self.state().pending.remove(&id).flatten();
-        if let Some(handle) = handle {
-            handle.cancel();
-        }
+        self.inner.cancel(id as u64);
     }
 
     /// Removes the oldest log record.
     #[napi(catch_unwind)]
     pub fn next_log(&self) -> Option<LogRecord> {
-        let mut state = self.state();
-        state.logs.pop_front().or_else(|| {
-            let count = mem::take(&mut state.dropped_logs);
-            let message = format!("dropped {count} log records because the event loop is too slow");
-            (count > 0).then(|| LogRecord::warning("log_dropped", None, message))
-        })
+        self.inner.next_log().map(LogRecord::from)
     }
 
     /// Sets whether the queue keeps the event loop alive.
     #[napi(catch_unwind)]
     pub fn set_referenced(&self, env: &Env, referenced: bool) -> napi::Result<()> {
-        let mut waker = lock(&self.shared.waker);
+        let mut waker = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
         #[expect(deprecated, reason = "napi has no other way to toggle a weak function")]
         if referenced {
             waker.refer(env)
@@ -249,118 +187,23 @@ impl CompletionQueue {
         call: Call<T>,
         wrap: impl FnOnce(T) -> CallValue + Send + 'static,
     ) {
-        let queue = self.clone();
-        let handle = call.submit_inline(move |result| {
-            queue.push(id, result.map_or_else(CallValue::failure, wrap))
-        });
-        // The call may have completed already, but only this thread drains the queue.
-        self.state().pending.insert(id, Some(handle));
+        let wrap = |result: std::result::Result<T, _>| result.map_or_else(CallValue::from, wrap);
+        self.inner.submit(id as u64, call, wrap);
     }
 
     /// Registers an operation that cannot be cancelled.
-    pub(crate) fn register(&self, id: CallId) -> Completer {
-        self.state().pending.insert(id, None);
-        Completer {
-            queue: self.clone(),
-            id,
-        }
-    }
-
-    /// Keeps `lock` held until it is released, detached or lost, or the environment exits.
-    pub(crate) fn retain(&self, lock: &fairlock::Lock) {
-        self.shared.locks.insert(lock, 0);
-    }
-
-    pub(crate) fn log_from_client(&self, record: &fairlock::LogRecord) {
-        self.log_within(record.queue_limit(MAX_QUEUED_LOGS), record.into());
-    }
-
-    pub(crate) fn log(&self, record: LogRecord) {
-        self.log_within(MAX_QUEUED_LOGS, record);
-    }
-
-    fn log_within(&self, limit: usize, record: LogRecord) {
-        let mut state = self.state();
-        if state.logs.len() >= limit {
-            state.dropped_logs += 1;
-            return;
-        }
-        state.logs.push_back(record);
-        if state.logs.len() == 1 {
-            drop(state);
-            self.push(LOG_ID, CallValue::new(|| ()));
-        }
-    }
-
-    fn push(&self, id: CallId, result: CallValue) {
-        let is_first = {
-            let mut state = self.state();
-            if state.closed {
-                return;
-            }
-            state.completed.push((id, result));
-            state.completed.len() == 1
-        };
-        if is_first {
-            // This fails only while the environment exits, and `close` then drops the result.
-            lock(&self.shared.waker).call((), ThreadsafeFunctionCallMode::NonBlocking);
-        }
-    }
-
-    /// Cancels pending calls and releases the environment's locks, blocking for at most 1 s.
-    ///
-    /// This runs once the environment can no longer run JavaScript. An `exit` listener would
-    /// release the locks before the application's later listeners have finished.
-    fn close(&self) {
-        lock(&OPEN_QUEUES).retain(|queue| queue != self);
-        let mut state = self.state();
-        state.closed = true;
-        let (pending, undelivered) = (
-            mem::take(&mut state.pending),
-            mem::take(&mut state.completed),
-        );
-        drop(state);
-        pending
-            .into_values()
-            .flatten()
-            .for_each(|call| call.cancel());
-        drop(undelivered);
-        let held = lock(&LOCKS).remove_all(self);
-        for lock in held {
-            self.retain(&lock);
-        }
-        self.shared.locks.release_all(|_| true);
-        while let Some(record) = self.next_log() {
-            if record.level == "warn" && record.key.is_some() {
-                let _ = writeln!(io::stderr(), "FairlockWarning: {}", record.message);
-            }
-        }
-    }
-
-    fn state(&self) -> MutexGuard<'_, QueueContents> {
-        lock(&self.shared.state)
+    pub(crate) fn register(&self, id: CallId) -> Completer<CallValue> {
+        self.inner.register(id as u64)
     }
 }
 
-impl PartialEq for CompletionQueue {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.shared, &other.shared)
+/// Releases the locks of an environment that can no longer run JavaScript. An `exit` listener would
+/// release them before the application's later listeners have finished.
+fn close(queue: &Queue) {
+    queue.close();
+    while let Some(record) = queue.next_log() {
+        if record.level == LogLevel::Warn && record.key.is_some() {
+            let _ = writeln!(io::stderr(), "FairlockWarning: {}", record.message);
+        }
     }
-}
-
-/// Completes one call, from any thread.
-pub(crate) struct Completer {
-    queue: CompletionQueue,
-    id: CallId,
-}
-
-impl Completer {
-    pub(crate) fn complete<V: ToNapiValue + Send + 'static>(self, result: Result<V>) {
-        let value = result.map_or_else(CallValue::failure, |value| CallValue::new(|| value));
-        self.queue.push(self.id, value);
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

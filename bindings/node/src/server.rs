@@ -2,7 +2,7 @@
 
 use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result, option_name};
-use crate::queue::{CallId, CompletionQueue};
+use crate::queue::{CallId, CallValue, CompletionQueue};
 use fairlock::__internal::protocol::Millis;
 use fairlock::__internal::server::{SETTINGS, SettingKind};
 use fairlock::__internal::spell_options_with;
@@ -57,7 +57,7 @@ impl Server {
                 inner: Some(server),
                 queue,
             });
-            completer.complete(result.map_err(Into::into));
+            completer.complete(CallValue::of(result.map_err(Into::into)));
         });
         Ok(())
     }
@@ -78,7 +78,7 @@ impl Server {
                 Some(server) => server.kill(),
                 None => Ok(()),
             };
-            completer.complete(result.map_err(Into::into));
+            completer.complete(CallValue::of(result.map_err(Into::into)));
         });
     }
 }

@@ -204,24 +204,8 @@ impl From<fairlock::Status> for Status {
     }
 }
 
-impl LogRecord {
-    pub(crate) fn warning(event: &'static str, key: Option<&[u8]>, message: String) -> Self {
-        Self {
-            level: "warn",
-            event,
-            key: key.map(to_text),
-            key_bytes: key.map(to_bytes),
-            server: None,
-            message,
-            token: None,
-            duration_ms: None,
-            outcome: None,
-        }
-    }
-}
-
-impl From<&fairlock::LogRecord> for LogRecord {
-    fn from(record: &fairlock::LogRecord) -> Self {
+impl From<fairlock::LogRecord> for LogRecord {
+    fn from(record: fairlock::LogRecord) -> Self {
         Self {
             level: match record.level {
                 LogLevel::Debug => "debug",
@@ -230,9 +214,9 @@ impl From<&fairlock::LogRecord> for LogRecord {
             },
             event: record.event,
             key: record.key.as_ref().map(to_text),
-            key_bytes: record.key.clone().map(to_bytes),
-            server: record.server.clone(),
-            message: record.message.clone(),
+            key_bytes: record.key.map(to_bytes),
+            server: record.server,
+            message: record.message,
             token: record.token.map(|token| token.get().into()),
             duration_ms: record.duration.map(|time| time.as_secs_f64() * 1e3),
             outcome: record.outcome,

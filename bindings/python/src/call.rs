@@ -3,12 +3,11 @@
 use crate::blocking::{self, SIGNAL_INTERVAL, ShouldContinue};
 use crate::convert::{self, SendValue};
 use crate::error;
-use crate::queue::{Completer, CompletionQueue, DeferredResult};
+use crate::queue::{CompletionQueue, DeferredResult, Queue};
 use fairlock::__internal::Block;
-use fairlock::{CancelHandle, ErrorKind};
-use pyo3::IntoPyObjectExt;
+use fairlock::ErrorKind;
 use pyo3::prelude::*;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
@@ -17,7 +16,7 @@ pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 #[pyclass(frozen, generic, module = "fairlock._native")]
 pub(crate) struct Call {
     operation: Mutex<Option<Box<dyn ErasedCall>>>,
-    cancel_handle: OnceLock<CancelHandle>,
+    submitted: OnceLock<(Weak<Queue>, u64)>,
 }
 
 impl Call {
@@ -37,7 +36,7 @@ impl Call {
     ) -> Self {
         Self {
             operation: Mutex::new(Some(Box::new(Mapped { call, map, recover }))),
-            cancel_handle: OnceLock::new(),
+            submitted: OnceLock::new(),
         }
     }
 
@@ -58,17 +57,14 @@ impl Call {
         let outcome = blocking::run(py, |should_continue| {
             operation.block(timeout, should_continue)
         })?;
-        outcome(py)
+        outcome.convert(py)
     }
 
     /// Starts the call. `queue` receives exactly one result for `id`, even after `cancel`.
     fn submit(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
         let operation = self.take(py)?;
-        let fallback: DeferredResult =
-            Box::new(|py| Err(error::internal(py, "call ended without a result")));
-        let handle = error::catch_panic(py, || operation.submit(queue.completer(id, fallback)))?;
-        let _ = self.cancel_handle.set(handle);
-        Ok(())
+        let _ = self.submitted.set((Arc::downgrade(&queue.0), id));
+        error::catch_panic(py, || operation.submit(&queue.0, id))
     }
 
     /// Starts the call, unless it has been started, and discards its result.
@@ -79,12 +75,14 @@ impl Call {
         }
     }
 
-    /// Cancels a submitted call unless it has completed. A release continues in the background.
+    /// Cancels a submitted call and discards its result. A release continues in the background.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        match self.cancel_handle.get() {
-            Some(handle) => error::catch_panic(py, || handle.cancel()),
-            None => Ok(()),
-        }
+        let Some((queue, id)) = self.submitted.get() else {
+            return Ok(());
+        };
+        error::catch_panic(py, || {
+            queue.upgrade().iter().for_each(|queue| queue.cancel(*id))
+        })
     }
 }
 
@@ -95,7 +93,7 @@ trait ErasedCall: Send {
         timeout: Duration,
         should_continue: ShouldContinue<'_>,
     ) -> DeferredResult;
-    fn submit(self: Box<Self>, completer: Completer) -> CancelHandle;
+    fn submit(self: Box<Self>, queue: &Arc<Queue>, id: u64);
     fn spawn(self: Box<Self>);
 }
 
@@ -118,10 +116,8 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         let interval = timeout.div_f64(intervals);
         match call.block_interruptible(interval, || should_continue() && start.elapsed() < timeout)
         {
-            Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => {
-                Box::new(|py| Ok(py.None()))
-            }
-            result => defer(result.or_else(recover).map(map)),
+            Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => DeferredResult::none(),
+            result => DeferredResult::new(result.or_else(recover).map(map)),
         }
     }
 
@@ -129,17 +125,10 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         self.call.submit_inline(drop);
     }
 
-    fn submit(self: Box<Self>, completer: Completer) -> CancelHandle {
+    fn submit(self: Box<Self>, queue: &Arc<Queue>, id: u64) {
         let Self { call, map, recover } = *self;
-        call.submit_inline(move |result| {
-            completer.complete(defer(result.or_else(recover).map(map)))
-        })
+        queue.submit(id, call, move |result| {
+            DeferredResult::new(result.or_else(recover).map(map))
+        });
     }
-}
-
-fn defer(result: Result<impl SendValue, fairlock::Error>) -> DeferredResult {
-    Box::new(|py| match result {
-        Ok(value) => value.into_py_any(py),
-        Err(error) => Err(error::from_client(py, &error)),
-    })
 }

@@ -2,7 +2,7 @@
 
 use crate::call::Call;
 use crate::{convert, error};
-use fairlock::__internal::LockRegistry;
+use fairlock::__internal::queue::LockRegistry;
 use fairlock::{LockEnd, LostReason};
 use pyo3::prelude::*;
 use std::collections::HashSet;

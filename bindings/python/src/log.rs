@@ -1,11 +1,12 @@
 //! Buffers the log records of all clients until `fairlock._callbacks` passes them to `logging`.
 
-use crate::queue::{Completer, CompletionQueue};
+use crate::queue::{CompletionQueue, DeferredResult};
 use fairlock::__internal::PerProcess;
+use fairlock::__internal::queue::{Completer, LogBuffer};
 use fairlock::{LogLevel, LogRecord, Token};
 use pyo3::prelude::*;
-use std::mem;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{iter, mem};
 
 /// Further records are counted and dropped.
 const MAX_RECORDS: usize = 10_000;
@@ -26,65 +27,69 @@ type LogTuple = (
     (Option<u64>, Option<f64>, Option<&'static str>),
 );
 
-#[derive(Default)]
-struct LogBuffer {
-    records: Vec<LogTuple>,
-    dropped: u64,
-    /// Completes when it is dropped.
-    listener: Option<Completer>,
+struct PendingLogs {
+    buffer: LogBuffer,
+    listener: Option<Completer<DeferredResult>>,
 }
 
-fn buffer() -> MutexGuard<'static, LogBuffer> {
-    static BUFFER: PerProcess<Mutex<LogBuffer>> = PerProcess::new();
-    let buffer = BUFFER.get_or_init(Mutex::default);
-    buffer.lock().unwrap_or_else(PoisonError::into_inner)
+fn pending() -> MutexGuard<'static, PendingLogs> {
+    static PENDING: PerProcess<Mutex<PendingLogs>> = PerProcess::new();
+    let pending = PENDING.get_or_init(|| {
+        Mutex::new(PendingLogs {
+            buffer: LogBuffer::new(MAX_RECORDS),
+            listener: None,
+        })
+    });
+    pending.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn notify(listener: Option<Completer<DeferredResult>>) {
+    if let Some(listener) = listener {
+        listener.complete(DeferredResult::none());
+    }
 }
 
 pub(crate) fn push(record: &LogRecord) {
-    let LogRecord {
-        level,
-        message,
-        event,
-        key,
-        server,
-        ..
-    } = record.clone();
-    let level = match level {
-        LogLevel::Debug => DEBUG,
-        LogLevel::Info => INFO,
-        LogLevel::Warn => WARNING,
-    };
-    let mut buffer = buffer();
-    if buffer.records.len() < record.queue_limit(MAX_RECORDS) {
-        let seconds = record.duration.map(|duration| duration.as_secs_f64());
-        let timing = (record.token.map(Token::get), seconds, record.outcome);
-        buffer
-            .records
-            .push((level, message, event, key, server, timing));
-    } else {
-        buffer.dropped += 1;
-    }
-    let listener = buffer.listener.take();
-    drop(buffer);
-    drop(listener);
+    let mut pending = pending();
+    pending.buffer.push(record);
+    let listener = pending.listener.take();
+    drop(pending);
+    notify(listener);
 }
 
 /// Completes `id` once a record is buffered, or when the next call replaces this listener.
 #[pyfunction]
 pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
-    let mut listener = Some(queue.completer(id, Box::new(|py| Ok(py.None()))));
-    let mut buffer = buffer();
-    if buffer.records.is_empty() {
-        mem::swap(&mut buffer.listener, &mut listener);
+    let mut listener = Some(queue.0.register(id));
+    let mut pending = pending();
+    if pending.buffer.is_empty() {
+        mem::swap(&mut pending.listener, &mut listener);
     }
+    drop(pending);
+    notify(listener);
 }
 
-/// Removes all records. Returns them with the number of records that were dropped.
+/// Removes all records.
 #[pyfunction]
-pub(crate) fn drain_log() -> (Vec<LogTuple>, u64) {
-    let mut buffer = buffer();
+pub(crate) fn drain_log() -> Vec<LogTuple> {
+    let mut buffer = mem::replace(&mut pending().buffer, LogBuffer::new(MAX_RECORDS));
+    iter::from_fn(|| buffer.pop()).map(to_tuple).collect()
+}
+
+fn to_tuple(record: LogRecord) -> LogTuple {
+    let level = match record.level {
+        LogLevel::Debug => DEBUG,
+        LogLevel::Info => INFO,
+        LogLevel::Warn => WARNING,
+    };
+    let seconds = record.duration.map(|duration| duration.as_secs_f64());
+    let timing = (record.token.map(Token::get), seconds, record.outcome);
     (
-        mem::take(&mut buffer.records),
-        mem::take(&mut buffer.dropped),
+        level,
+        record.message,
+        record.event,
+        record.key,
+        record.server,
+        timing,
     )
 }

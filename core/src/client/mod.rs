@@ -27,7 +27,7 @@ pub(crate) mod call;
 mod lock;
 
 mod acquire;
-pub(crate) mod registry;
+pub(crate) mod queue;
 
 mod election;
 

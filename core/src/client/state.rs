@@ -15,7 +15,7 @@ use fairlock_session::Error;
 use fairlock_session::{
     CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session, Timestamp,
 };
-use fairlock_session::{LogLevel, LogRecord, maps};
+use fairlock_session::{LockEnd, LogLevel, LogRecord, maps};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,9 +83,12 @@ impl SharedClient {
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
-        let (logs, actions) = (mem::take(&mut state.logs), mem::take(&mut state.deferred));
+        let (losses, logs) = (mem::take(&mut state.losses), mem::take(&mut state.logs));
+        let actions = mem::take(&mut state.deferred);
         drop(state);
-        // Records are queued first, because a caller may exit as soon as its call completes.
+        // A loss must not wait behind a slow logger. Other results follow the records, because a
+        // caller may exit as soon as its call completes.
+        losses.into_iter().for_each(Deferred::run);
         logs.into_iter().for_each(worker::run);
         actions.into_iter().for_each(Deferred::run);
         Some(result)
@@ -106,6 +109,8 @@ pub(super) struct ClientState {
     watchers: FxHashMap<LockId, Vec<LostCallback>>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
+    /// Like `deferred`, for the listeners and completions that report a loss.
+    losses: Vec<Deferred>,
     /// Like `deferred`, for log records.
     logs: Vec<Action>,
     driver: Waker,
@@ -131,6 +136,7 @@ impl ClientState {
             completions: FxHashMap::default(),
             watchers: FxHashMap::default(),
             deferred: Vec::new(),
+            losses: Vec::new(),
             logs: Vec::new(),
             driver: Waker::noop().clone(),
             driver_deadline: Timestamp::ZERO,
@@ -337,12 +343,17 @@ impl ClientState {
                     self.watchers.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
-                    self.deferred.push(Deferred::Completion(complete, result));
+                    let queue = match result {
+                        Ok(CallOutcome::Ended(LockEnd::Lost(_))) => &mut self.losses,
+                        _ => &mut self.deferred,
+                    };
+                    queue.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
                 for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
-                    self.defer(move || on_lost(reason));
+                    let report = Box::new(move || on_lost(reason));
+                    self.losses.push(Deferred::Other(report));
                 }
             }
             ClientEvent::Log(record) => {

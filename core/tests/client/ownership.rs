@@ -1,7 +1,8 @@
 //! Scopes, detached locks, namespaces and the bindings' lock registry.
 
 use crate::support::{client, server};
-use fairlock::__internal::{Block, LockRegistry};
+use fairlock::__internal::Block;
+use fairlock::__internal::queue::LockRegistry;
 use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
 use fairlock_test_support::TIMEOUT;
 use std::sync::mpsc;

@@ -87,8 +87,7 @@ class _Runner:
 
 
 def _forward_log() -> None:
-    records, dropped = _native.drain_log()
-    for level, message, event, key, server, (token, duration, outcome) in records:
+    for level, message, event, key, server, (token, duration, outcome) in _native.drain_log():
         extra = {
             "fairlock_event": event,
             "fairlock_key": None if key is None else _convert.decode(key),
@@ -98,8 +97,6 @@ def _forward_log() -> None:
             "fairlock_outcome": outcome,
         }
         _logger.log(level, message, extra=extra)
-    if dropped:
-        _logger.warning("log buffer overflowed, dropped %d records", dropped)
 
 
 # A forked child inherits no threads and may inherit locked mutexes, so it gets its own runner.

@@ -1,10 +1,11 @@
 //! Lock ownership for garbage-collected languages.
 
-use super::cork;
-use super::lock::Lock;
+use super::access;
+use crate::client::cork;
+use crate::client::lock::Lock;
 use crate::sys::fork::PerProcess;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,8 +77,4 @@ impl Drop for RetainGuard {
         let entry = access(&self.entries).locks.remove(&self.id);
         drop(entry);
     }
-}
-
-fn access(entries: &Mutex<RetainedLocks>) -> MutexGuard<'_, RetainedLocks> {
-    entries.lock().unwrap_or_else(PoisonError::into_inner)
 }

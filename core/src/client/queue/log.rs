@@ -1,0 +1,46 @@
+//! Log records that wait for a binding.
+
+use fairlock_session::LogRecord;
+use std::collections::VecDeque;
+use std::mem;
+
+/// A bounded queue that counts the records that it drops.
+pub struct LogBuffer {
+    records: VecDeque<LogRecord>,
+    capacity: usize,
+    dropped: u64,
+}
+
+impl LogBuffer {
+    /// Creates a buffer for `capacity` records.
+    pub const fn new(capacity: usize) -> Self {
+        Self {
+            records: VecDeque::new(),
+            capacity,
+            dropped: 0,
+        }
+    }
+
+    /// Adds a record if there is room. Returns whether the buffer was empty.
+    pub fn push(&mut self, record: &LogRecord) -> bool {
+        let was_empty = self.is_empty();
+        if self.records.len() < record.queue_limit(self.capacity) {
+            self.records.push_back(record.clone());
+        } else {
+            self.dropped += 1;
+        }
+        was_empty
+    }
+
+    /// Removes the oldest record. After the last one, reports the number that were dropped.
+    pub fn pop(&mut self) -> Option<LogRecord> {
+        self.records.pop_front().or_else(|| {
+            (self.dropped > 0).then(|| LogRecord::dropped(mem::take(&mut self.dropped)))
+        })
+    }
+
+    /// Returns whether [`Self::pop`] would return nothing.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.dropped == 0
+    }
+}

@@ -1,0 +1,298 @@
+//! The completion queue, through which a binding receives the results of asynchronous calls.
+//!
+//! Any thread may push a completion, and the first one of a batch wakes the consumer. The client's
+//! background thread never runs or waits for the other language, so a blocked event loop delays
+//! neither renewals nor other queues.
+
+mod log;
+mod registry;
+
+pub use log::LogBuffer;
+pub use registry::LockRegistry;
+
+use super::call::{Call, CancelHandle};
+use super::lock::Lock;
+use crate::sys::{fork, thread};
+use fairlock_session::{Error, LogLevel, LogRecord};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
+use std::time::Duration;
+
+/// Chosen by the binding, and never reused.
+pub type CompletionId = u64;
+
+/// Stands for a lock in a language in which a native object would cost more than an acquire.
+pub type LockNumber = u64;
+
+type ExitAction = Box<dyn FnOnce() + Send>;
+
+/// Closes the queues that are still open when the process exits, by their addresses.
+static EXIT_ACTIONS: Mutex<BTreeMap<usize, ExitAction>> = Mutex::new(BTreeMap::new());
+
+/// Holds results of type `T` and log records until the binding collects them, and the locks that
+/// the binding refers to by number.
+///
+/// Dropping the queue discards current and future results. In a forked child it stays empty.
+pub struct CompletionQueue<T> {
+    /// Never call a client or drop a result or a lock under this mutex: each can push a completion.
+    state: Mutex<Contents<T>>,
+    wake: Box<dyn Fn() + Send + Sync>,
+    /// The held locks that no longer have a number.
+    unnumbered: LockRegistry,
+    fork_generation: u32,
+}
+
+struct Contents<T> {
+    /// The calls whose results are wanted.
+    pending: FxHashMap<CompletionId, Option<CancelHandle>>,
+    completed: Vec<(CompletionId, T)>,
+    logs: LogBuffer,
+    locks: FxHashMap<LockNumber, Lock>,
+    last_lock: LockNumber,
+    closed: bool,
+}
+
+impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
+    /// Creates a queue. It calls `wake`, on any thread, when it has its first completion or its
+    /// first log record. `wake` must not block.
+    pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::new(Contents {
+                pending: FxHashMap::default(),
+                completed: Vec::new(),
+                logs: LogBuffer::new(crate::worker::MAX_QUEUED_LOGS),
+                locks: FxHashMap::default(),
+                last_lock: 0,
+                closed: false,
+            }),
+            wake: Box::new(wake),
+            unnumbered: LockRegistry::new(),
+            fork_generation: fork::generation(),
+        })
+    }
+
+    /// Starts a call. `wrap` runs on the thread that completes it, even after [`Self::cancel`].
+    pub fn submit<R: Send + 'static>(
+        self: &Arc<Self>,
+        id: CompletionId,
+        call: Call<R>,
+        wrap: impl FnOnce(Result<R, Error>) -> T + Send + 'static,
+    ) {
+        let completer = self.register(id);
+        let cancel = call.submit_inline(|result| completer.complete(wrap(result)));
+        // Another thread may have drained the result already.
+        if let Some(mut state) = self.state()
+            && let Some(slot) = state.pending.get_mut(&id)
+        {
+            *slot = Some(cancel);
+        }
+    }
+
+    /// Registers an operation that the binding completes itself.
+    pub fn register(self: &Arc<Self>, id: CompletionId) -> Completer<T> {
+        if let Some(mut state) = self.state() {
+            state.pending.insert(id, None);
+        }
+        Completer(Some((Arc::downgrade(self), id)))
+    }
+
+    /// Cancels a call and discards its result, even if that is already queued.
+    pub fn cancel(&self, id: CompletionId) {
+        let cancel = self.state().and_then(|mut state| state.pending.remove(&id));
+        cancel.flatten().iter().for_each(CancelHandle::cancel);
+    }
+
+    /// Removes all completions. Each call has exactly one, which is `None` if it was cancelled.
+    ///
+    /// The completion that reports a lost lock is never queued after the log record of that loss.
+    pub fn drain(&self) -> Vec<(CompletionId, Option<T>)> {
+        // Declared first, so that they are dropped after the mutex is unlocked.
+        let mut unwanted = Vec::new();
+        let Some(mut state) = self.state() else {
+            return Vec::new();
+        };
+        let completed = mem::take(&mut state.completed).into_iter();
+        let select = |(id, result)| match state.pending.remove(&id) {
+            Some(_) => (id, Some(result)),
+            None => {
+                unwanted.push(result);
+                (id, None)
+            }
+        };
+        completed.map(select).collect()
+    }
+
+    /// Adds a log record, or drops and counts it if too many are waiting.
+    pub fn log(&self, record: &LogRecord) {
+        let must_wake =
+            |mut state: MutexGuard<'_, Contents<T>>| state.logs.push(record) && !state.closed;
+        if self.state().is_some_and(must_wake) {
+            (self.wake)();
+        }
+    }
+
+    /// Returns whether [`Self::next_log`] would return a record.
+    pub fn has_logs(&self) -> bool {
+        self.state().is_some_and(|state| !state.logs.is_empty())
+    }
+
+    /// Removes the oldest log record.
+    pub fn next_log(&self) -> Option<LogRecord> {
+        self.state()?.logs.pop()
+    }
+
+    /// Gives a granted lock a number, which is never reused. Returns it with a handle to the lock.
+    pub fn deliver(&self, mut grant: UndeliveredLock) -> Option<(LockNumber, Lock)> {
+        let mut state = self.state()?;
+        let lock = grant.0.take()?;
+        state.last_lock += 1;
+        let number = state.last_lock;
+        state.locks.insert(number, lock.share());
+        Some((number, lock))
+    }
+
+    /// Returns a lock, unless its number has been freed.
+    pub fn lock(&self, number: LockNumber) -> Option<Lock> {
+        self.state()?.locks.get(&number).map(Lock::share)
+    }
+
+    /// Frees the number of a lock whose release was confirmed, and returns its lease. Nothing else
+    /// about such a lock can be asked or can change.
+    pub fn free_if_released(&self, number: LockNumber) -> Option<Duration> {
+        let status = Some(self.lock(number)?.status()).filter(|status| status.released)?;
+        self.take_lock(number).map(|_| status.lease)
+    }
+
+    /// Frees the number of a lock that the application never received, and undoes its grant.
+    pub fn discard(&self, number: LockNumber) {
+        drop(UndeliveredLock(self.take_lock(number)));
+    }
+
+    /// Frees the number of a lock that was garbage collected. A held lock stays held, with a warning.
+    pub fn collect(&self, number: LockNumber) {
+        let Some(lock) = self.take_lock(number) else {
+            return;
+        };
+        self.unnumbered.insert(&lock, 0);
+        if lock.is_held() {
+            let key = lock.key();
+            let message = format!(
+                "lock {key:?} was garbage collected without release() or detach(); it stays held"
+            );
+            let mut record = LogRecord::new(LogLevel::Warn, "lock_discarded", &message);
+            record.key = Some(lock.key_bytes().to_vec());
+            self.log(&record);
+        }
+    }
+
+    /// Cancels the pending calls and releases the locks, blocking for at most 1 s. Later results
+    /// are discarded.
+    pub fn close(&self) {
+        let exit_action = access(&EXIT_ACTIONS).remove(&self.address());
+        drop(exit_action);
+        let Some(mut state) = self.state() else {
+            return;
+        };
+        state.closed = true;
+        let pending = mem::take(&mut state.pending);
+        let undelivered = mem::take(&mut state.completed);
+        let locks = mem::take(&mut state.locks);
+        drop(state);
+        pending.values().flatten().for_each(CancelHandle::cancel);
+        drop(undelivered);
+        for lock in locks.values() {
+            self.unnumbered.insert(lock, 0);
+        }
+        self.unnumbered.release_all(|_| true);
+    }
+
+    /// Runs `close` when the process exits, unless the queue has been closed by then. It must call
+    /// [`Self::close`], and can then write the remaining log records.
+    pub fn at_exit(self: &Arc<Self>, close: fn(&Self)) {
+        extern "C" fn close_all() {
+            let actions = mem::take(&mut *access(&EXIT_ACTIONS));
+            actions.into_values().for_each(|close| close());
+        }
+        static REGISTERED: Once = Once::new();
+        REGISTERED.call_once(|| thread::at_exit(close_all));
+        let queue = self.clone();
+        access(&EXIT_ACTIONS).insert(self.address(), Box::new(move || close(&queue)));
+    }
+
+    /// Returns whether the queue belongs to the parent of this forked process.
+    pub fn is_inherited(&self) -> bool {
+        self.fork_generation != fork::generation()
+    }
+
+    fn address(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    fn take_lock(&self, number: LockNumber) -> Option<Lock> {
+        self.state()?.locks.remove(&number)
+    }
+
+    fn push(&self, id: CompletionId, result: T) {
+        let Some(mut state) = self.state().filter(|state| !state.closed) else {
+            return;
+        };
+        state.completed.push((id, result));
+        let is_first = state.completed.len() == 1;
+        drop(state);
+        if is_first {
+            (self.wake)();
+        }
+    }
+
+    /// Returns `None` in a forked child, where the mutex may be locked forever.
+    fn state(&self) -> Option<MutexGuard<'_, Contents<T>>> {
+        (!self.is_inherited()).then(|| access(&self.state))
+    }
+}
+
+/// Delivers exactly one result, from any thread. If it is dropped unused, that is an error.
+pub struct Completer<T: From<Error> + Send + 'static>(
+    Option<(Weak<CompletionQueue<T>>, CompletionId)>,
+);
+
+impl<T: From<Error> + Send + 'static> Completer<T> {
+    /// Queues the result.
+    pub fn complete(mut self, result: T) {
+        self.push(|| result);
+    }
+
+    fn push(&mut self, result: impl FnOnce() -> T) {
+        if let Some((queue, id)) = self.0.take()
+            && let Some(queue) = queue.upgrade()
+        {
+            queue.push(id, result());
+        }
+    }
+}
+
+impl<T: From<Error> + Send + 'static> Drop for Completer<T> {
+    fn drop(&mut self) {
+        self.push(|| Error::closed().into());
+    }
+}
+
+/// A lock on its way to the application. Dropping it undoes the acquire or the attach.
+pub struct UndeliveredLock(Option<Lock>);
+
+impl From<Lock> for UndeliveredLock {
+    fn from(lock: Lock) -> Self {
+        Self(Some(lock))
+    }
+}
+
+impl Drop for UndeliveredLock {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Lock::discard);
+    }
+}
+
+fn access<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
