@@ -15,6 +15,7 @@ mod api;
 mod backoff;
 mod disk;
 mod files;
+mod health;
 mod log;
 mod machine;
 mod membership;

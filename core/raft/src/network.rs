@@ -10,7 +10,7 @@
 //! out only if it makes no progress, so a large one can cross a slow link.
 
 use crate::api::{Host, ReplicaConfig, Stream};
-use crate::probe::Probe;
+use crate::health::Probe;
 use crate::types::{
     ClusterIdentity, RaftMember, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
 };
@@ -52,7 +52,7 @@ pub(crate) enum PeerMessage {
     /// Answered with an [`NodeIdentity`], also outside a cluster.
     Identify,
     Call(Header, Box<RaftCall>),
-    /// Answered with a [`ProbeReport`](crate::probe::ProbeReport), also outside a cluster.
+    /// Answered with a [`ProbeReport`](crate::health::ProbeReport), also outside a cluster.
     Probe(Probe),
 }
 

@@ -3,12 +3,12 @@
 use crate::api::{Connecting, Host, ReplicaConfig, Update};
 use crate::backoff::Backoff;
 use crate::files::Files;
+use crate::health::{Probe, ProbeReport, Probes, WARNING_INTERVAL, version};
 use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::network::{
     Header, IDLE_TIMEOUT, Network, NodeIdentity, PeerConnection, PeerMessage, RaftCall,
 };
-use crate::probe::{self, Probes};
 use crate::storage::{Storage, Write};
 use crate::types::{ClusterIdentity, LogId, Snapshot, SnapshotData, Types, decode, encode, lock};
 use crate::{survivor, wire};
@@ -19,7 +19,6 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use std::{io, mem};
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot};
 use tokio::task::{self, JoinSet};
@@ -27,7 +26,6 @@ use tokio::time::{Instant, timeout};
 
 /// Leaves room for half-open connections that a partition left behind.
 const MAX_INBOUND: usize = 1024;
-pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last message from a leader.
 #[derive(Clone)]
@@ -344,6 +342,30 @@ impl RaftNode {
         }
     }
 
+    pub(crate) fn report_to(&self, receiver: u64) -> ProbeReport {
+        let metrics = self.metrics();
+        let committed = &metrics.committed_membership_config;
+        let connected = lock(&self.probes).reaches_majority(&metrics.membership_config);
+        ProbeReport {
+            id: self.network.id,
+            advertise: self.config().advertise.clone(),
+            connected,
+            backing_off: lock(&self.backoff).is_active() || self.log.is_slow(),
+            excludes_receiver: version(committed)
+                .filter(|_| committed.get_node(&receiver).is_none()),
+            applied: lock(&self.applied_at)
+                .is_some_and(|time| time.elapsed() < self.config().failure_timeout),
+            cluster: self.network.cluster.get().copied(),
+        }
+    }
+
+    /// Returns the response to a probe.
+    fn answer_probe(&self, probe: Probe) -> ProbeReport {
+        let sender = probe.report.id;
+        lock(&self.probes).record(probe.report, self.network.cluster.get());
+        self.report_to(sender)
+    }
+
     /// Serves inbound connections until the channel closes.
     pub(crate) async fn listen(self: Arc<Self>, mut inbound: mpsc::Receiver<Connecting>) {
         let mut tasks = JoinSet::new();
@@ -377,7 +399,7 @@ impl RaftNode {
                     identity.unavailable |= is_stalled;
                     encode(&identity)
                 }
-                PeerMessage::Probe(request) => encode(&probe::answer(self, request)),
+                PeerMessage::Probe(request) => encode(&self.answer_probe(request)),
                 PeerMessage::Call(header, call) => {
                     let response = self.handle(header, *call, &mut chunks).await;
                     response.map_err(io::Error::other)?

@@ -13,12 +13,10 @@
 //!   like another leader's.
 
 use crate::api::{Connecting, Host, ReplicaConfig, Update};
-use crate::membership;
 use crate::node::RaftNode;
-use crate::probe;
 use crate::storage::Storage;
 use crate::types::{LogCommand, Types, lock};
-use crate::watchdog;
+use crate::{membership, probe, watchdog};
 use fairlock_engine::cluster::{ChangeError, HandoffError};
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 use fairlock_protocol::{MemberHealth, MemberRole};

@@ -15,18 +15,18 @@ use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
 use crate::io::{Input, MAX_READ, Output, SocketId};
 use crate::journal::{DiskQueue, Recovered};
 use crate::locks::{ConnectionId, Deadlock, Engine};
-use crate::log_rate_limited;
 use crate::metrics::{Counters, Limit};
-use crate::raft;
 use crate::record::Owner;
 use crate::replication::{PeerOwner, Replication};
 use crate::reply::JOURNAL_FAILING;
 use crate::secret::Secret;
-use crate::session::members::{self, PendingChange};
-use crate::session::{DeferredQueue, SessionContext, Sessions, Sweeper};
+use crate::session::{
+    DeferredQueue, PendingChange, SessionContext, Sessions, Sweeper, members, redirect_handoff,
+};
 use crate::store::Store;
 use crate::time::{Now, Time};
 use crate::view::{DeadlockView, NodeStatus};
+use crate::{log_rate_limited, raft};
 use blake2::{Blake2s256, Digest};
 use deadlock_log::log_deadlock;
 use expiry_delay::ExpiryDelay;
@@ -414,7 +414,7 @@ impl Node {
         self.record_role(now.time);
         let (mut cx, sessions, _) = self.split(now);
         cx.reply_to_waiters();
-        members::redirect_handoff(&mut cx, sessions);
+        redirect_handoff(&mut cx, sessions);
         while let Some(garbage) = self.store.engine.poll_garbage() {
             self.outputs.push_back(Output::Free(garbage));
         }

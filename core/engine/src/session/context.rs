@@ -1,7 +1,6 @@
 //! The parts of the node that sessions borrow.
 
 use super::deferred::DeferredQueue;
-use super::members::PendingChange;
 use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, UnsentGrant};
@@ -16,7 +15,7 @@ use crate::record::Owner;
 use crate::reply::{Subject, holder};
 use crate::store::Store;
 use crate::time::{Now, Time};
-use fairlock_protocol::{Key, KeyRef, Opcode, Reply, Tag};
+use fairlock_protocol::{Key, KeyRef, MemberChange, Opcode, Reply, Tag};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -232,5 +231,21 @@ impl SessionContext<'_> {
     pub(super) fn redirect(&mut self, socket: SocketId, subject: Subject<'_>) {
         let reply = subject.redirect(self.store.cluster.redirect_address());
         self.gate.push(self.store, self.counters, socket, &reply);
+    }
+}
+
+/// The membership or handoff request that is in progress. A node executes one at a time.
+pub(crate) struct PendingChange {
+    pub(super) socket: SocketId,
+    pub(super) change: MemberChange<String>,
+    pub(super) tag: Option<Tag>,
+}
+
+impl PendingChange {
+    pub(super) fn handoff_target(&self) -> Option<&str> {
+        match &self.change {
+            MemberChange::Handoff(address) => Some(address),
+            MemberChange::Add(_) | MemberChange::Remove(_) => None,
+        }
     }
 }

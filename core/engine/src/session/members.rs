@@ -3,8 +3,7 @@
 //! A handoff request follows the active role: the old node redirects it, and only the target
 //! confirms it. The reply therefore shows that the target serves, and a retry changes nothing.
 
-use super::context::SessionContext;
-use super::table::Sessions;
+use super::context::{PendingChange, SessionContext};
 use crate::cluster::{ChangeError, HandoffError};
 use crate::locks::RejectReason;
 use crate::raft::MembershipChange;
@@ -13,22 +12,6 @@ use crate::socket::SocketId;
 use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, Reply, Request, Tag};
 
 type Refusal = (ErrorCode, String);
-
-/// The request that is in progress. A node executes one at a time.
-pub(crate) struct PendingChange {
-    socket: SocketId,
-    change: MemberChange<String>,
-    tag: Option<Tag>,
-}
-
-impl PendingChange {
-    fn handoff_target(&self) -> Option<&str> {
-        match &self.change {
-            MemberChange::Handoff(address) => Some(address),
-            MemberChange::Add(_) | MemberChange::Remove(_) => None,
-        }
-    }
-}
 
 pub(super) fn execute(
     cx: &mut SessionContext<'_>,
@@ -108,28 +91,6 @@ pub(crate) fn handoff_ended(cx: &mut SessionContext<'_>, result: Result<(), Hand
         let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
         changed(cx, result);
     }
-}
-
-/// Treats a handoff request like a new one once this node is not active, which redirects it.
-pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
-    let is_due = |pending: &mut PendingChange| {
-        pending.handoff_target().is_some() && !cx.store.engine.is_active()
-    };
-    let Some(pending) = cx.pending_change.take_if(is_due) else {
-        return;
-    };
-    let request = Request::Members {
-        change: pending.handoff_target().map(MemberChange::Handoff),
-        tag: pending.tag,
-    };
-    // The handler needs the line to defer the request while the successor is unknown.
-    let mut line = Vec::new();
-    request.encode(&mut line);
-    sessions.update(pending.socket, |session| {
-        if let Some(handler) = session.handler() {
-            handler.handle(cx, &request, line.trim_ascii_end());
-        }
-    });
 }
 
 fn reply(

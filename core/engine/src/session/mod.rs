@@ -17,7 +17,7 @@ mod output;
 mod sweep;
 mod table;
 
-pub(crate) use context::SessionContext;
+pub(crate) use context::{PendingChange, SessionContext};
 pub(crate) use deferred::DeferredQueue;
-pub(crate) use sweep::Sweeper;
+pub(crate) use sweep::{Sweeper, redirect_handoff};
 pub(crate) use table::Sessions;

@@ -3,7 +3,7 @@
 //! announcing a new active node or a shutdown.
 
 use super::connection::ServerSession;
-use super::context::SessionContext;
+use super::context::{PendingChange, SessionContext};
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
 use super::table::Sessions;
@@ -12,7 +12,7 @@ use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;
 use crate::store::Store;
 use crate::time::Time;
-use fairlock_protocol::{ErrorCode, Key, Opcode};
+use fairlock_protocol::{ErrorCode, Key, MemberChange, Opcode, Request};
 
 /// The number of sessions or requests per step.
 const BATCH: usize = 512;
@@ -239,4 +239,26 @@ fn answer_observers(cx: &mut SessionContext<'_>) {
             }
         }
     }
+}
+
+/// Treats a handoff request like a new one once this node is not active, which redirects it.
+pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+    let is_due = |pending: &mut PendingChange| {
+        pending.handoff_target().is_some() && !cx.store.engine.is_active()
+    };
+    let Some(pending) = cx.pending_change.take_if(is_due) else {
+        return;
+    };
+    let request = Request::Members {
+        change: pending.handoff_target().map(MemberChange::Handoff),
+        tag: pending.tag,
+    };
+    // The handler needs the line to defer the request while the successor is unknown.
+    let mut line = Vec::new();
+    request.encode(&mut line);
+    sessions.update(pending.socket, |session| {
+        if let Some(handler) = session.handler() {
+            handler.handle(cx, &request, line.trim_ascii_end());
+        }
+    });
 }

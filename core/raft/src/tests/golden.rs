@@ -4,15 +4,14 @@
 mod support;
 
 use super::disk::MemoryDisk;
-use crate::Storage;
+use crate::health::{Probe, ProbeReport};
 use crate::network::{Header, NodeIdentity, PeerMessage, RaftCall};
-use crate::probe::{Probe, ProbeReport};
 use crate::storage::{SnapshotRecord, Write, write_snapshot};
 use crate::types::{
     ClusterIdentity, Entry, LogCommand, LogId, RaftMember, Snapshot, SnapshotData, SnapshotMeta,
     StoredMembership, Vote,
 };
-use crate::wire;
+use crate::{Storage, wire};
 use bytes::Bytes;
 use fairlock_engine::locks::{Engine, EngineConfig, SnapshotCursor, SnapshotLoader};
 use fairlock_engine::record::Record;

@@ -137,7 +137,8 @@ pub(super) fn check(root: &World, budget: Budget) {
 
 /// Returns the faults, repairs and external events that are possible in this state.
 pub(super) fn optional_steps(world: &World) -> Vec<Step> {
-    use {LinkFault::*, NodeAction::*};
+    use LinkFault::*;
+    use NodeAction::*;
     let mut steps = Vec::with_capacity(64);
     let mut add = |possible: bool, step| {
         if possible {

@@ -5,7 +5,9 @@
 //! under two permanent partitions, and packets accumulate under a permanent stall and a crash.
 
 use super::checker::{Budget, check};
-use super::step::{LinkFault::*, NodeAction::*, Step};
+use super::step::LinkFault::*;
+use super::step::NodeAction::*;
+use super::step::Step;
 use super::world::World;
 use crate::cluster::Timing;
 use fairlock_protocol::Millis;

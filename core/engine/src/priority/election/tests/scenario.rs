@@ -1,8 +1,10 @@
 //! Drives the model through one scripted execution, with the default timing. Times are in ms.
 
 use super::invariants;
+pub(super) use super::step::LinkFault::*;
+pub(super) use super::step::NodeAction::*;
+pub(super) use super::step::Step;
 use super::step::{LinkFault, NodeAction};
-pub(super) use super::step::{LinkFault::*, NodeAction::*, Step};
 pub(super) use super::world::{Disk, Packet, World, id};
 pub(super) use crate::cluster::{HandoffError, Timing};
 use crate::priority::election::PriorityElection;

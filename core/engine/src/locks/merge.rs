@@ -1,0 +1,166 @@
+//! Merging another node's table after a split brain, which only priority mode does.
+//!
+//! A merge adds the other table's grants and tombstones, but not its waiters (Clustering 13):
+//!
+//! - It keeps incompatible holders side by side, because each client may be using its grant.
+//! - It never shortens a lease, and repeating it changes nothing, so it can restart at any
+//!   point.
+//! - It issues no token, because the term may still be below that of a merged one. Queues are
+//!   therefore served with `serve_queue_later`, and never with `finish` or `serve_queue`.
+//! - Tombstones end this table's grants only in `finish_merge`. By then, a grant that followed
+//!   the release on the other side has arrived, so its key does not become free in between.
+
+use super::collections::Slot;
+use super::{EndCause, EndedBy, Engine, GrantId};
+use crate::record::{EndReason, Grant, Record};
+use crate::time::Time;
+use fairlock_protocol::Tag;
+
+impl Engine {
+    /// Adds a grant or a tombstone of another table (Clustering 13).
+    ///
+    /// Merging is idempotent and frees no key before [`Self::finish_merge`]. Start a term above
+    /// [`Self::highest_term`] before granting again.
+    pub fn merge(&mut self, now: Time, record: Record) {
+        match record {
+            _ if !self.is_active() => {}
+            Record::Granted(grant) => self.merge_grant(now, grant),
+            // The range comes from a peer, and committing an invalid one would panic.
+            Record::TokensReleased { first, last }
+                if first <= last && !self.table.tombstones().has_run(first, last) =>
+            {
+                self.commit(now, record);
+            }
+            Record::ReleaseRemembered { token, release } => {
+                self.add_stale_tombstone(now, token, release);
+            }
+            _ => {}
+        }
+    }
+
+    fn merge_grant(&mut self, now: Time, foreign: Grant) {
+        let (key, token) = (foreign.key.as_ref(), foreign.token);
+        let id = foreign.owner.request_id(foreign.tag);
+        let attempt = foreign.tag.map_or(0, |tag| tag.attempt);
+        let tombstone = self.table.tombstones().find(key, token, &foreign.owner);
+        // If a released grant has some `min_hold` left, it is added all the same, and
+        // `finish_merge` retains it.
+        if tombstone.is_some_and(|tombstone| tombstone.frees_key(foreign.min_hold)) {
+            return self.remember_attempt(now, foreign.owner.user, id, attempt);
+        }
+        if let Some(own) = self.table.grant_id(key, token) {
+            return self.merge_same_grant(now, own, foreign);
+        }
+        // A client accepts a grant only for its latest attempt (Clustering 17). One that still
+        // waits here for the same attempt has not accepted the foreign grant either.
+        if let Some((lock, id)) = self.table.find_lock(key).zip(id)
+            && let Some(slot) = self.table.find_request(lock, id)
+        {
+            let own = self.table.request(slot);
+            let awaits_reply = self.connections.of_waiter(slot).is_some();
+            if own.attempt > attempt || (own.attempt == attempt && awaits_reply) {
+                return;
+            }
+            // If both sides granted the same attempt, the client may have either token, so both
+            // grants stay.
+            if own.attempt < attempt || own.token().is_none() {
+                self.report_end(slot, EndCause::Superseded);
+                self.remove_request(now, slot, EndedBy::Node);
+            }
+        }
+        let slot = self.add_request(now, self.table.hash(key), Record::Granted(foreign));
+        // The request that was removed may have blocked waiters that are compatible with this one.
+        self.serve_queue_later(self.table.request(slot).lock);
+    }
+
+    /// Combines two copies of a grant. A release on either side ends it, but an expiry does not,
+    /// because the client may have renewed the other copy.
+    ///
+    /// | Own copy | Foreign copy | Result |
+    /// |---|---|---|
+    /// | released | any | unchanged |
+    /// | any | expired | unchanged |
+    /// | valid or expired | released | retained as released, until the own `min_hold` ends |
+    /// | valid | valid | the later deadline, and the owner of the later attempt |
+    /// | expired | valid | the foreign copy |
+    ///
+    /// A copy that is released or expired is still in its table only because of its `min_hold`.
+    fn merge_same_grant(&mut self, now: Time, own: GrantId, foreign: Grant) {
+        let request = self.table.request(own.slot);
+        match (request.retained, foreign.retained) {
+            (Some(EndReason::Released), _) | (_, Some(EndReason::Expired)) => {}
+            (_, Some(EndReason::Released)) => {
+                self.report_end(own.slot, EndCause::ReleasedInMerge);
+                self.retain_grant(now, own, EndReason::Released);
+            }
+            (None, None) if foreign.tag.is_none_or(|tag| tag.attempt <= request.attempt) => {
+                self.extend_lease(now, own, foreign.lease, foreign.remaining)
+            }
+            (None, None) => {
+                // The other node delivered it to a retry.
+                self.revocations.remove(&own.slot);
+                self.extend_lease(now, own, foreign.lease, foreign.remaining);
+                let Grant {
+                    key,
+                    token,
+                    owner,
+                    tag,
+                    ..
+                } = foreign;
+                // The table rejects a retry of an untagged request, or one by another client.
+                if let Some((id, Tag { attempt, .. })) = self.table.request_id(own.slot).zip(tag)
+                    && owner.client == Some(id.client)
+                {
+                    self.commit(
+                        now,
+                        Record::GrantRetried {
+                            key,
+                            token,
+                            owner,
+                            attempt,
+                        },
+                    );
+                }
+            }
+            (Some(EndReason::Expired), None) => {
+                // No record revives a retained grant, so it is replaced. The queue is not served in
+                // between.
+                self.remove_request(now, own.slot, EndedBy::Node);
+                let hash = self.table.hash(foreign.key.as_ref());
+                self.add_request(now, hash, Record::Granted(foreign));
+            }
+        }
+    }
+
+    /// Ends the grants that have tombstones among `limit` slots of the table, from `start` on.
+    /// Returns where to continue, or `None` at the end of the table.
+    ///
+    /// Their waiters are served by [`Self::handle_timeout`], so a paused engine issues no token.
+    pub fn finish_merge(&mut self, now: Time, start: usize, limit: usize) -> Option<usize> {
+        let table = &self.table;
+        let slots = table.requests().end() as usize;
+        let end = start.saturating_add(limit).min(slots);
+        let released = (start as Slot..end as Slot).filter_map(|slot| {
+            let request = table.requests().get(slot)?;
+            let grant = table.grant_at(slot).filter(|_| self.is_active())?;
+            let (key, owner) = (table.key(slot).as_ref(), table.owner(slot));
+            let tombstone = table.tombstones().find(key, grant.token, owner)?;
+            let frees_key = tombstone.frees_key(table.min_hold_end(slot).since(now));
+            // A grant that is already retained as released has nothing left to change.
+            (frees_key || request.retained != Some(EndReason::Released))
+                .then_some((grant, frees_key))
+        });
+        let released: Vec<_> = released.collect();
+        for &(grant, frees_key) in &released {
+            let lock = self.table.request(grant.slot).lock;
+            self.report_end(grant.slot, EndCause::ReleasedInMerge);
+            if frees_key {
+                self.remove_request(now, grant.slot, EndedBy::Client);
+            } else {
+                self.retain_grant(now, grant, EndReason::Released);
+            }
+            self.serve_queue_later(lock);
+        }
+        (end < slots).then_some(end)
+    }
+}

@@ -1,0 +1,139 @@
+//! The reports that members exchange in probes, and what a node concludes from them.
+
+use crate::types::{ClusterIdentity, StoredMembership};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// A probe counts for this many failure timeouts, so that a single one may time out.
+const VALIDITY_FACTOR: u32 = 2;
+
+/// The term and the index of a membership entry.
+type Version = (u64, u64);
+
+/// The state of a node, as it reports it in a probe or in the response.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ProbeReport {
+    pub(crate) id: u64,
+    /// The current address for clients.
+    pub(crate) advertise: String,
+    /// Whether its own probes reach a majority.
+    pub(crate) connected: bool,
+    /// Whether it must not be chosen as a successor, because it failed as one or as the leader, or
+    /// because its disk is slow.
+    pub(crate) backing_off: bool,
+    /// Its committed membership, if that lacks the receiver.
+    pub(crate) excludes_receiver: Option<Version>,
+    /// Whether its application keeps up with its log. If not, it would be slow to take over.
+    pub(crate) applied: bool,
+    pub(crate) cluster: Option<ClusterIdentity>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pub(crate) report: ProbeReport,
+    pub(crate) padding: Vec<u8>,
+}
+
+#[derive(Default)]
+struct ProbedPeer {
+    /// When it last answered a probe.
+    reached_at: Option<Instant>,
+    report: Option<(Instant, ProbeReport)>,
+}
+
+/// The results of the probes.
+pub(crate) struct Probes {
+    id: u64,
+    validity: Duration,
+    /// The other members.
+    peers: BTreeMap<u64, ProbedPeer>,
+    /// The latest committed membership that is known to lack this node.
+    excluded_by: Option<Version>,
+    replaced_by: Option<String>,
+    /// When a node of a replaced cluster was last logged.
+    warned_at: Option<Instant>,
+}
+
+impl Probes {
+    pub(crate) fn new(id: u64, failure_timeout: Duration) -> Self {
+        Self {
+            id,
+            validity: failure_timeout * VALIDITY_FACTOR,
+            peers: BTreeMap::new(),
+            excluded_by: None,
+            replaced_by: None,
+            warned_at: None,
+        }
+    }
+
+    /// Returns a member's report, if there is a recent one.
+    pub(crate) fn report(&self, id: u64) -> Option<&ProbeReport> {
+        let (time, report) = self.peers.get(&id)?.report.as_ref()?;
+        (time.elapsed() < self.validity).then_some(report)
+    }
+
+    pub(crate) fn reaches_majority(&self, membership: &StoredMembership) -> bool {
+        let is_reached = |id: &&u64| {
+            let reached_at = self.peers.get(id).and_then(|peer| peer.reached_at);
+            **id == self.id || reached_at.is_some_and(|time| time.elapsed() < self.validity)
+        };
+        // During a membership change, a quorum needs a majority of both the old and the new voters.
+        let configs = membership.get_joint_config();
+        !configs.is_empty()
+            && (configs.iter()).all(|ids| ids.iter().filter(is_reached).count() * 2 > ids.len())
+    }
+
+    /// Returns whether this node was removed after `membership`, the last one that it received.
+    /// The leader stops replicating to a member before it can learn that from the log.
+    pub(crate) fn is_removed(&self, membership: &StoredMembership) -> bool {
+        self.excluded_by > version(membership)
+    }
+
+    /// Returns a member of the cluster that has replaced this node's.
+    pub(crate) fn replaced_by(&self) -> Option<&str> {
+        self.replaced_by.as_deref()
+    }
+
+    pub(crate) fn add(&mut self, id: u64) {
+        self.peers.insert(id, ProbedPeer::default());
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) {
+        self.peers.remove(&id);
+    }
+
+    pub(crate) fn mark_reached(&mut self, id: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.reached_at = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn record(&mut self, report: ProbeReport, own: Option<&ClusterIdentity>) {
+        if let (Some(&own), Some(other)) = (own, report.cluster) {
+            if other.replaces(own) {
+                self.replaced_by = Some(report.advertise.clone());
+            } else if own.replaces(other)
+                && (self.warned_at).is_none_or(|time| time.elapsed() >= WARNING_INTERVAL)
+            {
+                self.warned_at = Some(Instant::now());
+                tracing::warn!(
+                    peer = report.advertise,
+                    "rejected a node from before the recovery; empty its data directory, then run \
+                     `fairlock member add`"
+                );
+            }
+        }
+        // IDs are random, so a node of another cluster is never among the peers.
+        if let Some(peer) = self.peers.get_mut(&report.id) {
+            self.excluded_by = self.excluded_by.max(report.excludes_receiver);
+            peer.report = Some((Instant::now(), report));
+        }
+    }
+}
+
+pub(crate) fn version(membership: &StoredMembership) -> Option<Version> {
+    membership.log_id().map(|id| (id.leader_id.term, id.index))
+}
