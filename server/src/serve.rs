@@ -2,15 +2,11 @@
 
 use crate::admin::Admin;
 use crate::exit::{self, Failure, report};
-use crate::logging;
 use crate::settings::Given;
-use crate::stderr;
-use crate::suggest;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
-use crate::text;
-use fairlock::__internal::server::view;
-use fairlock::__internal::server::warn_if_world_accessible;
+use crate::{logging, stderr, suggest, text};
+use fairlock::__internal::server::{view, warn_if_world_accessible};
 use fairlock::server::Settings;
 use fairlock::{Server, ServerError};
 use std::io::{self, Write};

@@ -1,8 +1,7 @@
 //! Loads server settings from the configuration file, environment and command line.
 
-use crate::defaults;
 use crate::exit::Failure;
-use crate::suggest;
+use crate::{defaults, suggest};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, FromArgMatches};
 use fairlock::__internal::secret_lines;

@@ -7,7 +7,8 @@ use fairlock::{LockEnd, LostReason};
 use pyo3::prelude::*;
 use std::collections::HashSet;
 use std::convert::identity;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// Keeps locks held after their Python objects are garbage collected.
 static REGISTRY: LockRegistry = LockRegistry::new();

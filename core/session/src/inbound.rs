@@ -4,14 +4,13 @@ use crate::connection::{AttemptError, ConnectionState, Transmission};
 use crate::exchange::{Exchange, Trigger};
 use crate::identity::HelloIdentity;
 use crate::io::{PoolConnectionId, PoolSlot};
-use crate::messages;
 use crate::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::option_name::option;
 use crate::pool::Pool;
-use crate::recovery;
 use crate::time::Timestamp;
+use crate::{messages, recovery};
 use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.

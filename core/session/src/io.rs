@@ -1,10 +1,9 @@
 //! The inputs and outputs of a session.
 
-use crate::Address;
-use crate::Namespace;
 use crate::error::{Error, LockEnd, LostReason};
 use crate::log::LogRecord;
 use crate::types::{FollowRedirects, Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
+use crate::{Address, Namespace};
 use fairlock_protocol::{ClientId, Key, MemberChange, Millis, Mode, Token, Value, Wait};
 use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;

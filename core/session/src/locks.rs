@@ -114,7 +114,7 @@ impl TrackedLock {
     pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Timestamp) {
         self.membership = SetMembership::Set(set);
         if let Some(until) = &mut self.renew_until {
-            *until = *until + (now - self.acquired_at);
+            *until += now - self.acquired_at;
         }
     }
 

@@ -1,6 +1,5 @@
 //! The inputs of a session, and its lifecycle.
 
-use crate::ConnectionError;
 use crate::connection::{AttemptError, ConnectionState};
 use crate::error::{Error, LostReason};
 use crate::exchange::Trigger;
@@ -20,7 +19,7 @@ use crate::pool::Pool;
 use crate::retry::RetryConfig;
 use crate::router::Router;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
-use crate::{inbound, recovery};
+use crate::{ConnectionError, inbound, recovery};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;

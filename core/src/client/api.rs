@@ -6,18 +6,15 @@ use super::config::{IntoServers, LoadedConfig};
 use super::election::Election;
 use super::handle::{ClientInner, Handle};
 use super::log::OnLog;
-use crate::net::Address;
-use crate::net::Dialer;
-use fairlock_protocol::MemberChange;
-use fairlock_protocol::{Key, Token};
-use fairlock_session::Error;
+use crate::net::{Address, Dialer};
+use fairlock_protocol::{Key, MemberChange, Token};
 #[cfg(doc)]
 use fairlock_session::ErrorKind;
 use fairlock_session::config::ClientOptions;
-use fairlock_session::validate;
-use fairlock_session::{CallOutcome, Command};
-use fairlock_session::{FollowRedirects, Holders, KeyState, LockPage, Member, Status, Waiters};
-use fairlock_session::{LogRecord, Target};
+use fairlock_session::{
+    CallOutcome, Command, Error, FollowRedirects, Holders, KeyState, LockPage, LogRecord, Member,
+    Status, Target, Waiters, validate,
+};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;

@@ -22,8 +22,9 @@ use super::call::Block;
 use super::config::IntoServers;
 use super::runtime::{block, block_timeout};
 use fairlock_protocol::Token;
-use fairlock_session::{Error, LockEnd};
-use fairlock_session::{Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
+use fairlock_session::{
+    Error, Holders, KeyState, Leader, LockEnd, LockPage, Member, Status, Waiters,
+};
 use std::ops::Deref;
 use std::time::Duration;
 

@@ -5,8 +5,7 @@
 use super::log::OnLog;
 use super::runtime;
 use crate::worker::{self, COMPLETIONS, LOSSES};
-use fairlock_session::LogRecord;
-use fairlock_session::LostReason;
+use fairlock_session::{LogRecord, LostReason};
 use std::sync::Arc;
 
 pub(super) type LostCallback = Box<dyn FnOnce(LostReason) + Send>;

@@ -6,9 +6,7 @@ use super::handle::ClientInner;
 #[cfg(doc)]
 use crate::Client;
 use fairlock_protocol::{Key, Token};
-use fairlock_session::Error;
-use fairlock_session::Leader;
-use fairlock_session::{CallOutcome, Command, Target};
+use fairlock_session::{CallOutcome, Command, Error, Leader, Target};
 use std::sync::Arc;
 
 /// A leader election, created by [`Client::election`].

@@ -4,9 +4,9 @@ use super::call::Call;
 use super::callback;
 use super::handle::{Handle, LockHandle};
 use fairlock_protocol::{Key, Token};
-use fairlock_session::validate;
-use fairlock_session::{CallOutcome, Command, LockId, LockStatus};
-use fairlock_session::{Error, LockEnd, LostReason};
+use fairlock_session::{
+    CallOutcome, Command, Error, LockEnd, LockId, LockStatus, LostReason, validate,
+};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;

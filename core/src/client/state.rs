@@ -11,11 +11,10 @@ use crate::reload::Reloader;
 use crate::sys::{clock, fork};
 use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
-use fairlock_session::Error;
 use fairlock_session::{
-    CallId, CallOutcome, ClientEvent, Command, LockId, Micros, PoolConnectionId, Session, Timestamp,
+    CallId, CallOutcome, ClientEvent, Command, Error, LockEnd, LockId, LogLevel, LogRecord, Micros,
+    PoolConnectionId, Session, Timestamp, maps,
 };
-use fairlock_session::{LockEnd, LogLevel, LogRecord, maps};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

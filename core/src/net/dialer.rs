@@ -5,8 +5,7 @@ use super::resolver::Resolver;
 #[cfg(feature = "tls")]
 use super::tls::Connector;
 use crate::sys::socket::Socket;
-use fairlock_session::Address;
-use fairlock_session::ConnectionError;
+use fairlock_session::{Address, ConnectionError};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
 //! Startup, startup errors and shutdown.
 
 use crate::nodes::{server, server_with};
-use fairlock::Server;
-use fairlock::ServerError;
+use fairlock::{Server, ServerError};
 use fairlock_test_support::{RawClient, TIMEOUT, TempDir, token};
 use std::time::Instant;
 

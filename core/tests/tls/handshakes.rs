@@ -86,7 +86,8 @@ fn rejects_expired_certificate() {
 }
 
 fn foreign_server(fixture: &Fixture, identity: &str) -> String {
-    use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+    use rustls::pki_types::pem::PemObject;
+    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
     let [certificate, key] = fixture.identity(identity);
     let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
     let key = PrivateKeyDer::from_pem_file(key).unwrap();

@@ -9,9 +9,10 @@ use crate::time::{Clock, Micros, NEVER};
 use crate::workload::Workload;
 use fairlock_protocol::ClientId;
 use fairlock_session::config::DEFAULT_CONNECT_TIMEOUT;
-use fairlock_session::{Address, ConnectionError};
-use fairlock_session::{ClientEvent, PoolConnectionId, Session, SessionConfig, Timestamp};
-use fairlock_session::{FollowRedirects, Namespace};
+use fairlock_session::{
+    Address, ClientEvent, ConnectionError, FollowRedirects, Namespace, PoolConnectionId, Session,
+    SessionConfig, Timestamp,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;

@@ -84,7 +84,8 @@ impl Plan {
     }
 
     pub(crate) fn random(rng: &mut Rng, mode: ClusterMode) -> Self {
-        use {Durability::*, Profile::*};
+        use Durability::*;
+        use Profile::*;
         let profile = pick(
             rng,
             &[

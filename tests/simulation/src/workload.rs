@@ -11,8 +11,10 @@ use crate::history::Hold;
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
-use fairlock_session::{AcquireRequest, CallId, CallOutcome, Command, LockId, Session, Timestamp};
-use fairlock_session::{Error, ErrorKind, LostReason};
+use fairlock_session::{
+    AcquireRequest, CallId, CallOutcome, Command, Error, ErrorKind, LockId, LostReason, Session,
+    Timestamp,
+};
 use std::collections::BTreeMap;
 
 const MAX_CALLS: usize = 4;

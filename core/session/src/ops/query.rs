@@ -2,16 +2,15 @@
 
 use super::cancel::CancelOp;
 use super::release::ReleaseOp;
-use crate::Address;
 use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{CallId, CallOutcome, PoolSlot};
-use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
 use crate::time::{Micros, Timestamp};
 use crate::types::{
     DeadlockWait, HeldLock, Holders, KeyState, Leader, LockPage, Member, Status, Waiter, Waiters,
 };
+use crate::{Address, messages};
 use fairlock_protocol::{
     Holder, Key, MemberChange, Opcode, Prefix, Reply, Request, Token, ValueRef, limits,
 };

@@ -1,7 +1,6 @@
 //! Checks that the series in `docs/operations.md` and the alert rules exist in a real scrape.
 
-use super::hold;
-use super::{AdminServer, Scrape};
+use super::{AdminServer, Scrape, hold};
 use fairlock_test_support::{TempDir, certificates, free_address};
 
 /// A series selector, as `(name, [(label, operator, value)])`.

@@ -11,13 +11,12 @@ use crate::network::{Host, node_address};
 use crate::plan::MAX_NODES;
 use crate::time::{Clock, Micros, NEVER, SECOND};
 use disk::Disk;
-use fairlock_engine::Node;
 use fairlock_engine::cluster::{Membership, ServingState};
-use fairlock_engine::journal;
 use fairlock_engine::log::Position;
 use fairlock_engine::metrics::Limit;
 use fairlock_engine::priority::ServingMode;
 use fairlock_engine::time::{Now, Time};
+use fairlock_engine::{Node, journal};
 use process::{Exit, Process};
 
 /// The true wall clock at the start of a run, in seconds since 2026.
