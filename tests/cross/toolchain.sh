@@ -43,7 +43,8 @@ has_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*" >
 use_rust() { # target
     ! has_std "$1" || return 0
     conda_install rust --no-deps {rust,rust-src}="$CONDA_RUST" \
-        rust-std-{{x86_64,aarch64}-unknown-linux-gnu,aarch64-apple-darwin,x86_64-pc-windows-msvc}="$CONDA_RUST"
+        rust-std-{{x86_64,aarch64}-unknown-linux-gnu,aarch64-apple-darwin,x86_64-pc-windows-msvc}="$CONDA_RUST" \
+        rust-std-wasm32-unknown-unknown="$CONDA_RUST"
     export PATH="$CROSS_CACHE/rust/bin:$PATH" CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
     # Set for every target, because changing it reruns the build scripts that targets share.
     export RUSTC_BOOTSTRAP=1
