@@ -15,7 +15,7 @@ function scheduleLogs(queue) {
   if (scheduled) return
   scheduled = true
   const publishNext = () => {
-    const record = queue.nextLog()
+    const record = queue.nextLog(false)
     scheduled = record !== null
     if (!scheduled) return
     setImmediate(publishNext)
@@ -25,7 +25,7 @@ function scheduleLogs(queue) {
 }
 
 function flushLogs(queue, exiting) {
-  for (let record; (record = queue.nextLog()) !== null;) publish(record, exiting)
+  for (let record; (record = queue.nextLog(exiting)) !== null;) publish(record, exiting)
 }
 
 /** Publishes a log record. Without a subscriber, problems with a lock become process warnings. */

@@ -78,7 +78,8 @@ function complete(id, error, value) {
   if (id === LOG_ID) return scheduleLogs(queue)
   const callback = callbacks.get(id)
   callbacks.delete(id)
-  callback(error, value)
+  // There is none if `start` threw after it had registered the id.
+  callback?.(error, value)
 }
 
 function endBatch(corked) {

@@ -107,11 +107,11 @@ impl Locks {
     /// Frees the handle of a lock that was garbage collected.
     #[napi(catch_unwind)]
     pub fn collect(&self, handle: Handle) {
-        self.queue.inner.collect(handle as u64);
+        self.queue.inner.free_collected(handle as u64);
     }
 
     fn get(&self, handle: Handle) -> Result<Lock> {
-        let lock = self.queue.inner.lock(handle as u64);
+        let lock = self.queue.inner.get_lock(handle as u64);
         lock.ok_or_else(|| ErrorInfo::internal(format!("unknown lock handle {handle}")))
     }
 }

@@ -150,10 +150,12 @@ impl CompletionQueue {
         self.inner.cancel(id as u64);
     }
 
-    /// Removes the oldest log record.
+    /// Removes the oldest log record. Unless the process is `exiting`, that waits until the
+    /// accompanying completions are queued, and [`drain`](Self::drain) then announces it again.
     #[napi(catch_unwind)]
-    pub fn next_log(&self) -> Option<LogRecord> {
-        self.inner.next_log().map(LogRecord::from)
+    pub fn next_log(&self, exiting: bool) -> Option<LogRecord> {
+        let record = (exiting || self.inner.has_logs()).then(|| self.inner.next_log());
+        record.flatten().map(LogRecord::from)
     }
 
     /// Sets whether the queue keeps the event loop alive.

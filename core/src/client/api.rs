@@ -682,9 +682,14 @@ impl ClientBuilder {
     }
 
     /// Like `on_log`, with the restrictions of `Call::submit_inline`.
+    ///
+    /// Its result is dropped once the completions that accompany the record have been delivered.
     #[doc(hidden)]
-    pub fn on_log_inline(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
-        self.on_log = Some(Arc::new(callback));
+    pub fn on_log_inline<H: Send + 'static>(
+        mut self,
+        callback: impl Fn(&LogRecord) -> H + Send + Sync + 'static,
+    ) -> Self {
+        self.on_log = Some(Arc::new(move |record| Box::new(callback(record))));
         self
     }
 

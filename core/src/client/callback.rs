@@ -31,6 +31,7 @@ pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> O
                 count => callback(&LogRecord::dropped(count)),
             }
         });
+        Box::new(())
     })
 }
 

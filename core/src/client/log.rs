@@ -4,7 +4,8 @@ use fairlock_protocol::Token;
 use fairlock_session::{LogLevel, LogRecord};
 use std::sync::Arc;
 
-pub(super) type OnLog = Arc<dyn Fn(&LogRecord) + Send + Sync>;
+/// Queues a record. The result is dropped once the results of the same event have been delivered.
+pub(super) type OnLog = Arc<dyn Fn(&LogRecord) -> Box<dyn Send> + Send + Sync>;
 
 /// Returns whether `tracing` accepts the debug events of [`trace`].
 pub(super) fn traces_debug() -> bool {

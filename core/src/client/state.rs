@@ -12,7 +12,7 @@ use crate::sys::{clock, fork};
 use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
 use fairlock_session::{
-    CallId, CallOutcome, ClientEvent, Command, Error, LockEnd, LockId, LogLevel, LogRecord, Micros,
+    CallId, CallOutcome, ClientEvent, Command, Error, LockId, LogLevel, LogRecord, Micros,
     PoolConnectionId, Session, Timestamp, maps,
 };
 use rustc_hash::FxHashMap;
@@ -82,14 +82,13 @@ impl SharedClient {
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
-        let (losses, logs) = (mem::take(&mut state.losses), mem::take(&mut state.logs));
-        let actions = mem::take(&mut state.deferred);
+        let (logs, actions) = (mem::take(&mut state.logs), mem::take(&mut state.deferred));
+        let on_log = (!logs.is_empty()).then(|| state.on_log.clone());
         drop(state);
-        // A loss must not wait behind a slow logger. Other results follow the records, because a
-        // caller may exit as soon as its call completes.
-        losses.into_iter().for_each(Deferred::run);
-        logs.into_iter().for_each(worker::run);
+        // Records are queued first, because a caller may exit as soon as its call completes.
+        let holds = on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
         actions.into_iter().for_each(Deferred::run);
+        drop(holds);
         Some(result)
     }
 }
@@ -108,10 +107,8 @@ pub(super) struct ClientState {
     watchers: FxHashMap<LockId, Vec<LostCallback>>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
-    /// Like `deferred`, for the listeners and completions that report a loss.
-    losses: Vec<Deferred>,
     /// Like `deferred`, for log records.
-    logs: Vec<Action>,
+    logs: Vec<LogRecord>,
     driver: Waker,
     /// The latest time at which the driver will run without being woken.
     driver_deadline: Timestamp,
@@ -135,7 +132,6 @@ impl ClientState {
             completions: FxHashMap::default(),
             watchers: FxHashMap::default(),
             deferred: Vec::new(),
-            losses: Vec::new(),
             logs: Vec::new(),
             driver: Waker::noop().clone(),
             driver_deadline: Timestamp::ZERO,
@@ -342,23 +338,15 @@ impl ClientState {
                     self.watchers.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
-                    let queue = match result {
-                        Ok(CallOutcome::Ended(LockEnd::Lost(_))) => &mut self.losses,
-                        _ => &mut self.deferred,
-                    };
-                    queue.push(Deferred::Completion(complete, result));
+                    self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
                 for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
-                    let report = Box::new(move || on_lost(reason));
-                    self.losses.push(Deferred::Other(report));
+                    self.defer(move || on_lost(reason));
                 }
             }
-            ClientEvent::Log(record) => {
-                let on_log = self.on_log.clone();
-                self.logs.push(Box::new(move || on_log(&record)));
-            }
+            ClientEvent::Log(record) => self.logs.push(record),
             ClientEvent::Finished => {
                 self.finished = true;
                 self.wake_driver();

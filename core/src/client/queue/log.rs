@@ -21,15 +21,13 @@ impl LogBuffer {
         }
     }
 
-    /// Adds a record if there is room. Returns whether the buffer was empty.
-    pub fn push(&mut self, record: &LogRecord) -> bool {
-        let was_empty = self.is_empty();
+    /// Adds a record if there is room.
+    pub fn push(&mut self, record: &LogRecord) {
         if self.records.len() < record.queue_limit(self.capacity) {
             self.records.push_back(record.clone());
         } else {
             self.dropped += 1;
         }
-        was_empty
     }
 
     /// Removes the oldest record. After the last one, reports the number that were dropped.

@@ -12,12 +12,14 @@ pub use registry::LockRegistry;
 
 use super::call::{Call, CancelHandle};
 use super::lock::Lock;
-use crate::sys::{fork, thread};
-use fairlock_session::{Error, LogLevel, LogRecord};
+use crate::sys::fork::{self, PerProcess};
+use crate::sys::thread;
+use fairlock_session::{Error, ErrorKind, LogLevel, LogRecord};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// Chosen by the binding, and never reused.
@@ -29,12 +31,15 @@ pub type LockNumber = u64;
 type ExitAction = Box<dyn FnOnce() + Send>;
 
 /// Closes the queues that are still open when the process exits, by their addresses.
-static EXIT_ACTIONS: Mutex<BTreeMap<usize, ExitAction>> = Mutex::new(BTreeMap::new());
+fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
+    static ACTIONS: PerProcess<Mutex<BTreeMap<usize, ExitAction>>> = PerProcess::new();
+    access(ACTIONS.get_or_init(Mutex::default))
+}
 
 /// Holds results of type `T` and log records until the binding collects them, and the locks that
 /// the binding refers to by number.
 ///
-/// Dropping the queue discards current and future results. In a forked child it stays empty.
+/// Dropping the queue cancels its calls and discards their results. In a forked child it stays empty.
 pub struct CompletionQueue<T> {
     /// Never call a client or drop a result or a lock under this mutex: each can push a completion.
     state: Mutex<Contents<T>>,
@@ -49,20 +54,23 @@ struct Contents<T> {
     pending: FxHashMap<CompletionId, Option<CancelHandle>>,
     completed: Vec<(CompletionId, T)>,
     logs: LogBuffer,
+    /// The number of [`LogHold`]s.
+    log_holds: usize,
     locks: FxHashMap<LockNumber, Lock>,
     last_lock: LockNumber,
     closed: bool,
 }
 
 impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
-    /// Creates a queue. It calls `wake`, on any thread, when it has its first completion or its
-    /// first log record. `wake` must not block.
+    /// Creates a queue. It calls `wake`, on any thread, when it has its first completion or new
+    /// log records. `wake` must not block.
     pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(Contents {
                 pending: FxHashMap::default(),
                 completed: Vec::new(),
                 logs: LogBuffer::new(crate::worker::MAX_QUEUED_LOGS),
+                log_holds: 0,
                 locks: FxHashMap::default(),
                 last_lock: 0,
                 closed: false,
@@ -82,12 +90,14 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     ) {
         let completer = self.register(id);
         let cancel = call.submit_inline(|result| completer.complete(wrap(result)));
-        // Another thread may have drained the result already.
         if let Some(mut state) = self.state()
             && let Some(slot) = state.pending.get_mut(&id)
         {
             *slot = Some(cancel);
+            return;
         }
+        // Another thread has cancelled the call, or drained its result.
+        cancel.cancel();
     }
 
     /// Registers an operation that the binding completes itself.
@@ -101,12 +111,12 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Cancels a call and discards its result, even if that is already queued.
     pub fn cancel(&self, id: CompletionId) {
         let cancel = self.state().and_then(|mut state| state.pending.remove(&id));
-        cancel.flatten().iter().for_each(CancelHandle::cancel);
+        if let Some(Some(call)) = cancel {
+            call.cancel();
+        }
     }
 
     /// Removes all completions. Each call has exactly one, which is `None` if it was cancelled.
-    ///
-    /// The completion that reports a lost lock is never queued after the log record of that loss.
     pub fn drain(&self) -> Vec<(CompletionId, Option<T>)> {
         // Declared first, so that they are dropped after the mutex is unlocked.
         let mut unwanted = Vec::new();
@@ -124,18 +134,19 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         completed.map(select).collect()
     }
 
-    /// Adds a log record, or drops and counts it if too many are waiting.
-    pub fn log(&self, record: &LogRecord) {
-        let must_wake =
-            |mut state: MutexGuard<'_, Contents<T>>| state.logs.push(record) && !state.closed;
-        if self.state().is_some_and(must_wake) {
-            (self.wake)();
+    /// Adds a log record, or drops and counts it if too many are waiting. The consumer is woken once
+    /// the result is dropped, so a loss is queued before its record is announced.
+    pub fn log(self: &Arc<Self>, record: &LogRecord) -> LogHold<T> {
+        if let Some(mut state) = self.state() {
+            state.log_holds += 1;
+            state.logs.push(record);
         }
+        LogHold(self.clone())
     }
 
-    /// Returns whether [`Self::next_log`] would return a record.
+    /// Returns whether there are log records, and all completions that accompany them are queued.
     pub fn has_logs(&self) -> bool {
-        self.state().is_some_and(|state| !state.logs.is_empty())
+        (self.state()).is_some_and(|state| state.log_holds == 0 && !state.logs.is_empty())
     }
 
     /// Removes the oldest log record.
@@ -154,24 +165,26 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     }
 
     /// Returns a lock, unless its number has been freed.
-    pub fn lock(&self, number: LockNumber) -> Option<Lock> {
+    pub fn get_lock(&self, number: LockNumber) -> Option<Lock> {
         self.state()?.locks.get(&number).map(Lock::share)
     }
 
     /// Frees the number of a lock whose release was confirmed, and returns its lease. Nothing else
     /// about such a lock can be asked or can change.
     pub fn free_if_released(&self, number: LockNumber) -> Option<Duration> {
-        let status = Some(self.lock(number)?.status()).filter(|status| status.released)?;
+        let status = Some(self.get_lock(number)?.status()).filter(|status| status.released)?;
         self.take_lock(number).map(|_| status.lease)
     }
 
     /// Frees the number of a lock that the application never received, and undoes its grant.
     pub fn discard(&self, number: LockNumber) {
-        drop(UndeliveredLock(self.take_lock(number)));
+        if let Some(lock) = self.take_lock(number) {
+            lock.discard();
+        }
     }
 
     /// Frees the number of a lock that was garbage collected. A held lock stays held, with a warning.
-    pub fn collect(&self, number: LockNumber) {
+    pub fn free_collected(self: &Arc<Self>, number: LockNumber) {
         let Some(lock) = self.take_lock(number) else {
             return;
         };
@@ -190,7 +203,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Cancels the pending calls and releases the locks, blocking for at most 1 s. Later results
     /// are discarded.
     pub fn close(&self) {
-        let exit_action = access(&EXIT_ACTIONS).remove(&self.address());
+        let exit_action = exit_actions().remove(&self.address());
         drop(exit_action);
         let Some(mut state) = self.state() else {
             return;
@@ -212,13 +225,15 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// [`Self::close`], and can then write the remaining log records.
     pub fn at_exit(self: &Arc<Self>, close: fn(&Self)) {
         extern "C" fn close_all() {
-            let actions = mem::take(&mut *access(&EXIT_ACTIONS));
+            let actions = mem::take(&mut *exit_actions());
             actions.into_values().for_each(|close| close());
         }
-        static REGISTERED: Once = Once::new();
-        REGISTERED.call_once(|| thread::at_exit(close_all));
+        static REGISTERED: AtomicBool = AtomicBool::new(false);
+        if !REGISTERED.swap(true, Ordering::Relaxed) {
+            thread::at_exit(close_all);
+        }
         let queue = self.clone();
-        access(&EXIT_ACTIONS).insert(self.address(), Box::new(move || close(&queue)));
+        exit_actions().insert(self.address(), Box::new(move || close(&queue)));
     }
 
     /// Returns whether the queue belongs to the parent of this forked process.
@@ -252,6 +267,17 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     }
 }
 
+impl<T> Drop for CompletionQueue<T> {
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        state
+            .pending
+            .values()
+            .flatten()
+            .for_each(CancelHandle::cancel);
+    }
+}
+
 /// Delivers exactly one result, from any thread. If it is dropped unused, that is an error.
 pub struct Completer<T: From<Error> + Send + 'static>(
     Option<(Weak<CompletionQueue<T>>, CompletionId)>,
@@ -274,7 +300,24 @@ impl<T: From<Error> + Send + 'static> Completer<T> {
 
 impl<T: From<Error> + Send + 'static> Drop for Completer<T> {
     fn drop(&mut self) {
-        self.push(|| Error::closed().into());
+        self.push(|| Error::new(ErrorKind::Cancelled, "call ended without a result").into());
+    }
+}
+
+/// Postpones the announcement of a queue's log records.
+pub struct LogHold<T: From<Error> + Send + 'static>(Arc<CompletionQueue<T>>);
+
+impl<T: From<Error> + Send + 'static> Drop for LogHold<T> {
+    fn drop(&mut self) {
+        let Some(mut state) = self.0.state() else {
+            return;
+        };
+        state.log_holds -= 1;
+        let must_wake = state.log_holds == 0 && !state.closed && state.completed.is_empty();
+        drop(state);
+        if must_wake {
+            (self.0.wake)();
+        }
     }
 }
 
@@ -289,7 +332,9 @@ impl From<Lock> for UndeliveredLock {
 
 impl Drop for UndeliveredLock {
     fn drop(&mut self) {
-        self.0.iter().for_each(Lock::discard);
+        if let Some(lock) = &self.0 {
+            lock.discard();
+        }
     }
 }
 
