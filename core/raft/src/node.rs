@@ -392,7 +392,7 @@ impl RaftNode {
         loop {
             let response = match decode(&connection.read().await?)? {
                 PeerMessage::Identify => {
-                    // This precedes a handoff, and probes reveal a stall only after a second.
+                    // This precedes a handoff, and probes reveal a stall only after a timeout.
                     let barrier = timeout(self.config().failure_timeout / 4, self.barrier());
                     let is_stalled = barrier.await.is_err();
                     let mut identity = self.identity();

@@ -132,7 +132,8 @@ pub(crate) async fn check_peers_stopped(network: &Network, files: &Files) -> io:
         let is_serving = timeout(limit, network.host.is_serving(peer)).await;
         Some((is_serving.unwrap_or(false), peer, problem))
     });
-    match join_all(checks).await.into_iter().flatten().max() {
+    let running = join_all(checks).await.into_iter().flatten();
+    match running.max_by_key(|(is_serving, ..)| *is_serving) {
         None => Ok(()),
         Some((true, peer, _)) => {
             let reason = format!(

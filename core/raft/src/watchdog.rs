@@ -23,8 +23,8 @@ pub(crate) async fn run(node: &RaftNode) -> Infallible {
     }
 }
 
-/// Sends no heartbeats and starts no election until `barrier` completes. The node still votes and
-/// stores entries, so it counts towards the next leader's quorum.
+/// Sends no heartbeats and lets no election timeout fire until `barrier` completes. The node still
+/// votes and stores entries, on the connections that it already has.
 async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + Unpin) {
     let mut has_led = false;
     loop {

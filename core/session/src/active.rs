@@ -84,7 +84,7 @@ impl ActiveNode {
     }
 
     /// Returns whether a connection leads to the active node, falling back on the role in its hello.
-    pub(crate) fn is_behind(&self, connection: &Connection) -> bool {
+    pub(crate) fn is_reached_by(&self, connection: &Connection) -> bool {
         match self.address() {
             Some(address) => connection.leads_to(address),
             None => connection.role == Some(Role::Active),
@@ -99,8 +99,8 @@ impl ActiveNode {
     /// Returns true once after grants may have been lost, as soon as the active node can be asked.
     pub(crate) fn take_needs_verification(&mut self, connections: &[Connection]) -> bool {
         let is_connected = |node| connections.iter().any(|c| c.is_up() && c.leads_to(node));
-        self.needs_verification
-            && self.address().is_none_or(is_connected)
-            && std::mem::take(&mut self.needs_verification)
+        let is_due = self.needs_verification && self.address().is_none_or(is_connected);
+        self.needs_verification &= !is_due;
+        is_due
     }
 }

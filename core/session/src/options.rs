@@ -103,10 +103,10 @@ impl AcquireOptions {
                 WaitLimit::Remaining(time) => validate::deadline(time)?,
             },
             keep_alive,
-            min_hold: optional(
-                "min_hold",
-                Some(self.min_hold).filter(|time| !time.is_zero()),
-            )?,
+            min_hold: match self.min_hold {
+                Duration::ZERO => None,
+                time => Some(validate::duration("min_hold", time)?),
+            },
             release_after_disconnect: optional(
                 "release_after_disconnect",
                 self.release_after_disconnect,

@@ -194,7 +194,7 @@ impl Pool {
 
     /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
     pub(crate) fn is_active(&self, slot: PoolSlot) -> bool {
-        self.active.is_behind(&self[slot])
+        self.active.is_reached_by(&self[slot])
     }
 
     /// Returns whether `slot` is a healthy connection to the active node.

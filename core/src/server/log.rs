@@ -87,6 +87,14 @@ impl OwnedFields {
 }
 
 impl Visit for OwnedFields {
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.push(field, value);
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.push(field, value);
+    }
+
     fn record_u64(&mut self, field: &Field, value: u64) {
         self.push(field, value);
     }

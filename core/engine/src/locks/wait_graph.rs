@@ -1,8 +1,8 @@
 //! The search for a cycle of long waits through one client.
 //!
-//! A client waits for keys, and a key waits for its holders. The order within a queue adds no
-//! edges, because every waiter ultimately waits for the same holders. Counting it would report any
-//! two multi-threaded clients that take turns on a busy key.
+//! A client waits for keys, and a key waits for its holders. The order within a queue counts
+//! only for a reader behind a writer: other waiters ultimately wait for the same holders, and counting
+//! it would report any two multi-threaded clients that take turns on a busy key.
 //!
 //! The search examines a bounded part of the graph, and assumes that the rest makes progress. It
 //! can therefore miss a cycle. It treats a client as blocked if any of its requests is, so a cycle
@@ -126,7 +126,7 @@ impl<'a> WaitGraph<'a> {
         }
     }
 
-    /// Returns `None` if the key is new and the budget is used up.
+    /// Returns `None` if the key is new and either the budget is used up or no holder blocks it.
     fn add_key(&mut self, lock: Slot) -> Option<usize> {
         if let Some(&key) = self.keys_by_lock.get(&lock) {
             return Some(key);

@@ -5,9 +5,44 @@
 
 use super::world::World;
 use crate::types::lock;
+use Fault::*;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
 
 const FAULTS: usize = 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Restart,
+    Isolate,
+    CutLink,
+    Stall,
+    RestartGracefully,
+    HandOff,
+    Remove,
+    Add,
+    EndAll,
+}
+
+/// Some are repeated, which makes them more likely.
+const CHOICES: [Fault; 16] = [
+    Kill,
+    Restart,
+    Isolate,
+    CutLink,
+    Stall,
+    RestartGracefully,
+    HandOff,
+    HandOff,
+    Remove,
+    Remove,
+    Add,
+    Add,
+    EndAll,
+    EndAll,
+    EndAll,
+    EndAll,
+];
 
 #[test]
 fn random_faults() {
@@ -38,36 +73,36 @@ async fn inject(world: &mut World) {
     let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
     let leader = world.leader();
     let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
-    let choice = world.rng.u8(..16);
-    println!("fault {choice}: node {node}, other {other}, leader {leader:?}, victim {victim}");
-    match (choice, leader) {
-        (0, _) => world.kill(victim).await,
-        (1, _) => {
+    let fault = CHOICES[usize::from(world.rng.u8(..16))];
+    println!("{fault:?}: node {node}, other {other}, leader {leader:?}, victim {victim}");
+    match (fault, leader) {
+        (Kill, _) => world.kill(victim).await,
+        (Restart, _) => {
             world.kill(victim).await;
             world.start(victim);
         }
-        (2, _) => world.isolate(victim),
-        (3, _) => lock(&world.network).cut.extend([(node, other)]),
-        (4, _) => world.nodes[victim].app.stalled = true,
-        (5, Some(leader)) => {
+        (Isolate, _) => world.isolate(victim),
+        (CutLink, _) => lock(&world.network).cut.extend([(node, other)]),
+        (Stall, _) => world.nodes[victim].app.stalled = true,
+        (RestartGracefully, Some(leader)) => {
             world.request(leader, RaftRequest::Leave);
             let millis = world.rng.u64(..500);
             world.run_for(millis).await;
             world.kill(leader).await;
             world.start(leader);
         }
-        (6 | 7, Some(leader)) => {
+        (HandOff, Some(leader)) => {
             let app = &world.nodes[leader].app;
             if let (Some(epoch), Some(member)) = (app.epoch, app.status.members.get(node)) {
                 let target = member.id;
                 world.request(leader, RaftRequest::Handoff { epoch, target });
             }
         }
-        (8 | 9, Some(leader)) => {
+        (Remove, Some(leader)) => {
             let change = MembershipChange::Remove(victim.to_string());
             world.request(leader, RaftRequest::Change(change));
         }
-        (10 | 11, Some(leader)) => {
+        (Add, Some(leader)) => {
             let change = MembershipChange::Add(outsider(world, leader).unwrap_or(node).to_string());
             world.request(leader, RaftRequest::Change(change));
         }

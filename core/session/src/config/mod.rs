@@ -34,7 +34,7 @@ pub enum SecretSource {
 }
 
 /// A validated configuration. Not `Debug`, because it contains the secret.
-#[allow(missing_docs, reason = "`ClientOptions` has the same fields")]
+#[allow(missing_docs, reason = "the public builder describes the fields")]
 pub struct ClientConfig {
     pub servers: Vec<Address>,
     pub name: Option<Vec<u8>>,
