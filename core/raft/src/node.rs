@@ -277,9 +277,9 @@ impl RaftNode {
             Some((health, lag))
         };
         // Until a change has committed, a quorum still needs the old voters. A new cluster has no
-        // earlier membership.
+        // earlier membership, and a restarted node learns what has committed only from a leader.
         let committed = Some(&metrics.committed_membership_config)
-            .filter(|committed| committed.nodes().next().is_some())
+            .filter(|committed| has_quorum && committed.nodes().next().is_some())
             .unwrap_or(membership);
         let voters = committed.get_joint_config().first();
         let mut members: Vec<_> = committed.nodes().collect();

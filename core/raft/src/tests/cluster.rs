@@ -168,6 +168,23 @@ async fn reported_voter_can_replace_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_without_a_quorum_reports_the_latest_voters() {
+    let mut world = World::running(3, 0).await;
+    world.add_node();
+    world.start(3);
+    let add = MembershipChange::Add("3".into());
+    world.change(0, add).await.unwrap();
+    world.settle(0, 4).await;
+    for index in 0..4 {
+        world.kill(index).await;
+    }
+    world.start(0);
+    world.start(1);
+    world.run_for(5_000).await;
+    assert_eq!(world.nodes[0].app.status.voters(), 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn resigned_leader_resumes_if_no_other_can_win() {
     let mut world = World::running(2, 0).await;
     lock(&world.network).filter = Some(|packet| packet.len > 3000);
