@@ -92,7 +92,12 @@ fn write_entries(entries: Receiver<Entry>) {
             tracing::error!(count, "log lines were dropped");
         }
         match entry {
-            Entry::Line(line) => write(line),
+            Entry::Line(line) => {
+                // A parent can make the descriptor nonblocking, and then a full pipe is an error.
+                if io::stderr().write_all(line.as_bytes()).is_err() {
+                    DROPPED.fetch_add(1, Ordering::Relaxed);
+                }
+            }
             Entry::Flush(notify) => drop(notify.send(())),
         }
     }
