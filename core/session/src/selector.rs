@@ -10,7 +10,7 @@ use crate::time::{MILLISECOND, Micros, Timestamp};
 use fairlock_protocol::ClusterId;
 use std::collections::BTreeSet;
 
-/// How long the first choice waits for the other addresses, if they can be members of the cluster.
+/// How long the first choice waits for the other addresses.
 const BRIEF_WAIT: Micros = 200 * MILLISECOND;
 
 /// A cluster, as one of its nodes describes it.
@@ -81,8 +81,8 @@ pub(crate) struct Selector {
     address: Option<Address>,
     /// Whether the client has received a grant.
     has_granted: bool,
-    /// Set while the first choice waits, to the end of the wait if it has one.
-    waiting: Option<Option<Timestamp>>,
+    /// Set while the first choice waits, to the end of the wait.
+    waiting: Option<Timestamp>,
     /// When the first brief wait ends or has ended.
     brief_wait_end: Option<Timestamp>,
 }
@@ -94,7 +94,7 @@ impl Selector {
 
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.waiting.flatten()
+        self.waiting
     }
 
     /// Returns the earliest deadline for an acquire with this `wait`. The brief wait must not use
@@ -120,7 +120,7 @@ impl Selector {
                     self.current = Some(next.clone());
                 }
             }
-            _ => self.choose(servers, addresses, now),
+            _ => self.choose(servers, now),
         }
         self.brief_wait_end = match self.deadline() {
             Some(deadline) => self.brief_wait_end.or(Some(deadline)),
@@ -136,7 +136,7 @@ impl Selector {
     }
 
     /// Makes the first choice: the cluster that most configured servers report.
-    fn choose(&mut self, servers: &[ServerReport<'_>], addresses: usize, now: Timestamp) {
+    fn choose(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
         // Configured nodes without an ID can still lead the client to their peers.
         let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
         let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
@@ -157,8 +157,8 @@ impl Selector {
             matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
                 && !reporters.iter().any(has_answered)
         });
-        let deadline = (favourite.peers.len() >= addresses).then_some(first_answer + BRIEF_WAIT);
-        if pending > 0 && pending >= lead && deadline.is_none_or(|deadline| now < deadline) {
+        let deadline = first_answer + BRIEF_WAIT;
+        if pending > 0 && pending >= lead && now < deadline {
             self.waiting = Some(deadline);
         } else {
             self.current = (lead > 0).then(|| favourite.clone());
@@ -353,9 +353,8 @@ mod tests {
         real_cluster_waits_briefly:
             "a=1:abc b=dialing c=dialing => Wait; later; a=1:abc b=dialing c=dialing => Use",
         wait_ends_once_the_result_is_certain: "a=1:ab b=1:ab c=dialing => Use Use",
-        small_cluster_waits_for_all:
-            "a=2:a b=dialing c=dialing => Wait; later; a=2:a b=dialing c=down => Wait;
-             a=2:a b=down c=down => Use",
+        small_cluster_waits_briefly:
+            "a=2:a b=dialing c=dialing => Wait; later; a=2:a b=dialing c=down => Use",
         redials_do_not_extend_the_wait: "a=1:a b=redialing => Use",
         late_independent_server_ties_before_a_grant: "a=1:a b=down => Use; a=1:a b=2:b => Tie Tie",
     }

@@ -68,12 +68,12 @@ fn short_wait_outlasts_the_choice() {
 }
 
 #[test]
-fn single_node_waits_for_the_connect_timeout_of_others() {
+fn single_node_waits_briefly_for_the_others() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.acquire("k", Wait::Forever);
     h.hello(0, "active", "a:1", 1);
     h.reply(0, "N x:1");
-    h.advance(2999 * MS);
+    h.advance(199 * MS);
     assert_eq!((h.all_lines(), h.sockets.len()), (vec![], 2));
     h.advance(MS);
     assert!(h.line(0).starts_with("A k "));
