@@ -2,16 +2,18 @@
 
 use crate::error;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use std::time::Duration;
 
 pub(crate) const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs pending signal handlers and returns false if one raised an exception.
+/// Runs pending signal handlers. Returns false if one raised an exception, or another thread has
+/// raised one in this thread.
 pub(crate) type ShouldContinue<'a> = &'a mut dyn FnMut() -> bool;
 
 /// Runs `wait` without the GIL. It must call its argument every [`SIGNAL_INTERVAL`].
 ///
-/// If a signal handler raises, that exception is returned and the result of `wait` is dropped,
+/// If the wait is interrupted, the exception is returned and the result of `wait` is dropped,
 /// which releases any lock in it.
 pub(crate) fn run<T: Send>(
     py: Python<'_>,
@@ -20,9 +22,17 @@ pub(crate) fn run<T: Send>(
     let mut signals = Ok(());
     let mut should_continue = || {
         // Attaching fails during interpreter shutdown, when handlers no longer run.
-        signals = Python::try_attach(|py| py.check_signals()).unwrap_or(Ok(()));
+        signals = Python::try_attach(check_interrupts).unwrap_or(Ok(()));
         signals.is_ok()
     };
     let result = error::catch_panic(py, || py.detach(|| wait(&mut should_continue)));
     signals.and(result)
+}
+
+fn check_interrupts(py: Python<'_>) -> PyResult<()> {
+    // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
+    static NO_OP: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    py.check_signals()?;
+    let no_op = NO_OP.import(py, "fairlock._owner", "check_interrupts")?;
+    no_op.call0().map(drop)
 }

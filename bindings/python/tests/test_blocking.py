@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import ctypes
 import dataclasses
 import logging
 import math
@@ -11,6 +12,7 @@ import sys
 import threading
 import time
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 from typing import Any
 
@@ -95,6 +97,16 @@ def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None
         other.acquire("key", wait=1.2)
     assert other.force_release("key")
     until(lambda: reasons == ["taken"])
+
+
+def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlock.Client) -> None:
+    with other.lock("key"), ThreadPoolExecutor(1) as pool:
+        thread = ctypes.c_ulong(pool.submit(threading.get_ident).result())
+        waiting = pool.submit(client.acquire, "key", wait=20)
+        until(lambda: other.inspect("key").waiters == 1)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ZeroDivisionError))
+        assert isinstance(waiting.exception(10), ZeroDivisionError)
+        until(lambda: other.inspect("key").waiters == 0)
 
 
 def test_detach_and_attach(client: fairlock.Client, other: fairlock.Client) -> None:

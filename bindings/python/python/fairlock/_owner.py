@@ -53,3 +53,7 @@ def _at_exit() -> None:
     running = {each._fairlock_owner.id for each in threads if each is not None and not each.dead}
     _native.release_all_except(running - {current().id})
     _callbacks.stop_logging()
+
+
+def check_interrupts() -> None:
+    """Let the interpreter raise an asynchronous exception. `src/blocking.rs` calls this."""
