@@ -29,14 +29,23 @@ let referenced = false
 /** True from `drain` until the promise continuations that it triggered have run. */
 let inBatch = false
 
-// Completions run in the context in which the queue was created. Binding it keeps the
+/** jest reports a resource as an open handle unless it has this method. */
+class IdleResource extends AsyncResource {
+  hasRef() {
+    return false
+  }
+}
+
+// Completions run in the context in which the queue was created. Using the module's keeps the
 // AsyncLocalStorage values of the first client's creator from leaking into log subscribers.
-const createQueue = AsyncResource.bind(() => {
+const moduleContext = new IdleResource('fairlock')
+
+function createQueue() {
   process.once('exit', () => flushLogs(queue, true))
   return new (native().CompletionQueue)(onReady)
-})
+}
 
-const getQueue = () => (queue ??= createQueue())
+const getQueue = () => (queue ??= moduleContext.runInAsyncScope(createQueue))
 
 function refLoop() {
   refCount++
