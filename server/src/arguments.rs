@@ -155,7 +155,8 @@ const RUN_HELP: &str = "\
 COMMAND runs with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
 With several keys, FAIRLOCK_TOKENS has their tokens in argument order. \
 The job consists of COMMAND and its descendants, except those that call setsid. \
-Signals are forwarded to the job. The lock is released when the whole job has exited. \
+Signals are forwarded to COMMAND, and a terminating one to the rest of the job once COMMAND has \
+exited. The lock is released when the whole job has exited. \
 If `fairlock run` is killed, the job is killed too.\n\n\
 If the lease is not renewed in time, the job receives SIGTERM with 1/8 of the lease left and \
 SIGKILL with 1/16 left. After a forced release, lost server state or split brain, another \

@@ -132,6 +132,10 @@ impl Policy {
 /// Caps the time between SIGTERM and SIGKILL when another client may already hold the lock.
 const MAX_KILL_GRACE: Duration = Duration::from_secs(5);
 
+/// `timeout(1)` signals its child and then its process group. A second signal makes programs such
+/// as Terraform abandon their cleanup.
+const REPEAT_WINDOW: Duration = Duration::from_millis(100);
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RunPhase {
     Waiting,
@@ -146,6 +150,8 @@ pub(super) struct StateMachine {
     policy: Policy,
     phase: RunPhase,
     lost: bool,
+    /// The number of the last forwarded signal, and when it was received.
+    forwarded: Option<(i32, BootTime)>,
 }
 
 impl StateMachine {
@@ -154,6 +160,7 @@ impl StateMachine {
             policy,
             phase: RunPhase::Waiting,
             lost: false,
+            forwarded: None,
         }
     }
 
@@ -164,7 +171,7 @@ impl StateMachine {
             RunEvent::NotAcquired { code } => self.not_acquired(code),
             RunEvent::Held { expiry } => self.held(expiry),
             RunEvent::NotStarted { code } => self.release(code, false),
-            RunEvent::Signal(signal) => self.signal(signal),
+            RunEvent::Signal(signal) => self.signal(now, signal),
             RunEvent::Finished { code } => self.release(code, true),
             RunEvent::Lost(lost) => self.lost(now, lost),
             RunEvent::Released(released) => self.released(released),
@@ -198,14 +205,23 @@ impl StateMachine {
         self.done(code)
     }
 
-    fn signal(&mut self, signal: Signal) -> Option<RunAction> {
+    fn signal(&mut self, now: BootTime, signal: Signal) -> Option<RunAction> {
+        if let Some((number, time)) = self.forwarded
+            && number == signal.number
+            && time.until(now) < REPEAT_WINDOW
+        {
+            return None;
+        }
         match self.phase {
             RunPhase::Waiting => {
                 let code = exit::signal_code(signal.number);
                 self.phase = RunPhase::Cancelling { code };
                 Some(RunAction::Cancel)
             }
-            RunPhase::Running { .. } => Some(RunAction::Forward(signal)),
+            RunPhase::Running { .. } => {
+                self.forwarded = Some((signal.number, now));
+                Some(RunAction::Forward(signal))
+            }
             // Exit without waiting for the server's reply.
             RunPhase::Cancelling { code } => self.done(code),
             RunPhase::Releasing { .. } => self.released(Released::Unconfirmed),

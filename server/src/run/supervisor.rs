@@ -7,7 +7,7 @@ use super::state::{
 use super::sys::Watchdog;
 use super::watchdog::{End, Instruction, WatchOptions, WatchdogReport};
 use super::{MAX_POLL_TIMEOUT, now};
-use crate::arguments::{OnLost, RunArgs};
+use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::{self, SIGINT, Signal};
@@ -21,6 +21,8 @@ pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
     Lost(LostReason),
     Released(Result<bool, Error>),
+    /// The release of one key of a lost lock has ended.
+    Freed(Result<bool, Error>),
     Watchdog(WatchdogReport),
 }
 
@@ -32,8 +34,11 @@ pub(super) struct Supervisor {
     pending: Option<CancelHandle>,
     wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
+    granted_at: BootTime,
     watchdog: Option<Watchdog>,
     loss_reported: bool,
+    /// The number of [`SupervisorMessage::Freed`] messages that are outstanding.
+    keys_to_free: usize,
     /// The last SIGINT that `run` received.
     interrupt: Option<Signal>,
 }
@@ -57,8 +62,10 @@ impl Supervisor {
             pending: None,
             wait_notice_at: None,
             lock: None,
+            granted_at: BootTime::NEVER,
             watchdog: None,
             loss_reported: false,
+            keys_to_free: 0,
             interrupt: None,
         }
     }
@@ -141,7 +148,10 @@ impl Supervisor {
             Received::Message(SupervisorMessage::Acquired(result)) => self.acquired(result),
             Received::Message(SupervisorMessage::Lost(reason)) => self.lost(reason),
             Received::Message(SupervisorMessage::Released(result)) => {
-                RunEvent::Released(self.released(result))
+                RunEvent::Released(self.released(result)?)
+            }
+            Received::Message(SupervisorMessage::Freed(result)) => {
+                RunEvent::Released(self.freed(result)?)
             }
             Received::Message(SupervisorMessage::Watchdog(report)) => {
                 return self.watchdog_event(report);
@@ -167,7 +177,7 @@ impl Supervisor {
             }
             // This counts as a loss even if the client has renewed the lease since.
             WatchdogReport::Stopping => {
-                self.report_loss("the lease was about to expire");
+                self.report_expiry("the lease was about to expire");
                 Some(RunEvent::Lost(Lost::Expiring))
             }
             WatchdogReport::Ended(End::Finished(code)) => Some(RunEvent::Finished { code }),
@@ -189,7 +199,7 @@ impl Supervisor {
                 let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
-                self.lock = Some(lock);
+                (self.lock, self.granted_at) = (Some(lock), now());
                 RunEvent::Granted { expiry }
             }
             Err(error) => {
@@ -206,7 +216,10 @@ impl Supervisor {
     }
 
     fn lost(&mut self, reason: LostReason) -> RunEvent {
-        self.report_loss(describe(reason));
+        match reason {
+            LostReason::Expired => self.report_expiry(describe(reason)),
+            _ => self.report_loss(describe(reason)),
+        }
         RunEvent::Lost(match reason {
             LostReason::Expired | LostReason::Unconfirmed => Lost::Expiring,
             _ => Lost::Taken,
@@ -217,6 +230,18 @@ impl Supervisor {
         self.report_loss(describe(reason));
         let code = self.arguments.lost_code;
         RunEvent::NotStarted { code }
+    }
+
+    /// Reports a loss by expiry, and names the option that ended the renewals, if one did.
+    fn report_expiry(&mut self, reason: &str) {
+        let held = self.granted_at.until(now());
+        match self.arguments.renewal() {
+            Renewal::Off => self.report_loss(&format!("{reason} (--no-keep-alive)")),
+            Renewal::For(limit) if held >= limit => {
+                self.report_loss(&format!("{reason} after --max-hold was reached"))
+            }
+            Renewal::For(_) | Renewal::Unlimited => self.report_loss(reason),
+        }
     }
 
     fn report_loss(&mut self, reason: &str) {
@@ -302,7 +327,7 @@ impl Supervisor {
 
     fn release(&mut self) {
         let done = self.inbox.sender();
-        match self.lock.take() {
+        match &self.lock {
             Some(lock) => {
                 lock.release()
                     .submit(move |result| done.send(SupervisorMessage::Released(result)));
@@ -311,18 +336,40 @@ impl Supervisor {
         }
     }
 
-    fn released(&mut self, result: Result<bool, Error>) -> Released {
+    /// Returns `None` if the keys of a lost lock are still being released.
+    fn released(&mut self, result: Result<bool, Error>) -> Option<Released> {
         match result {
-            Ok(true) => Released::Confirmed,
+            Ok(true) => Some(Released::Confirmed),
             Ok(false) => {
                 self.report_loss(describe(LostReason::Taken));
-                Released::AlreadyLost
+                self.free_keys();
+                (self.keys_to_free == 0).then_some(Released::AlreadyLost)
             }
             Err(error) => {
                 report(error);
-                Released::Unconfirmed
+                Some(Released::Unconfirmed)
             }
         }
+    }
+
+    /// A server may still have the grants of a lost lock. The client releases them in the
+    /// background, which an exit would cut short, so this repeats the releases to await them.
+    fn free_keys(&mut self) {
+        let lost = self.lock.iter().filter(|lock| lock.lost_reason().is_some());
+        for (key, token) in lost.flat_map(Lock::tokens) {
+            let done = self.inbox.sender();
+            let release = self.client.release(key, token);
+            release.submit(move |result| done.send(SupervisorMessage::Freed(result)));
+            self.keys_to_free += 1;
+        }
+    }
+
+    fn freed(&mut self, result: Result<bool, Error>) -> Option<Released> {
+        if let Err(error) = result {
+            report(format_args!("cannot release the lost lock: {error}"));
+        }
+        self.keys_to_free -= 1;
+        (self.keys_to_free == 0).then_some(Released::AlreadyLost)
     }
 }
 

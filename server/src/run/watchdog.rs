@@ -79,12 +79,18 @@ pub(super) fn watch(
     let mut stopping = false;
     let mut notice_at = None;
     let mut refusal_reported = false;
+    // The last terminating signal that only the command has received.
+    let mut termination = None;
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
-        if let Some(code) = job.exit_code() {
+        let exit_code = job.exit_code();
+        if let Some(code) = exit_code {
             if (options.close && !stopping) || job.is_empty() {
                 job.detach();
                 return End::Finished(code);
+            }
+            if let Some(signal) = termination.take() {
+                job.forward(signal);
             }
             if *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY)) <= now() {
                 notice_at = Some(BootTime::NEVER);
@@ -115,7 +121,11 @@ pub(super) fn watch(
                 deadlines.kill = deadlines.kill.min(new.kill);
             }
             Ok(Instruction::Deadlines(new)) => deadlines = new,
-            Ok(Instruction::Forward(signal)) => job.forward(signal),
+            Ok(Instruction::Forward(signal)) => {
+                if job.forward(signal) && exit_code.is_none() && signal.is_terminating() {
+                    termination = Some(signal);
+                }
+            }
             Ok(Instruction::Poll) | Err(_) => {}
         }
     }

@@ -17,6 +17,17 @@ pub(crate) struct Signal {
     pub(crate) sent_to_group: bool,
 }
 
+impl Signal {
+    /// Returns whether this is a request to exit, unlike the signals that programs define.
+    pub(crate) fn is_terminating(self) -> bool {
+        #[cfg(unix)]
+        if matches!(self.number, SIGHUP | SIGQUIT) {
+            return true;
+        }
+        matches!(self.number, SIGINT | SIGTERM)
+    }
+}
+
 /// Polls for one kind of signal.
 type SignalSource = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<()>> + Send>;
 

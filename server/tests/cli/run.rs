@@ -161,18 +161,110 @@ fn forwards_signals() {
 }
 
 #[test]
-fn signals_reach_descendants() {
+fn signal_reaches_workers_only_after_the_command_exits() {
+    let dir = TempDir::new("workers");
     let server = Server::start();
-    let text = "trap 'wait; echo outer; exit 4' TERM; sh -c 'trap \"echo inner; exit\" TERM; echo ready; while :; do sleep 0.01; done' & wait";
-    let mut process = Process::start(server.fairlock(script(text)));
+    let gate = dir.file("gate");
+    let text = format!(
+        "trap 'echo supervisor' TERM USR1; \
+         sh -c 'trap \"echo worker; exit\" TERM USR1; echo ready; while :; do sleep 0.01; done' & \
+         while ! [ -e {gate} ]; do sleep 0.01; done; echo exiting; exit 4"
+    );
+    let mut process = Process::start(server.fairlock(script(&text)));
+    assert_eq!(process.line(), "ready");
+    for signal in [Signal::TERM, Signal::USR1] {
+        process.signal(signal);
+        assert_eq!(process.line(), "supervisor");
+    }
+    dir.write("gate", "");
+    let outcome = process.wait();
+    let result = (outcome.code, outcome.out.as_str());
+    assert_eq!(result, (4, "exiting\nworker\n"), "{outcome:?}");
+}
+
+#[test]
+fn close_spares_background_processes_after_a_signal() {
+    let server = Server::start();
+    let text = "sleep 600 >/dev/null 2>&1 & echo $!; wait";
+    let mut process = Process::start(server.fairlock(["run", "-o", "k", "--", "sh", "-c", text]));
+    let service = pid_of(&process.line());
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().code, 143);
+    assert!(is_alive(service));
+    kill_process(service, Signal::KILL).expect("send signal");
+}
+
+/// Starts `run` in a new session, which has no terminal, as a service manager does.
+fn start_service(server: &Server, arguments: &[&str]) -> Process {
+    let mut command = clean_command("setsid", [env!("CARGO_BIN_EXE_fairlock")]);
+    command.args(arguments);
+    command.env("FAIRLOCK_SERVERS", &server.address);
+    Process::start(command)
+}
+
+#[test]
+fn group_signal_reaches_the_command_once() {
+    let dir = TempDir::new("group");
+    let gate = dir.file("gate");
+    let server = Server::start();
+    let text = format!(
+        "trap 'echo TERM' TERM; trap 'echo USR1' USR1; echo ready; \
+         while ! [ -e {gate} ]; do sleep 0.001; done"
+    );
+    let mut process = start_service(&server, &script(&text));
+    assert_eq!(process.line(), "ready");
+    kill_process_group(process.pid(), Signal::TERM).expect("send signal");
+    assert_eq!(process.line(), "TERM");
+    // A copy of the first signal would be forwarded before this one.
+    process.signal(Signal::USR1);
+    assert_eq!(process.line(), "USR1");
+    dir.write("gate", "");
+    let outcome = process.wait();
+    assert_eq!((outcome.out.as_str(), outcome.err.as_str()), ("", ""));
+}
+
+#[test]
+fn command_can_start_a_session_without_a_terminal() {
+    let server = Server::start();
+    let arguments = ["run", "k", "--", "setsid", "sh", "-c", "exit 5"];
+    assert_eq!(start_service(&server, &arguments).wait().code, 5);
+}
+
+#[test]
+fn documented_trap_forwards_the_signal_and_the_exit_code() {
+    let guide = include_str!("../../../docs/cli.md");
+    let snippet = guide.split("\n\n").find(|block| block.contains("worker &"));
+    let worker = "worker() { trap 'echo stopped; exit 7' TERM; while :; do sleep 0.01; done; }";
+    let snippet = snippet.expect("a snippet");
+    let text = format!(
+        "set -e; {worker}\n{}",
+        snippet.replacen("wait $pid", "sleep 0.2; echo ready; wait $pid", 1)
+    );
+    let server = Server::start();
+    let mut process = Process::start(server.fairlock(script(&text)));
     assert_eq!(process.line(), "ready");
     process.signal(Signal::TERM);
     let outcome = process.wait();
-    assert_eq!(
-        (outcome.code, outcome.out.as_str()),
-        (4, "inner\nouter\n"),
-        "{outcome:?}"
-    );
+    assert_eq!((outcome.code, outcome.out.as_str()), (7, "stopped\n"));
+}
+
+/// systemd signals the main process for `KillMode=mixed`, and every process for the default.
+#[test]
+fn documented_unit_stops_the_command_through_run() {
+    let guide = include_str!("../../../docs/cli.md");
+    let unit = guide.split("```ini\n").nth(1).expect("a unit");
+    let setting = |name| unit.lines().find_map(|line| line.strip_prefix(name));
+    assert_eq!(setting("KillMode="), Some("mixed"));
+    let command = setting("ExecStart=/usr/local/bin/fairlock ").expect("a command");
+    let (options, _) = command.split_once(" -- ").expect("a program");
+    let text = "trap 'echo cleaned; exit' TERM; echo ready; while :; do sleep 0.01; done";
+    let arguments = Vec::from_iter(options.split(' ').chain(["--", "sh", "-c", text]));
+    let server = Server::start();
+    let mut process = start_service(&server, &arguments);
+    assert_eq!(process.line(), "ready");
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().out, "cleaned\n");
+    assert_eq!(server.state("worker"), (false, 0));
 }
 
 #[test]

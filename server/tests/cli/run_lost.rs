@@ -87,6 +87,39 @@ fn escalates_to_sigkill() {
 }
 
 #[test]
+fn loss_stops_a_child_in_another_session() {
+    let server = Server::start();
+    for child in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
+        let script = format!("setsid sh -c \"{}\" & wait", child.replace('$', "\\$"));
+        let (mut process, child) = start(&server, &["--lease", "3"], &script);
+        assert_eq!(server.run(&["release", "k", &token(&server)]).code, 0);
+        assert_eq!(process.status().code(), Some(74));
+        assert!(!is_alive(child));
+    }
+}
+
+#[test]
+fn waits_for_the_release_after_a_loss() {
+    let server = Server::start();
+    let options = ["--lease", "1h", "--release-after-disconnect", "1"];
+    let (mut process, leader) = start(&server, &options, HANDLES_SIGTERM);
+    server.signal(Signal::KILL);
+    eventually("the job is stopped", || !is_alive(leader));
+    process.wait_for_stderr("cannot release the lost lock");
+    assert_eq!(process.wait().code, 74);
+}
+
+#[test]
+fn loss_names_the_option_that_ended_the_renewals() {
+    let server = Server::start();
+    for option in [&["--max-hold", "0.1"][..], &["--no-keep-alive"]] {
+        let options = [&["--lease", "1"], option].concat();
+        let outcome = start(&server, &options, HANDLES_SIGTERM).0.wait();
+        assert!(outcome.err.contains(option[0]), "{outcome:?}");
+    }
+}
+
+#[test]
 fn on_lost_ignore_keeps_running() {
     let dir = TempDir::new("ignore");
     let gate = dir.file("gate");

@@ -62,6 +62,21 @@ fn releases_once_job_has_ended() {
 }
 
 #[test]
+fn drops_only_an_immediate_repeat_of_a_signal() {
+    let mut state = running();
+    for (millis, number, is_forwarded) in [
+        (0, SIGTERM, true),
+        (99, SIGTERM, false),
+        (100, SIGTERM, true),
+        (101, SIGINT, true),
+    ] {
+        let action = state.handle(BootTime(millis * 1000), RunEvent::Signal(signal(number)));
+        let expected = is_forwarded.then_some(RunAction::Forward(signal(number)));
+        assert_eq!(action, expected, "at {millis} ms");
+    }
+}
+
+#[test]
 fn signal_cancels_wait_and_releases_late_grant() {
     let mut state = StateMachine::new(policy());
     assert_eq!(

@@ -109,7 +109,9 @@ impl ProcessTree {
     }
 
     /// The command shares the console, so it has already received the event.
-    pub(crate) fn forward(&self, _: Signal) {}
+    pub(crate) fn forward(&self, _: Signal) -> bool {
+        false
+    }
 
     /// Windows has no general way to ask a process to exit.
     pub(crate) fn terminate(&self) {

@@ -9,6 +9,7 @@ use nix::unistd::{Pid, getpgid, getpgrp, getpid, getppid, getsid, setsid};
 use rustix::process::{WaitOptions, wait};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
+use std::io::IsTerminal;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -29,7 +30,9 @@ pub(crate) struct ProcessTree {
     /// The session and the process group of `run`.
     session: Pid,
     group: Pid,
-    /// On macOS, the processes that have been signalled. They remain members as orphans.
+    /// The sessions of the processes that were told to stop, which all count as members.
+    stopping_sessions: HashSet<Pid>,
+    /// On macOS, the members that a signal may have orphaned. They remain members.
     signalled: HashSet<Pid>,
     /// The first member that this process was not permitted to signal.
     refused: Option<Pid>,
@@ -41,7 +44,7 @@ struct JobMember {
     pid: Pid,
     /// The number of processes between this one and the watchdog.
     depth: usize,
-    /// Whether one of them has left the session, as the watchdog of a nested `run` does.
+    /// Whether it is in the session but an ancestor is not, like the job of a nested `run`.
     is_nested: bool,
 }
 
@@ -50,8 +53,7 @@ struct JobMember {
 enum Reach {
     /// Those that have not called `setsid`.
     Session,
-    /// Also those that have, while their parent is found. `su -c` runs its command in that way, and
-    /// forwards every signal but SIGKILL. A daemon's parent exits.
+    /// Also those that have, as under `su -c`, while their parent is found. A daemon has none.
     Children,
 }
 
@@ -61,9 +63,9 @@ impl ProcessTree {
     /// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
     pub(super) fn spawn(mut command: Command, mask: SigSet) -> io::Result<ProcessTree> {
         processes::adopt_orphans()?;
-        if cfg!(target_os = "macos") && fs::File::open("/dev/tty").is_err() {
-            // Only a process group identifies orphans there. Without a terminal, it does no harm.
-            command.process_group(0);
+        if !has_terminal() {
+            // A signal to the caller's group then reaches the command once, through `run`.
+            command.process_group(new_process_group()?);
         }
         let (parent, session, group) = (getpid(), getsid(None)?, getpgrp());
         let prepare = move || {
@@ -87,6 +89,7 @@ impl ProcessTree {
             exit_code: None,
             session,
             group,
+            stopping_sessions: HashSet::new(),
             signalled: HashSet::new(),
             refused: None,
             unrelated: HashSet::new(),
@@ -121,27 +124,39 @@ impl ProcessTree {
         self.refused.map(|pid| pid.as_raw().cast_unsigned())
     }
 
-    /// Passes a signal that `run` received to the members that have not received it too.
-    pub(crate) fn forward(&mut self, signal: signal::Signal) {
-        let is_sender = |member: &JobMember| member.pid.as_raw() == signal.sender;
-        if let Ok(number) = Signal::try_from(signal.number)
-            && !self.members(Reach::Session).iter().any(is_sender)
-        {
-            let group = self.group;
-            let in_group = |pid| getpgid(Some(pid)) == Ok(group);
-            self.signal(number, |member| {
-                !(member.is_nested || signal.sent_to_group && in_group(member.pid))
-            });
+    /// Passes a signal that `run` received to the command or, once that has exited, to the rest of
+    /// the job. The command decides what a signal means for its workers.
+    ///
+    /// Returns false if the job itself has sent the signal, which is then not forwarded.
+    pub(crate) fn forward(&mut self, signal: signal::Signal) -> bool {
+        let members = self.members(Reach::Session);
+        let is_own = members
+            .iter()
+            .any(|member| member.pid.as_raw() == signal.sender);
+        let (Ok(number), false) = (Signal::try_from(signal.number), is_own) else {
+            return false;
+        };
+        if cfg!(target_os = "macos") {
+            // The signal may end the command, through which its descendants are found.
+            self.signalled
+                .extend(members.iter().map(|member| member.pid));
         }
+        let (group, command) = (self.group, self.exit_code.is_none().then_some(self.command));
+        let has_received = |pid| signal.sent_to_group && getpgid(Some(pid)) == Ok(group);
+        self.signal(number, Reach::Session, |member| {
+            command.is_none_or(|command| member.pid == command)
+                && !(member.is_nested || has_received(member.pid))
+        });
+        true
     }
 
-    /// Asks the job to exit. A nested `run` forwards the signal to its own job.
+    /// Asks the job to exit. A nested `run` forwards the signal to its own command.
     pub(crate) fn terminate(&mut self) {
-        self.signal(Signal::SIGTERM, |member| !member.is_nested);
+        self.signal(Signal::SIGTERM, Reach::Children, |member| !member.is_nested);
     }
 
     pub(crate) fn kill(&mut self) {
-        self.signal(Signal::SIGKILL, |_| true);
+        self.signal(Signal::SIGKILL, Reach::Children, |_| true);
     }
 
     /// Lets the remaining processes outlive `run`.
@@ -152,11 +167,7 @@ impl ProcessTree {
     /// They are paused first. Otherwise a process that is forked during the scan would be missed,
     /// and another scan could not tell it from one that a signal handler has started to clean up.
     /// Pausing also keeps their pids from being reused.
-    fn signal(&mut self, signal: Signal, select: impl Fn(&JobMember) -> bool) {
-        let reach = match signal {
-            Signal::SIGKILL => Reach::Children,
-            _ => Reach::Session,
-        };
+    fn signal(&mut self, signal: Signal, reach: Reach, select: impl Fn(&JobMember) -> bool) {
         let mut paused = HashMap::new();
         let deadline = Instant::now() + PAUSE_TIMEOUT;
         for _ in 0..MAX_SCANS {
@@ -177,6 +188,11 @@ impl ProcessTree {
                     thread::sleep(Duration::from_millis(1));
                 }
             }
+        }
+        if reach == Reach::Children {
+            // The signal may end the parents through which these processes were found.
+            let sessions = paused.keys().flat_map(|pid| getsid(Some(*pid)));
+            self.stopping_sessions.extend(sessions);
         }
         if cfg!(target_os = "macos") {
             self.signalled.extend(paused.keys());
@@ -210,7 +226,8 @@ impl ProcessTree {
         // The command itself cannot leave the job, so a session that it creates counts too.
         let in_session =
             |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
-        let mut belongs = in_session(pid);
+        let is_stopping = getsid(Some(pid)).is_ok_and(|id| self.stopping_sessions.contains(&id));
+        let mut belongs = in_session(pid) || is_stopping;
         if !belongs && reach == Reach::Session {
             return Ok(None);
         }
@@ -227,7 +244,7 @@ impl ProcessTree {
                 return Ok(belongs.then_some(JobMember {
                     pid,
                     depth,
-                    is_nested,
+                    is_nested: is_nested && in_session(pid),
                 }));
             }
             belongs |= in_session(parent);
@@ -248,6 +265,35 @@ impl ProcessTree {
                 || getpgid(Some(pid)) == Ok(self.command)
                 || self.signalled.contains(&pid))
     }
+}
+
+fn has_terminal() -> bool {
+    match fs::File::open("/dev/tty") {
+        Ok(_) => true,
+        // A sandbox can hide the device.
+        Err(error) => error.raw_os_error() != Some(libc::ENXIO) && io::stdin().is_terminal(),
+    }
+}
+
+/// Returns the ID of a new process group for the command.
+///
+/// The command must not lead it: `setsid(1)` would then fork and exit, which frees the lock. The
+/// leader is a child that exits at once, and keeps the group in existence until it is reaped.
+#[cfg(target_os = "linux")]
+fn new_process_group() -> io::Result<i32> {
+    use nix::unistd::{ForkResult, fork, setpgid};
+    // SAFETY: the child only calls `_exit`, which is async-signal-safe.
+    match unsafe { fork() }? {
+        // SAFETY: as above.
+        ForkResult::Child => unsafe { libc::_exit(0) },
+        ForkResult::Parent { child } => Ok(setpgid(child, child).map(|()| child.as_raw())?),
+    }
+}
+
+/// Zero makes the command the leader. On macOS, only that identifies its orphans.
+#[cfg(not(target_os = "linux"))]
+fn new_process_group() -> io::Result<i32> {
+    Ok(0)
 }
 
 /// Lists the children that `run` inherited through `exec`, as after `exec > >(tee log)`.
@@ -273,6 +319,7 @@ pub(super) fn kill_orphans(command: Option<u32>, unrelated: HashSet<Pid>) {
         exit_code: Some(exit::FAILED),
         session,
         group: getpgrp(),
+        stopping_sessions: HashSet::new(),
         signalled: HashSet::new(),
         refused: None,
         unrelated,

@@ -3,7 +3,7 @@
 //! ```text
 //! run                the caller's process group
 //! `- watchdog        its own session
-//!    `- command      the caller's process group
+//!    `- command      the caller's process group, or its own if there is no terminal
 //! ```
 //!
 //! The terminal and the shell treat the command as they would without `run`. Signals that stop or
