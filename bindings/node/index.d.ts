@@ -73,15 +73,21 @@ export interface CallOptions {
 }
 
 export interface AttachOptions extends CallOptions {
-  /** Time until the lock expires unless it is renewed. Default: 30,000. */
+  /**
+   * Time until the lock expires. **Setting it turns automatic renewal off**, unless `keepAlive` is
+   * set. Default: 30,000. See docs/semantics.md, "Leases".
+   */
   leaseMs?: number
   /**
    * Renews the lock every `leaseMs / 3`. Renewal runs on a background thread, even while the event
-   * loop is blocked. Requires a lease of at least one second. Default: false, except in
-   * {@link Client.withLock} without `leaseMs`.
+   * loop is blocked. Requires a lease of at least one second. Default: true unless `leaseMs` is
+   * given.
    */
   keepAlive?: boolean
-  /** Stops renewing after this time, so that a hung task loses the lock. Requires `keepAlive`. */
+  /**
+   * Stops renewing after this time, so that a hung task loses the lock. With `leaseMs`, it requires
+   * `keepAlive`.
+   */
   maxHoldMs?: number
   /**
    * Called once if the lock is lost, in the `AsyncLocalStorage` context of the acquire. As with a
@@ -233,7 +239,7 @@ export class Client implements AsyncDisposable {
    *
    * @throws {@link LockLost} if `token` no longer holds `key`.
    * @example
-   * await using lock = await client.attach('export', job.data.token, { keepAlive: true })
+   * await using lock = await client.attach('export', job.data.token)
    */
   attach(key: Key, token: Token, options?: AttachOptions): Promise<Lock>
 
@@ -285,6 +291,10 @@ export class Client implements AsyncDisposable {
   /**
    * Closes the client. Pending calls reject with {@link ClientClosed}. Held locks are reported as
    * lost and released; the call waits at most one second for confirmation. Idempotent.
+   *
+   * The lock of a running {@link Client.withLock} stays held and usable until its body ends, and
+   * this call does not wait for that. `await using` has no such protection, so prefer `withLock` if
+   * a shutdown hook closes the client. See docs/semantics.md, "Scopes".
    */
   close(): Promise<void>
 
@@ -351,8 +361,9 @@ export interface Leader {
 /**
  * An acquired lock, permit, lock set or leadership.
  *
- * It is held until it is released or lost, or the process exits. Garbage
- * collection only logs a warning. See docs/semantics.md, "Leases".
+ * It is held until it is released or lost, or the process exits. Garbage collection logs a warning
+ * and stops its renewal, unless it has `keepAlive: true` or is a leadership. A blocked event loop
+ * delays {@link Lock.lostSignal}, but not {@link Lock.held}. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
   private constructor()

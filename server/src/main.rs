@@ -25,6 +25,7 @@ mod values;
 
 use arguments::{CliCommand, Parsed};
 use exit::{Failure, report};
+use fairlock::__internal::spell_options_with;
 use std::process::ExitCode;
 use tokio::runtime::{Builder, Runtime};
 
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
 
 fn execute(command: CliCommand) -> Result<u8, Failure> {
     if command.is_client() {
+        spell_options_with(|name| format!("--{}", name.replace('_', "-")));
         for (name, suggestion) in suggest::client_env_typos() {
             report(format_args!(
                 "ignoring unknown variable {name}; did you mean {suggestion}?"

@@ -512,8 +512,9 @@ typedef struct fairlock_options {
    */
   size_t size;
   /**
-   * How long the lock lasts unless it is renewed, up to the server's `max_lease`. If this
-   * process dies, other clients wait until the lease expires. Default: 30000.
+   * How long the lock lasts, up to the server's `max_lease`. Setting it turns automatic renewal
+   * off, unless `keep_alive` is set. If this process dies, other clients wait until the lease
+   * expires. Default: 30000.
    */
   uint64_t lease_ms;
   /**
@@ -533,7 +534,7 @@ typedef struct fairlock_options {
   uint64_t min_hold_ms;
   /**
    * Stops renewing this long after the grant, so that a hung thread cannot hold the lock
-   * forever. Requires `keep_alive`. Default: no limit.
+   * forever. With `lease_ms`, it requires `keep_alive`. Default: no limit.
    */
   uint64_t max_hold_ms;
   /**
@@ -544,8 +545,8 @@ typedef struct fairlock_options {
    */
   uint64_t release_after_disconnect_ms;
   /**
-   * If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
-   * `lease_ms` of at least 1000.
+   * If nonzero, the lock is renewed in the background every `lease_ms / 3` even if `lease_ms` is
+   * set, which must then be at least 1000.
    */
   int keep_alive;
   /**

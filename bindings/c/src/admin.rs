@@ -282,7 +282,10 @@ pub unsafe extern "C" fn fairlock_release_token(
     catch(|| {
         // SAFETY: each pointer is NULL or valid.
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        check_held(block_on(client.inner.release(key, args::token(token)?))?)
+        check_held(
+            key,
+            block_on(client.inner.release(key, args::token(token)?))?,
+        )
     })
 }
 
@@ -303,13 +306,13 @@ pub unsafe extern "C" fn fairlock_renew_token(
         // SAFETY: each pointer is NULL or valid.
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
         let (token, lease) = (args::token(token)?, Duration::from_millis(lease_ms));
-        check_held(block_on(client.inner.renew(key, token, lease))?)
+        check_held(key, block_on(client.inner.renew(key, token, lease))?)
     })
 }
 
-fn check_held(held: bool) -> Result<()> {
+fn check_held(key: &[u8], held: bool) -> Result<()> {
     if held {
         return Ok(());
     }
-    Err(fairlock::Error::lost(LostReason::Taken).into())
+    Err(fairlock::Error::lost(LostReason::Taken, key).into())
 }

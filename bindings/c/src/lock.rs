@@ -70,7 +70,13 @@ fn check_held(lock: &Lock, held: bool) -> Result<()> {
     if held {
         return Ok(());
     }
-    Err(fairlock::Error::lost(lock.lost_reason().unwrap_or(LostReason::Taken)).into())
+    let loss = lock
+        .check()
+        .err()
+        .filter(|error| error.lost_reason().is_some());
+    Err(loss
+        .unwrap_or_else(|| fairlock::Error::lost(LostReason::Taken, lock.key_bytes()))
+        .into())
 }
 
 /// Returns the key, followed by a NUL, and stores its length unless `length` is NULL. The bytes

@@ -87,8 +87,9 @@ pub struct fairlock_client_options {
 pub struct fairlock_options {
     /// The size of this struct.
     pub size: usize,
-    /// How long the lock lasts unless it is renewed, up to the server's `max_lease`. If this
-    /// process dies, other clients wait until the lease expires. Default: 30000.
+    /// How long the lock lasts, up to the server's `max_lease`. Setting it turns automatic renewal
+    /// off, unless `keep_alive` is set. If this process dies, other clients wait until the lease
+    /// expires. Default: 30000.
     pub lease_ms: u64,
     /// How long to wait for the lock. Default: no limit. To avoid waiting, use
     /// fairlock_try_acquire(). For a time budget that may run out, use `deadline_ms`.
@@ -100,15 +101,15 @@ pub struct fairlock_options {
     /// expires sooner. Releasing does not wait. At most the server's `max_lease`. Default: none.
     pub min_hold_ms: u64,
     /// Stops renewing this long after the grant, so that a hung thread cannot hold the lock
-    /// forever. Requires `keep_alive`. Default: no limit.
+    /// forever. With `lease_ms`, it requires `keep_alive`. Default: no limit.
     pub max_hold_ms: u64,
     /// Lets the server end the grant once this client has been disconnected for this long, so that
     /// a killed process does not block its key for a whole lease. After a connection breaks, the
     /// lock is lost unless a server confirms it within seven eighths of this time, so choose more
     /// than a failover takes. fairlock_lock_detach() turns it off. Default: off.
     pub release_after_disconnect_ms: u64,
-    /// If nonzero, the lock is renewed in the background every `lease_ms / 3`. Requires a
-    /// `lease_ms` of at least 1000.
+    /// If nonzero, the lock is renewed in the background every `lease_ms / 3` even if `lease_ms` is
+    /// set, which must then be at least 1000.
     pub keep_alive: c_int,
     /// If nonzero, requests a read lock, which can be held together with other shared locks. It
     /// never overtakes a waiting writer, and cannot be upgraded.

@@ -4,7 +4,7 @@ const { isGeneratorObject } = require('node:util').types
 const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
 const { convertErrors, typeError } = require('./errors')
-const { Lock, RENEW_OPTIONS } = require('./lock')
+const { enterScope, Lock, RENEW_OPTIONS } = require('./lock')
 const { flushLogs, logsLocks } = require('./log')
 const native = require('./native')
 const { packOptions } = require('./options')
@@ -70,6 +70,14 @@ const FREE_KEY = {
   valueBytes: null,
 }
 
+/** Workers, test runners and Bun do not pass changes of `process.env` on to the operating system. */
+function environment() {
+  // Windows ignores the case of names, so each is looked up as the core spells it.
+  const names = Object.keys(process.env).map((name) => name.toUpperCase())
+  const isSet = (name) => name.startsWith('FAIRLOCK_') && process.env[name] !== undefined
+  return Object.fromEntries(names.filter(isSet).map((name) => [name, `${process.env[name]}`]))
+}
+
 /** Documented in index.d.ts. */
 class Client {
   #native
@@ -85,7 +93,7 @@ class Client {
     if (typeof config === 'string' || Array.isArray(config)) config = { servers: config }
     const options = validate.options(config, CLIENT_OPTIONS)
     const queue = getQueue()
-    this.#native = convertErrors(() => new (native().Client)(queue, options))
+    this.#native = convertErrors(() => new (native().Client)(queue, options, environment()))
     this.#summary = { servers: this.#native.servers() }
     for (const name of ['name', 'namespace']) {
       if (options[name] !== undefined) this.#summary[name] = options[name]
@@ -111,19 +119,18 @@ class Client {
   }
 
   acquire(key, options) {
-    return this.#acquire(validate.key, key, options, false)
+    return this.#acquire(validate.key, key, options)
   }
 
   acquireAll(keys, options) {
-    return this.#acquire(validate.keys, keys, options, false)
+    return this.#acquire(validate.keys, keys, options)
   }
 
-  async #acquire(validateKey, key, options = {}, scoped) {
+  async #acquire(validateKey, key, options = {}) {
     key = validateKey(key)
     const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
     const timeLeft = validate.timeLeft(options)
-    const start = (id) =>
-      this.#native.acquire(id, key, packOptions(options), timeLeft, scoped, logsLocks())
+    const start = (id) => this.#native.acquire(id, key, packOptions(options), timeLeft, logsLocks())
     return new Lock(internal, this.#state, await call(start, signal), onLost, signal)
   }
 
@@ -165,10 +172,11 @@ class Client {
       throw typeError('options must come before the function: withLock(key, options, body)')
     }
     validate.callback(body, 'body')
-    const lock = await this.#acquire(validateKey, key, options, true)
+    const lock = await this.#acquire(validateKey, key, options)
     let result
     try {
-      // The event loop may have been blocked for longer than the lease since the grant.
+      enterScope(lock)
+      // Since the grant, the client may have closed or the event loop may have been blocked.
       lock.check()
       result = await body(lock)
       if (isGeneratorObject(result)) {

@@ -17,6 +17,9 @@ const locks = () => (nativeLocks ??= new (native().Locks)(getQueue()))
 /** Frees the handles that no release has freed, and warns about the locks that are still held. */
 const unreleased = new FinalizationRegistry((handle) => locks().collect(handle))
 
+/** Protects a lock from `Client.close` until it is released. */
+let enterScope
+
 /** Documented in index.d.ts. */
 class Lock {
   /** Identifies the lock to the addon, until `#released`. */
@@ -29,6 +32,10 @@ class Lock {
   #leaseMsAtRelease
   /** Created on first use, because most locks are never watched. */
   #lostController
+
+  static {
+    enterScope = (lock) => locks().enterScope(lock.#handle)
+  }
 
   constructor(guard, clientState, grant, onLost, acquireSignal) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
@@ -167,4 +174,4 @@ function abortOnLoss(handle, controller) {
   submit((id) => locks().waitLost(id, handle), onEnd)
 }
 
-module.exports = { Lock, RENEW_OPTIONS }
+module.exports = { enterScope, Lock, RENEW_OPTIONS }

@@ -10,6 +10,7 @@ use fairlock::__internal::spell_options_with;
 use fairlock::{Acquire, FollowRedirects, KeyState};
 use napi::bindgen_prelude::{BigInt, Either, Null, Uint8Array};
 use napi_derive::napi;
+use std::collections::HashMap;
 use std::convert::identity;
 use std::time::Instant;
 
@@ -40,10 +41,14 @@ pub(crate) struct Client {
 #[napi]
 impl Client {
     #[napi(constructor, catch_unwind)]
-    pub fn new(queue: &CompletionQueue, options: ClientOptions) -> Result<Self> {
+    pub fn new(
+        queue: &CompletionQueue,
+        options: ClientOptions,
+        environment: HashMap<String, String>,
+    ) -> Result<Self> {
         spell_options_with(option_name);
         Ok(Self {
-            inner: build_client(options, queue.clone())?,
+            inner: build_client(options, environment, queue.clone())?,
             queue: queue.clone(),
         })
     }
@@ -65,11 +70,10 @@ impl Client {
         keys: Keys<'_>,
         options: &[f64],
         time_left_ms: Option<f64>,
-        scoped: bool,
         log: bool,
     ) -> Result<()> {
         let options = PackedOptions::unpack(options);
-        let mut acquire = options.apply_with_wait(
+        let acquire = options.apply_with_wait(
             time_left_ms,
             match &keys {
                 Keys::A(text) => self.inner.acquire(text),
@@ -77,9 +81,6 @@ impl Client {
                 Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
             },
         )?;
-        if scoped && options.keep_alive.is_none() {
-            acquire = acquire.scoped();
-        }
         self.queue
             .submit_with(id, acquire.log_locks(log).into(), CallValue::grant);
         Ok(())
@@ -301,9 +302,7 @@ impl PackedOptions {
         if let Some(weight) = self.weight {
             acquire = acquire.weight(to_count("weight", weight)?);
         }
-        if self.keep_alive == Some(true) {
-            acquire = acquire.keep_alive();
-        }
+        acquire = acquire.set_keep_alive(self.keep_alive);
         if let Some(millis) = self.min_hold_ms {
             acquire = acquire.min_hold(to_duration("minHoldMs", millis)?);
         }
@@ -318,9 +317,14 @@ impl PackedOptions {
     }
 }
 
-fn build_client(options: ClientOptions, queue: CompletionQueue) -> Result<fairlock::Client> {
-    let mut builder =
-        fairlock::Client::builder().on_log_inline(move |record| queue.inner.log(record));
+fn build_client(
+    options: ClientOptions,
+    environment: HashMap<String, String>,
+    queue: CompletionQueue,
+) -> Result<fairlock::Client> {
+    let mut builder = fairlock::Client::builder()
+        .environment(environment)
+        .on_log_inline(move |record| queue.inner.log(record));
     builder = match options.servers {
         None => builder,
         Some(Either::A(server)) => builder.servers(server),

@@ -118,7 +118,7 @@ impl From<ErrorInfo> for JsError<&'static str> {
 /// Returns the JavaScript name of an option or a server setting. Durations get a unit suffix:
 /// `max_lease` becomes `maxLeaseMs`.
 pub(crate) fn option_name(name: &str) -> String {
-    let is_duration = name == "max_hold" || is_duration_setting(name);
+    let is_duration = matches!(name, "max_hold" | "retry_for") || is_duration_setting(name);
     camel_case(name) + if is_duration { "Ms" } else { "" }
 }
 

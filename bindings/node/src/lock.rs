@@ -4,7 +4,7 @@ use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
-use fairlock::{Error, Lock, LockEnd, LostReason};
+use fairlock::Lock;
 use napi_derive::napi;
 use std::convert::identity;
 
@@ -42,9 +42,16 @@ impl Locks {
     /// Returns a `LockLost` error if the lock has been lost.
     #[napi(catch_unwind)]
     pub fn lost_error(&self, handle: Handle) -> Result<Option<ErrorInfo>> {
-        let lock = self.get(handle)?;
-        let reason = lock.lost_reason();
-        Ok(reason.map(|reason| lost_error(reason, lock.key_bytes())))
+        let error = self.get(handle)?.check().err();
+        Ok(error
+            .filter(|error| error.lost_reason().is_some())
+            .map(ErrorInfo::from))
+    }
+
+    #[napi(catch_unwind)]
+    pub fn enter_scope(&self, handle: Handle) -> Result<()> {
+        self.get(handle)?.enter_scope();
+        Ok(())
     }
 
     /// Returns an error unless the lock is held.
@@ -62,13 +69,9 @@ impl Locks {
     /// Completes with a `LockLost` error as its value, or with `null` once the lock is released.
     #[napi(catch_unwind)]
     pub fn wait_lost(&self, id: CallId, handle: Handle) -> Result<()> {
-        let lock = self.get(handle)?;
-        let key = lock.key_bytes().to_vec();
+        let call = self.get(handle)?.wait_for_end(identity);
         self.queue
-            .submit(id, lock.wait_lost(), move |end| match end {
-                LockEnd::Released => None,
-                LockEnd::Lost(reason) => Some(lost_error(reason, &key)),
-            });
+            .submit(id, call, |loss| loss.map(ErrorInfo::from));
         Ok(())
     }
 
@@ -114,8 +117,4 @@ impl Locks {
         let lock = self.queue.inner.get_lock(handle as u64);
         lock.ok_or_else(|| ErrorInfo::internal(format!("unknown lock handle {handle}")))
     }
-}
-
-fn lost_error(reason: LostReason, key: &[u8]) -> ErrorInfo {
-    Error::lost(reason).with_key(key).into()
 }

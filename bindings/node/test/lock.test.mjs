@@ -509,6 +509,19 @@ test('GC keeps a lock and its listeners, and warns', async (t) => {
   assert.deepEqual(events, ['lock_discarded', 'lock_lost'])
 })
 
+test('GC stops the default renewal', async (t) => {
+  const key = newKey()
+  const messages = []
+  const onLog = (record) => record.key === key && messages.push(record.message)
+  subscribe('fairlock', onLog)
+  t.after(() => unsubscribe('fairlock', onLog))
+  await newClient(t, server)
+    .acquire(key)
+    .then(() => {})
+  await eventually(() => (collectGarbage(), messages.length > 0))
+  assert.match(messages[0], /is not being renewed/)
+})
+
 test('GC of a released lock affects no other lock', async (t) => {
   const client = newClient(t, server)
   const use = async () => {

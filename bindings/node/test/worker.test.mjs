@@ -25,6 +25,29 @@ function startWorker(code, workerData = {}) {
   return worker
 }
 
+test('a client reads the process.env of its worker', async () => {
+  const worker = startWorker(`
+    process.env.FAIRLOCK_SERVERS = 'worker.example:1'
+    parentPort.postMessage(new Client().toJSON().servers)`)
+  assert.deepEqual(await once(worker, 'message'), [['worker.example:1']])
+})
+
+test('only the resource of napi-rs looks like an open handle to jest', async () => {
+  const worker = new Worker(
+    `
+    const types = []
+    const init = (id, type, trigger, resource) => resource.hasRef || types.push(type)
+    const hook = require('node:async_hooks').createHook({ init }).enable()
+    new (require(${JSON.stringify(packageDir)}).Client)(${JSON.stringify(server.address)})
+    hook.disable()
+    require('node:worker_threads').parentPort.postMessage(types)`,
+    { eval: true },
+  )
+  const [types] = await once(worker, 'message')
+  const reported = types.filter((type) => !['CustomGC', 'PROMISE', 'TickObject'].includes(type))
+  assert.deepEqual(reported, ['napi_rs_threadsafe_function'])
+})
+
 test('workers exclude each other', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

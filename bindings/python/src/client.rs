@@ -152,7 +152,6 @@ enum KeysArgument<'py> {
 /// The attributes of `fairlock._options.Options`.
 #[derive(FromPyObject)]
 struct AcquireArguments {
-    scoped: bool,
     shared: bool,
     limit: Option<u32>,
     weight: Option<u32>,
@@ -171,11 +170,7 @@ impl AcquireArguments {
         if let Some(lease) = self.lease {
             acquire = acquire.lease(duration(lease)?);
         }
-        acquire = match self.keep_alive {
-            Some(true) => acquire.keep_alive(),
-            None if self.scoped => acquire.scoped(),
-            _ => acquire,
-        };
+        acquire = acquire.set_keep_alive(self.keep_alive);
         if let Some(min_hold) = self.min_hold {
             acquire = acquire.min_hold(duration(min_hold)?);
         }

@@ -41,6 +41,7 @@ impl Lock {
 
     pub(crate) fn enter_scope(&self, owner: u64) {
         if self.scopes.fetch_add(1, Relaxed) == 0 {
+            self.inner.enter_scope();
             self.retain(owner);
         }
     }
@@ -121,6 +122,11 @@ impl Lock {
     fn retain(&self, owner: u64) {
         self.retained.store(true, Relaxed);
         REGISTRY.insert(&self.inner, owner);
+    }
+
+    /// Reports that the application's object is gone. Returns the end of a warning if it is held.
+    fn handle_collected(&self) -> Option<&'static str> {
+        self.inner.handle_collected()
     }
 
     /// Undoes an acquire or attach whose caller was cancelled.

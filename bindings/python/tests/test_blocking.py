@@ -320,7 +320,7 @@ def test_on_lost_has_callers_context(client: fairlock.Client) -> None:
         on_lost=lambda _: seen.put((request.get(), fairlock.current_lock())),
         raise_on_lost=False,
     ) as lock:
-        client.close()
+        client.force_release("key")
         assert seen.get(timeout=20) == (42, lock)
 
 

@@ -211,6 +211,17 @@ entered.wait()
     assert {lock.key for lock in client.locks().locks} == {"detached", "running"}
 
 
+def test_exit_releases_a_leadership_after_close(address: str, client: fairlock.Client) -> None:
+    source = """
+client = fairlock.Client()
+campaign = client.election("key").campaign("value")
+campaign.__enter__()
+client.close()
+"""
+    run(PREAMBLE + source, address)
+    client.acquire("key", wait=10).release()
+
+
 def test_exit_flushes_log(address: str) -> None:
     source = "lock = fairlock.Client().acquire('key', lease=0.2); lock.wait_lost()"
     assert "expired" in run(PREAMBLE + source, address).stderr

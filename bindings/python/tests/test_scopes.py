@@ -42,11 +42,49 @@ def test_renews_without_lease(client: fairlock.Client) -> None:
     with (
         client.lock("explicit", lease=30) as explicit,
         client.lock("disabled", keep_alive=False) as disabled,
-        client.acquire("unscoped") as unscoped,
+        client.acquire("acquired") as acquired,
         client.lock("default") as default,
     ):
-        until(lambda: default.remaining > explicit.remaining + 5)
-        assert max(explicit.remaining, disabled.remaining, unscoped.remaining) < 21
+        with pytest.warns(RuntimeWarning, match="is not being renewed"):
+            client.acquire("forgotten")
+        with pytest.warns(RuntimeWarning, match="is still being renewed"):
+            client.acquire("kept", keep_alive=True)
+        until(lambda: (client.inspect("kept").remaining or 0) > explicit.remaining + 5)
+        assert min(default.remaining, acquired.remaining) > 25
+        assert max(explicit.remaining, disabled.remaining) < 21
+        assert 0 < (client.inspect("forgotten").remaining or 0) < 21
+
+
+def test_close_spares_a_block_around_a_lock(
+    client: fairlock.Client, other: fairlock.Client
+) -> None:
+    outside = client.acquire("outside")
+    with client.acquire_all(["a", "b"]) as inside:
+        client.close()
+        assert outside.lost_reason == "closed"
+        inside.renew()
+        assert {lock.key for lock in other.locks().locks} == {"a", "b"}
+    assert not other.locks().locks
+
+
+def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Client) -> None:
+    with pytest.raises(fairlock.LockLost, match="closed"):
+        with client.election("key").campaign("value") as leadership:
+            client.close()
+            assert leadership.wait_lost() == "closed"
+            assert other.locked("key")
+    other.acquire("key", wait=10).release()
+
+
+def test_misuse_gets_a_hint(client: Any) -> None:
+    async def main() -> None:
+        async with client.lock("key"):
+            pass
+
+    with pytest.raises(TypeError, match="AsyncClient"):
+        asyncio.run(main())
+    with pytest.raises(TypeError, match=r"use acquire\(\)"):
+        client.try_acquire("key", wait=5)
 
 
 @both

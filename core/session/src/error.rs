@@ -1,5 +1,6 @@
 //! The error type of the client.
 
+use crate::messages::quote;
 use crate::text::escape_line;
 use crate::types::HeldLock;
 use fairlock_protocol::{ErrorCode, Key};
@@ -32,6 +33,15 @@ impl LostReason {
             Self::Taken => "taken",
             Self::Unconfirmed => "unconfirmed",
             Self::Closed => "closed",
+        }
+    }
+
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Expired => "the lease expired",
+            Self::Taken => "the token no longer holds the key",
+            Self::Unconfirmed => "no renewal was confirmed in time",
+            Self::Closed => "the client was closed",
         }
     }
 }
@@ -231,17 +241,28 @@ impl Error {
     }
 
     #[doc(hidden)]
-    pub fn lost(reason: LostReason) -> Self {
-        let cause = match reason {
-            LostReason::Expired => "the lease expired",
-            LostReason::Taken => "the token no longer holds the key",
-            LostReason::Unconfirmed => "no renewal was confirmed in time",
-            LostReason::Closed => "the client was closed",
-        };
-        Self::new(
-            ErrorKind::LockLost { reason },
-            format!("lock lost: {cause}"),
-        )
+    pub fn lost(reason: LostReason, key: &[u8]) -> Self {
+        Self::lost_because(reason, reason.description(), key)
+    }
+
+    pub(crate) fn lost_because(reason: LostReason, cause: &str, key: &[u8]) -> Self {
+        let message = format!("lock lost: {cause} (key {})", quote(key));
+        Self::new(ErrorKind::LockLost { reason }, message).with_key(key)
+    }
+
+    /// Returns the reason of an [`ErrorKind::LockLost`].
+    #[doc(hidden)]
+    pub fn lost_reason(&self) -> Option<LostReason> {
+        match self.0.kind {
+            ErrorKind::LockLost { reason } => Some(reason),
+            _ => None,
+        }
+    }
+
+    /// Appends a clause to the message.
+    pub(crate) fn with_remark(mut self, remark: impl fmt::Display) -> Self {
+        self.0.message += &format!("; {remark}");
+        self
     }
 
     #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! The inputs and outputs of a session.
 
-use crate::error::{Error, LockEnd, LostReason};
+use crate::error::{Error, LostReason};
 use crate::log::LogRecord;
 use crate::types::{FollowRedirects, Holders, KeyState, Leader, LockPage, Member, Status, Waiters};
 use crate::{Address, Namespace};
@@ -68,6 +68,23 @@ impl KeyHash {
     }
 }
 
+/// Whether a lock is renewed automatically (Leases 7).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Renewal {
+    /// The lock ends with its lease.
+    Off,
+    /// No lease was given. The lock is renewed until its handle is garbage collected.
+    Default,
+    /// The application has asked for renewal.
+    Always,
+}
+
+impl From<bool> for Renewal {
+    fn from(keep_alive: bool) -> Self {
+        if keep_alive { Self::Always } else { Self::Off }
+    }
+}
+
 /// Validated [`AcquireOptions`](crate::AcquireOptions), in the units of the protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcquireRequest {
@@ -80,7 +97,7 @@ pub struct AcquireRequest {
     /// How long to wait for the lock, over all attempts.
     pub wait: Wait,
     /// Whether to renew the lease automatically.
-    pub keep_alive: bool,
+    pub renewal: Renewal,
     /// The server keeps the key locked for at least this long after the grant.
     pub min_hold: Option<Millis>,
     /// The server ends the grant once the client has been disconnected for this long.
@@ -154,7 +171,8 @@ pub enum Command {
     Status,
     /// Lists the members after an optional change: `Members`.
     Members(Option<MemberChange<String>>),
-    /// Fails pending calls, releases held locks and ends the session: `Done`.
+    /// Fails pending calls and releases the locks that are not in a scope: `Done`. The session ends
+    /// with its last scope.
     Close,
 }
 
@@ -179,6 +197,17 @@ impl Command {
     }
 
     /// Returns the lock of this session that the command applies to, if any.
+    pub fn lock(&self) -> Option<LockId> {
+        match *self {
+            Command::ReleaseLock { lock }
+            | Command::FinishLock { lock }
+            | Command::RenewLock { lock, .. }
+            | Command::WaitLost { lock } => Some(lock),
+            _ => None,
+        }
+    }
+
+    /// Returns the lock of a command that applies to each member of a set.
     pub(crate) fn lock_mut(&mut self) -> Option<&mut LockId> {
         match self {
             Command::ReleaseLock { lock }
@@ -209,8 +238,8 @@ pub enum CallOutcome {
     Confirmed,
     /// The token did not hold the key.
     Stale,
-    /// The lock is no longer held.
-    Ended(LockEnd),
+    /// The lock is no longer held. If it was lost, the error describes the loss.
+    Ended(Option<Error>),
     /// The state of a key.
     Key(KeyState),
     /// The head of a key's queue.

@@ -5,8 +5,8 @@
 //! under "Clients" in `docs/semantics.md`. The same inputs always produce the same outputs.
 //!
 //! After any input, the driver drains [`Session::poll_event`], writes each connection's
-//! [`Session::send_buffer`], and sets its timer to [`Session::poll_timeout`]. "The driver's
-//! contract" in `docs/architecture.md` lists its other duties.
+//! [`Session::send_buffer`], and sets its timer to [`Session::poll_timeout`].
+//! "The driver's contract" in `docs/architecture.md` lists its other duties.
 //!
 //! Each group of modules below imports only from itself and the groups above it.
 
@@ -71,7 +71,7 @@ pub use error::{Error, ErrorKind, InvalidDuration, LockEnd, LostReason};
 pub use fence::Fence;
 pub use io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus,
-    PoolConnectionId, SessionConfig,
+    PoolConnectionId, Renewal, SessionConfig,
 };
 pub use log::{LogLevel, LogRecord};
 pub use namespace::Namespace;

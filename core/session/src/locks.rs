@@ -1,14 +1,16 @@
 //! The locks that the session has acquired, with their renewal and expiry timers.
 
-use crate::error::{Error, LockEnd, LostReason};
+use crate::error::{Error, LostReason};
 use crate::io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
+    Renewal,
 };
 use crate::lease::Lease;
 use crate::maps;
+use crate::option_name::option;
 use crate::time::{Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Tag, Token};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +31,19 @@ pub(crate) enum LockState {
     ReleaseRefused,
     /// With `needs_release`, the server may still hold the lock for this client.
     Lost {
-        reason: LostReason,
         needs_release: bool,
     },
+}
+
+impl LockState {
+    /// Returns whether the client has yet to release the lock, or is releasing it.
+    fn awaits_release(self) -> bool {
+        match self {
+            Self::Held | Self::Releasing => true,
+            Self::Lost { needs_release } => needs_release,
+            Self::Released { .. } | Self::ReleaseUnconfirmed | Self::ReleaseRefused => false,
+        }
+    }
 }
 
 /// A lock's relation to a lock set.
@@ -54,8 +66,11 @@ pub(crate) struct TrackedLock {
     pub(crate) disconnected_at: Option<Timestamp>,
     pub(crate) state: LockState,
     pub(crate) acquired_at: Timestamp,
-    /// The member of its set whose loss caused this lock to be lost.
-    pub(crate) lost_with: Option<LockId>,
+    /// The loss that was reported to the application. It names the lost member of a set. The state
+    /// is `Lost`, except that a campaign stays `Held` in its scope after the client has closed.
+    pub(crate) loss: Option<Error>,
+    pub(crate) is_campaign: bool,
+    pub(crate) renewal: Renewal,
     /// The tag that cancels all attempts of the acquire. An attached lock has none.
     pub(crate) cancel_tag: Option<Tag>,
     /// Renewals in flight.
@@ -70,8 +85,8 @@ pub(crate) struct TrackedLock {
     pub(crate) logs_release: bool,
     /// The calls that wait for the lock to end.
     waits: Vec<CallId>,
-    /// When automatic renewal stops. `None` if it is disabled.
-    renew_until: Option<Timestamp>,
+    /// When `max_hold` stops automatic renewal.
+    renew_until: Timestamp,
     /// Whether a release that failed may nevertheless have reached a server.
     maybe_released: bool,
 }
@@ -85,7 +100,7 @@ impl TrackedLock {
         options: &AcquireRequest,
         now: Timestamp,
     ) -> TrackedLock {
-        let hold_until = options
+        let renew_until = options
             .max_hold
             .map_or(Timestamp::NEVER, |limit| now + micros(limit));
         TrackedLock {
@@ -97,7 +112,9 @@ impl TrackedLock {
             membership: SetMembership::Single,
             state: LockState::Held,
             acquired_at: now,
-            lost_with: None,
+            loss: None,
+            is_campaign: false,
+            renewal: options.renewal,
             cancel_tag,
             renewals: BTreeSet::new(),
             verification: None,
@@ -105,7 +122,7 @@ impl TrackedLock {
             release_called: false,
             logs_release: false,
             waits: Vec::new(),
-            renew_until: options.keep_alive.then_some(hold_until),
+            renew_until,
             maybe_released: false,
         }
     }
@@ -113,9 +130,7 @@ impl TrackedLock {
     /// Adds the lock to a complete set. Its `max_hold` starts now.
     pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Timestamp) {
         self.membership = SetMembership::Set(set);
-        if let Some(until) = &mut self.renew_until {
-            *until += now - self.acquired_at;
-        }
+        self.renew_until += now - self.acquired_at;
     }
 
     pub(crate) fn is_held(&self, now: Timestamp) -> bool {
@@ -143,7 +158,7 @@ impl TrackedLock {
     }
 
     pub(crate) fn status(&self, now: Timestamp) -> LockStatus {
-        let held = self.is_held(now);
+        let held = self.is_held(now) && self.loss.is_none();
         let remaining = if held {
             // The connection could break right now.
             let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
@@ -156,18 +171,28 @@ impl TrackedLock {
             remaining: Duration::from_micros(remaining),
             held,
             released: self.state == LockState::Released { was_held: true },
-            lost: match self.state {
-                LockState::Lost { reason, .. } => Some(reason),
-                _ => None,
-            },
+            lost: self.loss.as_ref().and_then(Error::lost_reason),
         }
+    }
+
+    /// Returns the error for losing this lock, which explains an expiry if the options caused it.
+    pub(crate) fn describe_loss(&self, reason: LostReason) -> Error {
+        let key = self.key.decode();
+        let cause = match self.renewal {
+            _ if reason != LostReason::Expired || self.renews() => {
+                return Error::lost(reason, &key);
+            }
+            Renewal::Off => "the lease expired and was not being renewed".to_owned(),
+            _ => format!("the lease expired after {} was reached", option("max_hold")),
+        };
+        Error::lost_because(reason, &cause, &key)
     }
 
     /// Records the reply to a release and returns whether the lock was held until its release.
     pub(crate) fn on_released(&mut self, confirmed: bool) -> bool {
         let was_held = match self.state {
             LockState::Released { was_held } => was_held,
-            _ => confirmed || self.maybe_released,
+            _ => (confirmed || self.maybe_released) && self.loss.is_none(),
         };
         self.state = LockState::Released { was_held };
         was_held
@@ -178,24 +203,18 @@ impl TrackedLock {
         self.maybe_released |= maybe_released;
     }
 
-    /// Returns how the lock ended, or `None` while it is held.
-    fn end(&self) -> Option<LockEnd> {
-        match self.state {
-            LockState::Held => None,
-            LockState::Lost { reason, .. } => Some(LockEnd::Lost(reason)),
-            _ => Some(LockEnd::Released),
-        }
+    /// Returns whether the current lease is renewed automatically.
+    pub(crate) fn renews(&self) -> bool {
+        matches!(self.membership, SetMembership::Partial(_))
+            || (self.renewal != Renewal::Off && self.lease.renew_at() < self.renew_until)
     }
 
     fn deadline(&self) -> Option<Timestamp> {
         if self.state != LockState::Held {
             return None;
         }
-        let renew_at = self.lease.renew_at();
-        let renews = matches!(self.membership, SetMembership::Partial(_))
-            || self.renew_until.is_some_and(|until| renew_at < until);
-        if renews && self.renewals.is_empty() {
-            Some(renew_at.min(self.lost_at()))
+        if self.renews() && self.renewals.is_empty() {
+            Some(self.lease.renew_at().min(self.lost_at()))
         } else {
             Some(self.lost_at())
         }
@@ -209,6 +228,8 @@ pub(crate) struct TrackedLocks {
     keys: BTreeSet<(KeyHash, LockId)>,
     /// Detached grants that a node may still send in reply to an earlier attempt.
     detached: BTreeSet<Token>,
+    /// The locks that a scope has yet to release. Closing leaves them alone.
+    scoped: FxHashSet<LockId>,
     timers: Timers<LockId>,
     /// The lock that each pending wait belongs to.
     waits: BTreeMap<CallId, LockId>,
@@ -252,6 +273,25 @@ impl TrackedLocks {
             self.state(id),
             None | Some(LockState::Lost { .. } | LockState::Released { .. })
         )
+    }
+
+    /// Marks a lock as being in a scope until its release has ended.
+    pub(crate) fn enter_scope(&mut self, id: LockId) {
+        if self.state(id) == Some(LockState::Held) {
+            self.scoped.insert(id);
+        }
+    }
+
+    pub(crate) fn leave_scope(&mut self, id: LockId) {
+        self.scoped.remove(&id);
+    }
+
+    pub(crate) fn is_in_scope(&self, id: LockId) -> bool {
+        self.scoped.contains(&id)
+    }
+
+    pub(crate) fn has_scopes(&self) -> bool {
+        !self.scoped.is_empty()
     }
 
     pub(crate) fn contains_token(&self, token: Token) -> bool {
@@ -300,9 +340,12 @@ impl TrackedLocks {
         debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
         let keep = lock.has_handle || lock.state == LockState::Releasing;
         self.timers.set(id, lock.deadline());
-        if let Some(end) = lock.end() {
-            let waits = std::mem::take(&mut lock.waits);
-            self.end_waits(waits, end);
+        if !lock.state.awaits_release() {
+            self.scoped.remove(&id);
+        }
+        if lock.state != LockState::Held || lock.loss.is_some() {
+            let (waits, loss) = (std::mem::take(&mut lock.waits), lock.loss.clone());
+            self.end_waits(waits, loss);
         }
         if !keep {
             self.remove(id);
@@ -327,7 +370,8 @@ impl TrackedLocks {
             self.tokens.remove(&(lock.token, id));
             self.keys.remove(&(KeyHash::of(&lock.key), id));
             self.timers.set(id, None);
-            self.end_waits(lock.waits, LockEnd::Released);
+            self.scoped.remove(&id);
+            self.end_waits(lock.waits, None);
         }
     }
 
@@ -335,7 +379,7 @@ impl TrackedLocks {
     pub(crate) fn wait(&mut self, id: LockId, call: CallId) {
         self.waits.insert(call, id);
         if self.update(id, |lock| lock.waits.push(call)).is_none() {
-            self.end_waits([call], LockEnd::Released);
+            self.end_waits([call], None);
         }
     }
 
@@ -349,10 +393,10 @@ impl TrackedLocks {
         }
     }
 
-    fn end_waits(&mut self, calls: impl IntoIterator<Item = CallId>, end: LockEnd) {
+    fn end_waits(&mut self, calls: impl IntoIterator<Item = CallId>, loss: Option<Error>) {
         for call in calls {
             self.waits.remove(&call);
-            let result = Ok(CallOutcome::Ended(end));
+            let result = Ok(CallOutcome::Ended(loss.clone()));
             self.events
                 .push_back(ClientEvent::Completed { call, result });
         }

@@ -71,9 +71,8 @@ impl Namespace {
         match event {
             _ if self.0.is_empty() => {}
             ClientEvent::Completed { result, .. } => match result {
-                Ok(CallOutcome::NotAcquired(error)) | Err(error) => {
-                    self.strip_all(error.keys_mut())
-                }
+                Ok(CallOutcome::NotAcquired(error) | CallOutcome::Ended(Some(error)))
+                | Err(error) => self.strip_all(error.keys_mut()),
                 Ok(outcome) => self.strip_outcome(outcome),
             },
             ClientEvent::Log(record) => self.strip_all(&mut record.key),
@@ -108,7 +107,7 @@ impl Namespace {
         }
     }
 
-    fn strip_all<'a>(&self, keys: impl IntoIterator<Item = &'a mut Vec<u8>>) {
+    pub(crate) fn strip_all<'a>(&self, keys: impl IntoIterator<Item = &'a mut Vec<u8>>) {
         for key in keys.into_iter().filter(|key| key.starts_with(&self.0)) {
             key.drain(..self.0.len());
         }

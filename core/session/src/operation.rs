@@ -43,6 +43,11 @@ pub(crate) trait Operation: Send {
 
     /// Returns when the operation needs a [`Trigger::Timeout`]. Called after every input.
     fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp>;
+
+    /// Returns the lock of this session that the operation renews, verifies or releases.
+    fn lock(&self) -> Option<LockId> {
+        None
+    }
 }
 
 /// The components that operations share.
@@ -198,6 +203,17 @@ impl OpContext {
         }
     }
 
+    /// Aborts all operations with `Closed`, except those for the lock of a scope.
+    pub(crate) fn abort_unscoped(&mut self) {
+        for id in self.scheduler.ids() {
+            if let Some(task) = self.scheduler.take(id) {
+                let is_scoped =
+                    (task.operation.lock()).is_some_and(|id| self.locks.is_in_scope(id));
+                self.run(task, (!is_scoped).then(|| OpInput::Abort(Error::closed())));
+            }
+        }
+    }
+
     /// Ends another operation without letting it clean up.
     pub(crate) fn terminate(&mut self, id: OperationId, error: Error) {
         if let Some(mut task) = self.scheduler.take(id) {
@@ -249,34 +265,43 @@ impl OpContext {
         else {
             return;
         };
-        let level = match reason {
-            LostReason::Closed => LogLevel::Debug,
-            _ => LogLevel::Warn,
-        };
-        let (key, membership) = (lock.key.clone(), lock.membership.clone());
-        self.log(level, "lock_lost", &key, Error::lost(reason));
+        let (loss, membership) = (lock.describe_loss(reason), lock.membership.clone());
+        self.log_loss(&loss);
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {
                 self.log_release(member, reason.as_str());
+                self.report_loss(member, &loss);
                 let needs_release = member != id || reason != LostReason::Taken;
-                self.locks.update(member, |lock| {
-                    lock.lost_with = (member != id).then_some(id);
-                    lock.state = LockState::Lost {
-                        reason,
-                        needs_release,
-                    }
-                });
-                self.stop_renewals(member, || Error::lost(reason));
-                self.events.push_back(ClientEvent::Lost {
-                    lock: member,
-                    reason,
-                });
+                let state = LockState::Lost { needs_release };
+                self.locks.update(member, |lock| lock.state = state);
+                self.stop_renewals(member, || loss.clone());
             }
         }
         if let SetMembership::Partial(acquire) = membership {
-            let error = Error::lost(reason).with_key(key.decode());
-            self.dispatch(acquire, OpInput::Abort(error));
+            self.dispatch(acquire, OpInput::Abort(loss));
         }
+    }
+
+    /// Notifies the application of a lock's first loss.
+    pub(crate) fn report_loss(&mut self, id: LockId, loss: &Error) {
+        if let Some(reason) = loss.lost_reason()
+            && self.locks.get(id).is_some_and(|lock| lock.loss.is_none())
+        {
+            self.locks.update(id, |lock| lock.loss = Some(loss.clone()));
+            self.events
+                .push_back(ClientEvent::Lost { lock: id, reason });
+        }
+    }
+
+    pub(crate) fn log_loss(&mut self, loss: &Error) {
+        let level = match loss.lost_reason() {
+            Some(LostReason::Closed) => LogLevel::Debug,
+            _ => LogLevel::Warn,
+        };
+        self.events.push_back(ClientEvent::Log(LogRecord {
+            key: loss.key_bytes().map(<[u8]>::to_vec),
+            ..LogRecord::new(level, "lock_lost", &loss.to_string())
+        }));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The options of an acquire: their defaults, their validation and the command that they select.
 
 use crate::error::Error;
-use crate::io::{AcquireRequest, Command};
+use crate::io::{AcquireRequest, Command, Renewal};
 use crate::option_name::option;
 use crate::validate;
 use fairlock_protocol::{Key, Mode, Permits, Token, Wait};
@@ -47,9 +47,7 @@ impl Default for WaitLimit {
 pub struct AcquireOptions {
     pub lease: Option<Duration>,
     pub wait: WaitLimit,
-    pub keep_alive: bool,
-    /// Whether the lock belongs to a scope, which renews it unless a lease is set.
-    pub scoped: bool,
+    pub keep_alive: Option<bool>,
     pub shared: bool,
     pub limit: Option<u32>,
     pub weight: Option<u32>,
@@ -85,9 +83,14 @@ impl AcquireOptions {
     }
 
     fn request(&self, is_campaign: bool) -> Result<AcquireRequest, Error> {
-        let keep_alive = self.keep_alive || is_campaign || (self.scoped && self.lease.is_none());
+        let renewal = match self.keep_alive {
+            _ if is_campaign => Renewal::Always,
+            Some(keep_alive) => Renewal::from(keep_alive),
+            None if self.lease.is_none() => Renewal::Default,
+            None => Renewal::Off,
+        };
         let lease = self.lease.unwrap_or(DEFAULT_LEASE);
-        if keep_alive && lease < MIN_KEEP_ALIVE_LEASE {
+        if renewal != Renewal::Off && lease < MIN_KEEP_ALIVE_LEASE {
             let expected = format!("at least 1 s with {}", option("keep_alive"));
             return Err(Error::invalid_duration("lease", lease, expected));
         }
@@ -102,7 +105,7 @@ impl AcquireOptions {
                 WaitLimit::Wait(wait) => validate::wait(wait)?,
                 WaitLimit::Remaining(time) => validate::deadline(time)?,
             },
-            keep_alive,
+            renewal,
             min_hold: match self.min_hold {
                 Duration::ZERO => None,
                 time => Some(validate::duration("min_hold", time)?),
@@ -114,7 +117,7 @@ impl AcquireOptions {
             max_hold: optional("max_hold", self.max_hold)?,
             log: self.log,
         };
-        if self.max_hold.is_some() && !keep_alive {
+        if self.max_hold.is_some() && renewal == Renewal::Off {
             let message = format!("{} requires {}", option("max_hold"), option("keep_alive"));
             return Err(Error::invalid_argument(message));
         }

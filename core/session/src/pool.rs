@@ -213,6 +213,13 @@ impl Pool {
         Tag::first(self.last_tag)
     }
 
+    /// Continues the tags at a random number, from which they cannot overflow. No acquire may be
+    /// pending, because [`Self::predates_disconnect`] compares tags.
+    pub(crate) fn reseed_tags(&mut self, entropy: u64) {
+        self.last_tag = entropy >> 2;
+        self.last_tag_before_disconnect = 0;
+    }
+
     /// Returns whether a node may have started a disconnect timer since `tag` was allocated.
     pub(crate) fn predates_disconnect(&self, tag: Tag) -> bool {
         tag.number <= self.last_tag_before_disconnect

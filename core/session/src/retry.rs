@@ -5,12 +5,13 @@
 //! dials are the attempts.
 
 use crate::connection::Connection;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::messages;
+use crate::option_name::option;
 use crate::pool::{MIN_RECONNECT_DELAY, Pool};
 use crate::router::{Route, Router};
-use crate::time::{Micros, Timestamp};
+use crate::time::{Micros, Timestamp, seconds};
 
 #[derive(Clone, Copy)]
 pub(crate) struct RetryConfig {
@@ -131,6 +132,17 @@ impl Retry {
 
     pub(crate) fn connection_failed(&self, pool: &Pool, now: Timestamp) -> Error {
         messages::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
+    }
+
+    /// Names the option that ended a call, for a caller who expected it to wait longer.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        if *error.kind() != ErrorKind::ConnectionFailed {
+            return error;
+        }
+        let (name, time) = (option("retry_for"), seconds(self.config.retry_for));
+        error.with_remark(format_args!(
+            "gave up after {time}s, which {name} can extend"
+        ))
     }
 
     fn outage(&mut self, now: Timestamp) -> &mut Outage {

@@ -5,7 +5,8 @@ use crate::error::{Error, LostReason};
 use crate::exchange::Trigger;
 use crate::identity::HelloIdentity;
 use crate::io::{
-    CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,
+    CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, Renewal,
+    SessionConfig,
 };
 use crate::log::LogLevel;
 use crate::namespace::Namespace;
@@ -32,9 +33,9 @@ const CLOSE_TIMEOUT: Micros = SECOND;
 #[derive(Debug)]
 enum ClientLifecycle {
     Open,
-    /// The session ends when its operations have finished.
+    /// The session ends when its operations and scopes have finished.
     Draining,
-    /// Like `Draining`, but with a deadline and `Close` calls to complete.
+    /// `Close` calls wait for the operations until a deadline. They do not wait for scopes.
     Closing {
         deadline: Timestamp,
         calls: Vec<CallId>,
@@ -78,7 +79,17 @@ impl Session {
             (Ok(()), Some(set)) if set.len() > 1 => self.execute_for_each(set, command, call),
             (Ok(()), _) => self.execute(command, call),
         }
+        self.finish_if_done();
         call
+    }
+
+    /// Continues the tags of requests at a random number. Call this before submitting a command
+    /// while no call is pending.
+    ///
+    /// Processes that are restored from one memory snapshot have the same client ID. If they also
+    /// used the same tags, a server would take their requests for retries and repeat one grant.
+    pub fn reseed_tags(&mut self, entropy: u64) {
+        self.cx.router.pool.reseed_tags(entropy);
     }
 
     /// Fails a call with `Cancelled`, unless it has completed.
@@ -106,6 +117,46 @@ impl Session {
             .unwrap_or_default()
     }
 
+    /// Returns the error that describes the loss of a lock, if it was lost.
+    pub fn loss(&self, lock: LockId) -> Option<Error> {
+        let mut loss = self.cx.locks.get(lock)?.loss.clone()?;
+        self.namespace.strip_all(loss.keys_mut());
+        Some(loss)
+    }
+
+    /// Marks a held lock as being in a scope. [`Command::Close`] then leaves it to the scope, which
+    /// must release, drop or detach it.
+    pub fn enter_scope(&mut self, lock: LockId) {
+        for lock in self.cx.locks.members(lock) {
+            self.cx.locks.enter_scope(lock);
+        }
+    }
+
+    /// Returns whether a scope has yet to release the lock.
+    pub fn is_in_scope(&self, lock: LockId) -> bool {
+        (self.cx.locks.members(lock)).any(|lock| self.cx.locks.is_in_scope(lock))
+    }
+
+    /// Reports that a garbage collector has freed the handle of a lock. This stops a default
+    /// renewal, and ends a scope whose body can never resume. Returns whether renewal continues.
+    pub fn handle_collected(&mut self, lock: LockId, now: Timestamp) -> bool {
+        let mut renews = false;
+        for lock in self.context(now).locks.members(lock) {
+            self.cx.locks.leave_scope(lock);
+            self.cx.locks.update(lock, |lock| {
+                if lock.renewal == Renewal::Default {
+                    lock.renewal = Renewal::Off;
+                }
+                renews |= lock.renews();
+            });
+            if !matches!(self.lifecycle, ClientLifecycle::Open) {
+                self.close_lock(lock);
+            }
+        }
+        self.finish_if_done();
+        renews
+    }
+
     /// Forgets a lock, releasing it in the background if necessary.
     pub fn drop_lock(&mut self, lock: LockId, now: Timestamp) {
         let cx = self.context(now);
@@ -113,6 +164,7 @@ impl Session {
             ReleaseOp::implicit(lock, cx);
             cx.locks.update(lock, |lock| lock.has_handle = false);
         }
+        self.finish_if_done();
     }
 
     /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
@@ -125,6 +177,7 @@ impl Session {
             cx.log_release(lock, "detached");
             cx.locks.detach(lock);
         }
+        self.finish_if_done();
     }
 
     /// Disposes of a lock that the caller never received. It is released unless it was attached:
@@ -258,7 +311,7 @@ impl Session {
         self.cx.locks.len()
     }
 
-    /// Returns [`LockStatus::held`] without side effects, for the simulator's invariant checks.
+    /// Returns whether the client still relies on the grant. This has no side effects.
     pub fn is_held(&self, lock: LockId, now: Timestamp) -> bool {
         let locks = &self.cx.locks;
         locks
@@ -282,10 +335,13 @@ impl Session {
     }
 
     fn admit(&self, command: &Command) -> Result<(), Error> {
+        let is_scoped = || command.lock().is_some_and(|lock| self.is_in_scope(lock));
         match command {
             Command::Close | Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
             Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
-            _ if !matches!(self.lifecycle, ClientLifecycle::Open) => Err(Error::closed()),
+            _ if !matches!(self.lifecycle, ClientLifecycle::Open) && !is_scoped() => {
+                Err(Error::closed())
+            }
             Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
             _ if self.in_flight() < MAX_IN_FLIGHT => Ok(()),
             _ => {
@@ -399,26 +455,31 @@ impl Session {
             deadline: cx.now + CLOSE_TIMEOUT,
             calls: vec![call],
         };
-        for id in cx.scheduler.ids() {
-            cx.dispatch(id, OpInput::Abort(Error::closed()));
-        }
+        cx.abort_unscoped();
         for lock in cx.locks.ids() {
-            cx.check_expiry(lock);
-            cx.lose_lock(lock, LostReason::Closed);
-            // The other keys of a lost set may still have most of their lease.
-            if cx
-                .locks
-                .get(lock)
-                .is_some_and(|lock| cx.now < lock.lease.expires_at())
-                || !cx.locks.is_lost_or_released(lock)
-            {
-                ReleaseOp::implicit(lock, cx);
-            }
+            self.close_lock(lock);
         }
-        self.finish_if_done();
     }
 
-    /// Ends a draining or closing session once it is idle or its deadline has passed.
+    fn close_lock(&mut self, id: LockId) {
+        let cx = &mut self.cx;
+        cx.check_expiry(id);
+        let Some(lock) = cx.locks.get(id) else { return };
+        // The other keys of a lost set may still have most of their lease.
+        let has_lease = cx.now < lock.lease.expires_at();
+        if !cx.locks.is_in_scope(id) {
+            cx.lose_lock(id, LostReason::Closed);
+            if has_lease || !cx.locks.is_lost_or_released(id) {
+                ReleaseOp::implicit(id, cx);
+            }
+        } else if lock.is_campaign && lock.is_held(cx.now) {
+            // Report a loss so that the leader's loop ends, but keep the key until it has.
+            cx.report_loss(id, &lock.describe_loss(LostReason::Closed));
+        }
+    }
+
+    /// Ends a draining or closing session once it is idle or its deadline has passed. While scopes
+    /// are running, the `Close` calls complete and the session drains.
     fn finish_if_done(&mut self) {
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
@@ -429,12 +490,27 @@ impl Session {
             }
             _ => return,
         };
-        self.lifecycle = ClientLifecycle::Closed;
+        if cx.locks.has_scopes() {
+            self.lifecycle = ClientLifecycle::Draining;
+        } else {
+            self.lifecycle = ClientLifecycle::Closed;
+            Self::shut_down(cx);
+        }
+        for call in calls {
+            cx.complete(call, Ok(CallOutcome::Done));
+        }
+        if matches!(self.lifecycle, ClientLifecycle::Closed) {
+            cx.events.push_back(ClientEvent::Finished);
+        }
+    }
+
+    /// Ends the remaining operations and closes the connections.
+    fn shut_down(cx: &mut OpContext) {
         for id in cx.scheduler.ids() {
             if let Some(exchange) = cx.scheduler.exchange(id)
                 && let Some(key) = exchange.key().cloned()
             {
-                // Closing has aborted every renewal, except those that a detach sends.
+                // Without scopes, the only renewals left are those that a detach sends.
                 let unconfirmed = match exchange.opcode() {
                     Opcode::Release => Some(("release_failed", "release")),
                     Opcode::Renew => Some(("detach_failed", "detach")),
@@ -449,10 +525,6 @@ impl Session {
         }
         debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
         cx.router.pool.shut_down();
-        for call in calls {
-            cx.complete(call, Ok(CallOutcome::Done));
-        }
-        cx.events.push_back(ClientEvent::Finished);
     }
 }
 

@@ -72,8 +72,8 @@ impl Acquire<Lock> {
 
     /// Acquires the lock, runs `body` to completion and releases the lock.
     ///
-    /// The lock is renewed automatically unless a [`lease`](Self::lease) is set. Dropping the future
-    /// releases the lock. See "Scopes" under "Clients" in `docs/semantics.md`.
+    /// Dropping the future releases the lock, but [`Client::close`](crate::Client::close) does not.
+    /// See "Scopes" under "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///
@@ -93,7 +93,8 @@ impl Acquire<Lock> {
         self,
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
-        let lock = self.scoped().await?;
+        let lock = self.await?;
+        lock.enter_scope();
         lock.check()?;
         let result = body(&lock).await;
         let finished = lock.finish().await;
@@ -181,28 +182,29 @@ impl<T: Send + 'static> Acquire<T> {
         self
     }
 
-    /// Sets how long the lock lasts unless it is renewed. The default is 30 s.
+    /// Sets how long the lock lasts. **Setting a lease turns automatic renewal off**, unless
+    /// [`keep_alive`](Self::keep_alive) is set.
     ///
-    /// The range is 1 ms to the server's `max_lease`. If this process dies, other clients wait
-    /// until the lease expires, unless
-    /// [`release_after_disconnect`](Self::release_after_disconnect) is set.
+    /// By default, the lease is 30 s and is renewed until the lock is released. The range is 1 ms
+    /// to the server's `max_lease`. If this process dies, other clients wait until the lease
+    /// expires, unless [`release_after_disconnect`](Self::release_after_disconnect) is set. See
+    /// "Leases" in `docs/semantics.md`.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.options.lease = Some(lease);
         self
     }
 
-    /// Renews the lock in the background every `lease / 3`, until it is released.
+    /// Renews the lock in the background every `lease / 3`, even with a [`lease`](Self::lease).
     ///
     /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
-    pub fn keep_alive(mut self) -> Self {
-        self.options.keep_alive = true;
-        self
+    pub fn keep_alive(self) -> Self {
+        self.set_keep_alive(Some(true))
     }
 
-    /// Applies the default of a scope: automatic renewal unless a lease is set.
+    /// Turns renewal on or off, or selects the default, for bindings whose option can be false.
     #[doc(hidden)]
-    pub fn scoped(mut self) -> Self {
-        self.options.scoped = true;
+    pub fn set_keep_alive(mut self, keep_alive: Option<bool>) -> Self {
+        self.options.keep_alive = keep_alive;
         self
     }
 
@@ -236,7 +238,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// ```
     /// # use std::time::Duration;
     /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
-    /// let request = client.acquire("job").keep_alive();
+    /// let request = client.acquire("job");
     /// let lock = request.release_after_disconnect(Duration::from_secs(3)).await?;
     /// # Ok(()) }
     /// ```
@@ -247,7 +249,8 @@ impl<T: Send + 'static> Acquire<T> {
 
     /// Stops renewing this long after the grant, so that a hung task cannot hold the lock forever.
     ///
-    /// Requires [`keep_alive`](Self::keep_alive). By default there is no limit.
+    /// With a [`lease`](Self::lease), this requires [`keep_alive`](Self::keep_alive). By default
+    /// there is no limit.
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.options.max_hold = Some(max_hold);
         self
@@ -342,7 +345,7 @@ impl Attach {
         Self(self.0.lease(lease))
     }
 
-    /// Renews the lock in the background. See [`Acquire::keep_alive`].
+    /// Renews the lock even if a lease is set. See [`Acquire::keep_alive`].
     pub fn keep_alive(self) -> Self {
         Self(self.0.keep_alive())
     }

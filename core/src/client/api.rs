@@ -10,11 +10,12 @@ use crate::net::{Address, Dialer};
 use fairlock_protocol::{Key, MemberChange, Token};
 #[cfg(doc)]
 use fairlock_session::ErrorKind;
-use fairlock_session::config::ClientOptions;
+use fairlock_session::config::{ClientOptions, Env};
 use fairlock_session::{
     CallOutcome, Command, Error, FollowRedirects, Holders, KeyState, LockPage, LogRecord, Member,
     Status, Target, Waiters, validate,
 };
+use std::collections::HashMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -118,7 +119,7 @@ impl Client {
     /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {
     /// use std::time::Duration;
     ///
-    /// let lock = client.acquire("job").wait(Duration::from_secs(5)).keep_alive().await?;
+    /// let lock = client.acquire("job").wait(Duration::from_secs(5)).await?;
     /// println!("fencing token: {}", lock.token());
     /// lock.release().await?;
     /// # Ok(()) }
@@ -208,7 +209,7 @@ impl Client {
     /// ```
     /// # async fn example(web: fairlock::Client, worker: fairlock::Client) -> Result<(), fairlock::Error> {
     /// let token = web.acquire("export").await?.detach();
-    /// let lock = worker.attach("export", token).keep_alive().await?;
+    /// let lock = worker.attach("export", token).await?;
     /// # Ok(()) }
     /// ```
     pub fn attach(&self, key: impl AsRef<[u8]>, token: Token) -> Attach {
@@ -574,8 +575,13 @@ impl Client {
 
     /// Closes the client and all its clones. This is idempotent.
     ///
-    /// Pending calls fail with [`Closed`](ErrorKind::Closed). Held locks are reported as lost and
-    /// released; the call waits at most 1 s for those releases.
+    /// Pending and new calls fail with [`Closed`](ErrorKind::Closed). Held locks are reported as
+    /// lost and released; the call waits at most 1 s for those releases.
+    ///
+    /// The lock of a running [scope](Acquire::run) stays held and usable until the scope ends, and
+    /// this call does not wait for that. A campaign's scope is notified of the loss
+    /// [`Closed`](crate::LostReason::Closed), but also keeps its key until it ends. See "Scopes"
+    /// in `docs/semantics.md`.
     ///
     /// # Errors
     ///
@@ -627,6 +633,7 @@ pub struct ClientBuilder {
     options: ClientOptions,
     on_log: Option<OnLog>,
     log_locks: Option<bool>,
+    environment: Option<HashMap<String, String>>,
 }
 
 impl ClientBuilder {
@@ -770,8 +777,20 @@ impl ClientBuilder {
         Ok((config.dialer(), config.secret()))
     }
 
+    /// Replaces the process's environment, for a host that keeps its own.
+    #[doc(hidden)]
+    pub fn environment(mut self, variables: HashMap<String, String>) -> Self {
+        self.environment = Some(variables);
+        self
+    }
+
     fn load(self) -> Result<LoadedConfig, Error> {
-        LoadedConfig::new(self.options, self.on_log, self.log_locks)
+        let variable = |name: &str| match &self.environment {
+            Some(variables) => variables.get(name).map(Into::into),
+            None => std::env::var_os(name),
+        };
+        let client = (self.options).resolve(Env(&variable), cfg!(feature = "tls"))?;
+        LoadedConfig::new(client, self.on_log, self.log_locks)
     }
 }
 

@@ -107,7 +107,7 @@ impl Client {
         Ok(lock.map(Lock))
     }
 
-    /// Runs `body` while holding the lock on `key`, which is renewed unless `options` sets a lease.
+    /// Runs `body` while holding the lock on `key`. Closing the client does not release it.
     ///
     /// # Errors
     ///
@@ -118,7 +118,8 @@ impl Client {
         options: impl FnOnce(Acquire) -> Acquire,
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
-        let lock = self.acquire_with(key, |acquire| options(acquire).scoped())?;
+        let lock = self.acquire_with(key, options)?;
+        lock.0.enter_scope();
         lock.check()?;
         let result = body(&lock);
         let finished = lock.finish();

@@ -1,5 +1,5 @@
-//! The part of a client's configuration that needs the operating system: the environment, the files
-//! and the host name.
+//! The part of a client's configuration that needs the operating system: the files and the host
+//! name.
 
 use super::log::OnLog;
 use crate::net::Dialer;
@@ -8,7 +8,7 @@ use crate::net::tls::{ClientFiles, ClientTls, Connector};
 use crate::reload::Loaded;
 use crate::secret_file::read_secrets;
 use fairlock_session::Error;
-use fairlock_session::config::{ClientConfig, ClientOptions, Env, SecretSource, default_name};
+use fairlock_session::config::{ClientConfig, SecretSource, default_name};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -52,11 +52,10 @@ pub(super) struct LoadedConfig {
 
 impl LoadedConfig {
     pub(super) fn new(
-        options: ClientOptions,
+        client: ClientConfig,
         on_log: Option<OnLog>,
         log_locks: Option<bool>,
     ) -> Result<Self, Error> {
-        let client = options.resolve(Env(&|name| std::env::var_os(name)), cfg!(feature = "tls"))?;
         let secret_file = match &client.secret {
             Some(SecretSource::File(path)) => {
                 let path = absolute(path);

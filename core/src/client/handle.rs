@@ -110,11 +110,35 @@ impl Handle {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
                 state.defer(move || on_lost(reason));
             } else if let Some(watchers) = state.watchers(lock) {
-                watchers.push(on_lost);
+                watchers.on_lost.push(on_lost);
             } else {
                 state.defer(move || drop(on_lost));
             }
         });
+    }
+
+    pub(super) fn loss(&self, lock: LockId) -> Option<Error> {
+        self.shared.with(|state, _| state.session.loss(lock))?
+    }
+
+    /// Keeps `guard` for as long as the lock may need a release.
+    pub(super) fn guard(&self, lock: LockId, guard: Box<dyn Send>) {
+        self.shared.with(|state, _| match state.watchers(lock) {
+            Some(watchers) => watchers.guards.push(guard),
+            None => state.defer(move || drop(guard)),
+        });
+    }
+
+    pub(super) fn enter_scope(&self, lock: LockId) {
+        self.shared.with(|state, _| state.session.enter_scope(lock));
+    }
+
+    /// Returns whether the lock is still being renewed, or `None` if it is not held.
+    pub(super) fn handle_collected(&self, lock: LockId) -> Option<bool> {
+        self.shared.with(|state, now| {
+            let renews = state.session.handle_collected(lock, now);
+            state.session.lock_status(lock, now).held.then_some(renews)
+        })?
     }
 
     pub(super) fn drop_lock(&self, lock: LockId) {

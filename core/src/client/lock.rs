@@ -52,8 +52,27 @@ impl Lock {
         Self(self.0.clone())
     }
 
-    pub(super) fn disable_release_on_drop(&self) {
+    /// Disables release on drop, and keeps `guard` for as long as the lock may need a release.
+    pub(super) fn retain(&self, guard: impl Send + 'static) {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
+        self.0.handle.guard(self.0.id, Box::new(guard));
+    }
+
+    /// Protects the lock from `Client::close` until it is released. Call `check` next, because the
+    /// client may already have closed.
+    #[doc(hidden)]
+    pub fn enter_scope(&self) {
+        self.0.handle.enter_scope(self.0.id);
+    }
+
+    /// Reports that the application's handle was garbage collected. If the lock is held, returns
+    /// what becomes of it, for a warning.
+    #[doc(hidden)]
+    pub fn handle_collected(&self) -> Option<&'static str> {
+        Some(match self.0.handle.handle_collected(self.0.id)? {
+            true => "it stays held and is still being renewed",
+            false => "it is not being renewed, and stays held until its lease expires",
+        })
     }
 
     /// Returns the locked key, without the client's namespace. For a set, this is the first key.
@@ -138,10 +157,11 @@ impl Lock {
     /// # Ok(()) }
     /// ```
     pub fn check(&self) -> Result<(), Error> {
-        let status = self.status();
-        let error = match status.lost {
-            Some(reason) => Error::lost(reason),
-            None if status.held => return Ok(()),
+        if self.is_held() {
+            return Ok(());
+        }
+        let error = match self.0.handle.loss(self.0.id) {
+            Some(loss) => return Err(loss),
             None if self.0.handle.is_inherited() => Error::forked(),
             None => Error::invalid_argument("lock was released or detached"),
         };
@@ -156,7 +176,7 @@ impl Lock {
     /// # Errors
     ///
     /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost,
-    /// [`Closed`](crate::ErrorKind::Closed) if the client is closed, or
+    /// [`Closed`](crate::ErrorKind::Closed) if the client is closed and the lock is in no scope, or
     /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
     ///
     /// # Examples
@@ -275,13 +295,22 @@ impl Lock {
     /// # Ok(()) }
     /// ```
     pub fn wait_lost(&self) -> Call<LockEnd> {
+        self.wait_for_end(|loss| match loss.and_then(|loss| loss.lost_reason()) {
+            Some(reason) => LockEnd::Lost(reason),
+            None => LockEnd::Released,
+        })
+    }
+
+    /// Like `wait_lost`, but passes `convert` the error that `check` returns after a loss.
+    #[doc(hidden)]
+    pub fn wait_for_end<T: Send + 'static>(&self, convert: fn(Option<Error>) -> T) -> Call<T> {
         // Unlike other calls, this one must not keep the lock alive, or it would wait for itself.
         let command = Ok(Command::WaitLost { lock: self.0.id });
         Call::new(
             Ok(self.0.handle.clone()),
             command,
-            |outcome, _| match outcome {
-                CallOutcome::Ended(end) => end,
+            move |outcome, _| match outcome {
+                CallOutcome::Ended(loss) => convert(loss),
                 other => unreachable!("wait_lost returned {other:?}"),
             },
         )
@@ -300,13 +329,7 @@ impl Lock {
     /// # }
     /// ```
     pub fn on_lost(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
-        self.on_lost_inline(callback::on_lost(callback));
-    }
-
-    /// Like `on_lost`, with the restrictions of `Call::submit_inline`.
-    #[doc(hidden)]
-    pub fn on_lost_inline(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
-        self.0.handle.on_lost(self.0.id, Box::new(callback));
+        (self.0.handle).on_lost(self.0.id, callback::on_lost(callback));
     }
 
     /// Stops renewing the lock and returns its token, without releasing it.

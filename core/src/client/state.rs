@@ -50,6 +50,14 @@ impl Deferred {
     }
 }
 
+/// What waits for the end of a held lock.
+#[derive(Default)]
+pub(super) struct Watchers {
+    pub(super) on_lost: Vec<LostCallback>,
+    /// Dropped when the lock is released, or lost outside a scope.
+    pub(super) guards: Vec<Box<dyn Send>>,
+}
+
 /// [`ClientState`] behind its mutex.
 pub(super) struct SharedClient {
     state: Mutex<ClientState>,
@@ -103,8 +111,7 @@ pub(super) struct ClientState {
     dials: BTreeMap<PoolConnectionId, PendingDial>,
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
-    /// The loss callbacks of each held lock.
-    watchers: FxHashMap<LockId, Vec<LostCallback>>,
+    watchers: FxHashMap<LockId, Watchers>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
     /// Like `deferred`, for log records.
@@ -156,6 +163,13 @@ impl ClientState {
             Command::Close => Box::new(|result| worker::after_flush(|| completion(result))),
             _ => completion,
         };
+        // The process may have been restored from a snapshot since its last call (Clients 13).
+        if self.completions.is_empty()
+            && command.lock().is_none()
+            && let Ok(entropy) = getrandom::u64()
+        {
+            self.session.reseed_tags(entropy);
+        }
         let call = self.session.submit(command, now);
         self.completions.insert(call, completion);
         self.drain_events();
@@ -166,14 +180,14 @@ impl ClientState {
     }
 
     /// Returns a lock's listeners, or `None` if it is no longer held.
-    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
+    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Watchers> {
         self.watchers.get_mut(&lock)
     }
 
     /// Removes a lock's listeners without reporting a loss.
     pub(super) fn unwatch(&mut self, lock: LockId) {
         if let Some(watchers) = maps::remove(&mut self.watchers, &lock)
-            && !watchers.is_empty()
+            && !(watchers.on_lost.is_empty() && watchers.guards.is_empty())
         {
             self.defer(move || drop(watchers));
         }
@@ -335,15 +349,19 @@ impl ClientState {
             }
             ClientEvent::Completed { call, result } => {
                 if let Ok(CallOutcome::Acquired { lock, .. }) = result {
-                    self.watchers.insert(lock, Vec::new());
+                    self.watchers.insert(lock, Watchers::default());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
-                for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
+                let callbacks = self.watchers(lock).map(|all| mem::take(&mut all.on_lost));
+                for on_lost in callbacks.unwrap_or_default() {
                     self.defer(move || on_lost(reason));
+                }
+                if !self.session.is_in_scope(lock) {
+                    self.unwatch(lock);
                 }
             }
             ClientEvent::Log(record) => self.logs.push(record),

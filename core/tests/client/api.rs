@@ -78,7 +78,7 @@ fn validates_arguments_locally() {
     bad(client.acquire("k").lease(Duration::MAX).block());
     bad(client.acquire("k").wait(Duration::MAX / 2).block());
     bad(client.acquire("k").lease(second / 2).keep_alive().block());
-    bad(client.acquire("k").max_hold(second).block());
+    bad(client.acquire("k").lease(second).max_hold(second).block());
     bad(client.acquire("k").max_hold(Duration::ZERO).block());
     let kind = |error: fairlock::Error| error.kind().clone();
     assert_eq!(

@@ -65,6 +65,24 @@ fn detects_eof_that_arrives_with_data() {
     assert_eq!(again, format!("{line}.1"));
 }
 
+/// The copies of a process that are restored from one snapshot would all count from the same tag.
+#[test]
+fn idle_client_does_not_continue_its_tags() {
+    let (address, lines) = scripted();
+    let client = Client::new(address.to_string()).unwrap();
+    let [first, second] = [(); 2].map(|()| {
+        let (sender, result) = channel();
+        let acquire = client.try_acquire("k");
+        let _call = acquire.submit(move |result| drop(sender.send(result)));
+        let (mut stream, line) = lines.recv_timeout(TIMEOUT).unwrap();
+        let tag: u64 = line.rsplit('#').next().unwrap().parse().unwrap();
+        writeln!(stream, "T k #{tag}").unwrap();
+        assert!(result.recv_timeout(TIMEOUT).unwrap().unwrap().is_none());
+        tag
+    });
+    assert!(first.abs_diff(second) > 1000, "{first}, {second}");
+}
+
 #[test]
 fn errors_and_log_records_escape_server_text() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

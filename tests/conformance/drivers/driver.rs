@@ -178,7 +178,6 @@ impl Context {
             "acquire_all" => client.acquire_all(command.arguments[0].split(',').map(decode)),
             "attach" => client.attach(key, command.token()).into_acquire(),
             "campaign" => client.election(key).campaign(decode(command.arguments[1])),
-            "enter_scope" => client.acquire(key).scoped(),
             _ => client.acquire(key),
         };
         if let Some(wait) = command.time("wait") {
@@ -221,7 +220,12 @@ impl Context {
         }
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
-        self.run(command.op, acquire, |lock| granted(lock.into()));
+        let is_scope = command.verb == "enter_scope";
+        self.run(command.op, acquire, move |lock| {
+            let lock: Option<Lock> = lock.into();
+            lock.iter().filter(|_| is_scope).for_each(Lock::enter_scope);
+            granted(lock)
+        });
     }
 
     /// Awaits a call on a new thread and reports its result.

@@ -12,8 +12,8 @@ use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
 use fairlock_session::{
-    AcquireRequest, CallId, CallOutcome, Command, Error, ErrorKind, LockId, LostReason, Session,
-    Timestamp,
+    AcquireRequest, CallId, CallOutcome, Command, Error, ErrorKind, LockId, LostReason, Renewal,
+    Session, Timestamp,
 };
 use std::collections::BTreeMap;
 
@@ -387,7 +387,7 @@ fn campaign(cx: &mut Context) -> (Command, Call) {
     let key = Key::encode(ELECTION).expect("a valid key");
     let options = AcquireRequest {
         value: Some(Value::encode(CANDIDATE).expect("a valid value")),
-        keep_alive: true,
+        renewal: Renewal::Always,
         release_after_disconnect: disconnect_delay(cx),
         ..random_options(cx, false)
     };
@@ -426,7 +426,7 @@ fn random_options(cx: &mut Context, long: bool) -> AcquireRequest {
             false => Millis(cx.rng.u64(cx.plan.lease_ms.clone())),
         },
         wait: Wait::Forever,
-        keep_alive: cx.rng.bool(),
+        renewal: cx.rng.bool().into(),
         min_hold: None,
         release_after_disconnect: None,
         max_hold: None,

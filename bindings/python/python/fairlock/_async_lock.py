@@ -52,7 +52,8 @@ class AsyncLock(BaseLock, _AsyncBlocks):
     """A lock granted by `AsyncClient.acquire`. Any task on any event loop may use it.
 
     Call `release()` or use `async with lock:`, which calls `check()` on entry and raises `LockLost`
-    on exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
+    on exit after a loss. Garbage collection issues a `RuntimeWarning` and stops the renewal,
+    unless `keep_alive=True` was passed. It never releases the lock.
     """
 
     async def renew(self, lease: Duration | None = None) -> None:

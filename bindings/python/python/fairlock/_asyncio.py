@@ -97,13 +97,13 @@ class AsyncClient(BaseClient):
     def lock(self, key: Key | KeyFunction, **options: Unpack[ScopeOptions]) -> AsyncLockScope:
         """Return an `async with` context manager or a decorator. See `Client.lock`."""
         keys = _convert.scope_keys(key, _convert.encode)
-        return AsyncLockScope(self, keys, parse(options, ScopeOptions, scoped=True))
+        return AsyncLockScope(self, keys, parse(options, ScopeOptions))
 
     def semaphore(
         self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
     ) -> AsyncLockScope:
         """Return a scope that holds `weight` of `limit` permits. See `Client.semaphore`."""
-        parsed = parse(options, SemaphoreOptions, scoped=True, limit=_convert.permits(limit))
+        parsed = parse(options, SemaphoreOptions, limit=_convert.permits(limit))
         return AsyncLockScope(self, _convert.scope_keys(key, _convert.encode), parsed)
 
     def lock_all(
@@ -111,7 +111,7 @@ class AsyncClient(BaseClient):
     ) -> AsyncLockScope:
         """Like `lock`, but for 1 to 1,024 keys. See `Client.lock_all`."""
         key_set = _convert.scope_keys(keys, _convert.key_set)
-        return AsyncLockScope(self, key_set, parse(options, ScopeOptions, scoped=True))
+        return AsyncLockScope(self, key_set, parse(options, ScopeOptions))
 
     def election(self, key: Key) -> AsyncElection:
         """Return the leader election for `key`. Does not contact the server."""

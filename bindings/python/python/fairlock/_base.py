@@ -87,7 +87,7 @@ class BaseElection:
 
 
 class _DiscardWarning:
-    """Warns if its lock is garbage collected while held.
+    """Reports that its lock was garbage collected, and warns if it is held.
 
     This is not `BaseLock.__del__` because native code drops the locks of scopes, and must not run
     Python code.
@@ -97,12 +97,11 @@ class _DiscardWarning:
         self._handle = handle
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
-        if not is_finalizing() and self._handle.held:
+        if not is_finalizing() and (outcome := self._handle.handle_collected()):
             # ResourceWarning is hidden by default.
             warnings.warn(
                 f"lock {_convert.describe(self._handle.keys)} was discarded without release() or "
-                "detach(), and stays held until it expires, its client is closed or the process "
-                "exits",
+                f"detach(); {outcome}",
                 RuntimeWarning,
                 stacklevel=2,
             )

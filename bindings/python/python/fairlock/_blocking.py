@@ -100,7 +100,8 @@ class Client(BaseClient):
                 write_order(lock.token)
 
     Calls release the GIL while they wait, or yield under gevent and eventlet. `KeyboardInterrupt`
-    cancels them. Any request can raise `ConnectionFailed`, `Refused` or `ClientClosed`.
+    or an asynchronous exception, such as Dramatiq's time limit, cancels them. Any request can raise
+    `ConnectionFailed`, `Refused` or `ClientClosed`.
     """
 
     __slots__ = ()
@@ -127,8 +128,8 @@ class Client(BaseClient):
         moves between threads, must therefore call `lock` itself instead of sharing a scope.
 
         Args:
-            key: In a decorator, this can be a function of the call's arguments.
-            keep_alive: Default: true unless `lease` is given, so that a lease is a hard limit.
+            key: In a decorator, this can be a function of the call's arguments. Generators cannot
+                be decorated, because their bodies would run without the lock.
             reentrant: Share the lock, and its options, of an enclosing scope for the same client
                 and key in this thread, greenlet or task. A shared scope can share an exclusive
                 lock; otherwise the modes, and the keys of sets, must be equal.
@@ -143,7 +144,7 @@ class Client(BaseClient):
                 No lock is released.
         """
         keys = _convert.scope_keys(key, _convert.encode)
-        return LockScope(self, keys, parse(options, ScopeOptions, scoped=True))
+        return LockScope(self, keys, parse(options, ScopeOptions))
 
     def semaphore(
         self, key: Key | KeyFunction, limit: int, **options: Unpack[SemaphoreOptions]
@@ -155,7 +156,7 @@ class Client(BaseClient):
         This is `lock(key, limit=limit)`. Permits are held concurrently, so their tokens cannot
         fence a single resource. See "Shared locks and semaphores" in docs/semantics.md.
         """
-        parsed = parse(options, SemaphoreOptions, scoped=True, limit=_convert.permits(limit))
+        parsed = parse(options, SemaphoreOptions, limit=_convert.permits(limit))
         return LockScope(self, _convert.scope_keys(key, _convert.encode), parsed)
 
     def lock_all(
@@ -172,7 +173,7 @@ class Client(BaseClient):
         See "Lock sets" in docs/semantics.md.
         """
         key_set = _convert.scope_keys(keys, _convert.key_set)
-        return LockScope(self, key_set, parse(options, ScopeOptions, scoped=True))
+        return LockScope(self, key_set, parse(options, ScopeOptions))
 
     def election(self, key: Key) -> Election:
         """Return the leader election for `key`. Does not contact the server."""
@@ -190,7 +191,8 @@ class Client(BaseClient):
             limit: Take a permit of a semaphore with this many. The request waits until the permits
                 in use, plus its own, fit this limit. Excludes `shared`.
             weight: Take this many permits in one grant, from 1 to `limit`. Default: 1.
-            lease: Seconds until the lock expires unless it is renewed. Default: 30.
+            lease: Seconds until the lock expires. Setting it turns automatic renewal off, unless
+                `keep_alive` is true. Default: 30.
             wait: Maximum seconds to wait, including retries. `None` (the default), infinity and 0
                 all mean no limit, so use `deadline` for a computed wait.
             deadline: The `time.monotonic()` value at which to stop waiting. A past deadline tries
@@ -198,10 +200,11 @@ class Client(BaseClient):
             blocking: If false, raise `WaitTimeout` at once unless the key is free. Excludes `wait`
                 and `deadline`.
             keep_alive: Renew in the background every `lease / 3`. Requires a lease of at least 1
-                second.
+                second. Default: true unless `lease` is given.
             min_hold: Seconds after the grant for which the server keeps the key held, even if the
                 lock is released or expires sooner. Releasing does not wait for it.
-            max_hold: Seconds after which automatic renewal stops. Requires `keep_alive`.
+            max_hold: Seconds after which automatic renewal stops. With `lease`, it requires
+                `keep_alive`.
             release_after_disconnect: Seconds after which the server ends the grant once this client
                 has disconnected, so that a killed process does not block the key for a whole lease.
                 After a connection breaks, the lock is lost unless a server confirms it within seven
@@ -216,7 +219,7 @@ class Client(BaseClient):
 
         Raises:
             WaitTimeout: The lock was not granted within `wait` or by `deadline`.
-            Refused: With the code `conflict`, if the key is in use with a different `limit`.
+            Refused: With the code `conflict`, if a lock and a permit are requested for one key.
             TypeError, ValueError: An argument is invalid.
         """
         return self._acquire(_convert.encode(key), parse(options, AcquireOptions))
@@ -241,7 +244,7 @@ class Client(BaseClient):
     def attach(self, key: Key, token: int, **options: Unpack[AttachOptions]) -> Lock:
         """Take over a lock from `Lock.detach`. It gets a new lease and a new, higher token.
 
-            with client.attach("export", token, keep_alive=True): ...
+            with client.attach("export", token): ...
 
         The options `lease`, `keep_alive`, `max_hold` and `on_lost` are those of `acquire`. An
         interrupted call leaves the lock to expire.
@@ -331,6 +334,10 @@ class Client(BaseClient):
         """Release held locks, fail pending calls with `ClientClosed`, and disconnect.
 
         Idempotent. Waits at most 1 second for the server.
+
+        The lock of a running `with` block stays held and usable until the block ends, and this call
+        does not wait for that. A campaign's block is notified of the loss `"closed"`, but also
+        keeps its key until it ends. See "Scopes" in docs/semantics.md.
         """
         run(self._handle.close())
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from . import _callbacks, _convert, _green, _native, _owner
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
@@ -15,7 +17,8 @@ class Lock(BaseLock):
     """A lock granted by `Client.acquire`. Any thread may use it.
 
     Call `release()` or use `with lock:`, which calls `check()` on entry and raises `LockLost` on
-    exit after a loss. Garbage collection never releases the lock; it issues a `RuntimeWarning`.
+    exit after a loss. Garbage collection issues a `RuntimeWarning` and stops the renewal,
+    unless `keep_alive=True` was passed. It never releases the lock.
     """
 
     def renew(self, lease: Duration | None = None) -> None:
@@ -81,6 +84,13 @@ class Lock(BaseLock):
 
 
 class BlockingScope(BaseLockScope):
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept `async with`.
+
+        def __aenter__(self, *_):
+            raise TypeError("use `with client.lock(...)`, or `async with` on an AsyncClient")
+
+        __aexit__ = __aenter__
+
     def __enter__(self) -> Lock:
         owner, task, options = _owner.current(), _native.current_task(), self._options
         lock: Lock | None = self._outer_lock(owner, task)

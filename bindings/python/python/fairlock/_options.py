@@ -97,8 +97,9 @@ _KINDS: dict[Callable[[Any, str], object], str] = {
 }
 _CONVERTERS = {name: converter for converter, names in _KINDS.items() for name in names.split()}
 
-# redis-py's names.
+# redis-py's names, and options of other methods.
 _REPLACEMENTS = {
+    "wait": "acquire() or lock() to wait for a key",
     "timeout": "lease= for how long the lock lasts, or wait= for how long to wait for it",
     "blocking_timeout": "wait=",
     "host": "servers='host:port'",
@@ -126,7 +127,6 @@ class Options:
     An instance stores only those that differ from these defaults.
     """
 
-    scoped: bool = False
     shared: bool = False
     limit: int | None = None
     weight: int | None = None

@@ -160,7 +160,15 @@ impl AcquireOp {
         match action {
             Delivery::Send(slot) => self.send(slot, exchange, cx),
             Delivery::Wait => {}
-            Delivery::Fail(error) => self.give_up(Err(error), exchange, cx),
+            Delivery::Fail(mut error) => {
+                let has_time = self
+                    .wait_deadline()
+                    .is_none_or(|deadline| cx.now < deadline);
+                if has_time && self.options.wait != Wait::No {
+                    error = self.retry.explain(error);
+                }
+                self.give_up(Err(error), exchange, cx)
+            }
         }
     }
 
@@ -271,7 +279,7 @@ impl AcquireOp {
 
     fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut OpContext) {
         let key = self.key.clone();
-        let lock = TrackedLock::new(
+        let mut lock = TrackedLock::new(
             key.clone(),
             token,
             lease,
@@ -279,6 +287,7 @@ impl AcquireOp {
             &self.options,
             cx.now,
         );
+        lock.is_campaign = self.purpose == Purpose::Campaign;
         let lock = cx.locks.insert(lock);
         if self.acquired.is_empty() && self.remaining.is_empty() {
             let others = Vec::new();
@@ -312,9 +321,8 @@ impl AcquireOp {
         for &id in &self.acquired {
             cx.check_expiry(id);
             let lock = cx.locks.get(id).expect("owned by this operation");
-            if let Some(reason) = lock.status(cx.now).lost {
-                let error = Error::lost(reason).with_key(lock.key.decode());
-                return self.give_up(Err(error), exchange, cx);
+            if let Some(loss) = lock.loss.clone() {
+                return self.give_up(Err(loss), exchange, cx);
             }
             grants.push((lock.key.clone(), lock.token));
         }

@@ -108,7 +108,10 @@ impl Operation for AttachOp {
                 current: true,
             } => match token {
                 Some(token) => self.succeed(token, request.sent_at, exchange, cx),
-                None => cx.finish(exchange, Err(Error::lost(LostReason::Taken))),
+                None => {
+                    let error = Error::lost(LostReason::Taken, &self.key.decode());
+                    cx.finish(exchange, Err(error))
+                }
             },
             OpInput::Refused(error) | OpInput::Abort(error) => cx.finish(exchange, Err(error)),
             OpInput::Reply { .. } | OpInput::Row(_) | OpInput::Confirmation(_) => {}

@@ -112,20 +112,16 @@ impl ReleaseOp {
     pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         let lock = cx.locks.update(id, |lock| {
-            (mem::replace(&mut lock.release_called, true), lock.state)
+            let was_called = mem::replace(&mut lock.release_called, true);
+            (was_called, lock.state, lock.loss.clone())
         });
         match lock {
-            Some((false, LockState::Held)) => {
+            Some((false, LockState::Held, _)) => {
                 ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
             }
-            Some((false, LockState::Lost { reason, .. })) => {
-                let cause = cx.locks.get(id).and_then(|lock| lock.lost_with);
-                let error = match cause.and_then(|cause| cx.locks.get(cause)) {
-                    Some(cause) => Error::lost(reason).with_key(cause.key.decode()),
-                    None => Error::lost(reason),
-                };
+            Some((false, _, Some(loss))) => {
                 ReleaseOp::implicit(id, cx);
-                cx.complete(call, Err(error));
+                cx.complete(call, Err(loss));
             }
             _ => cx.complete(call, Ok(CallOutcome::Done)),
         }
@@ -141,20 +137,18 @@ impl ReleaseOp {
                 ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx)
             }
             LockState::Lost {
-                reason,
                 needs_release: true,
             } => {
                 ReleaseOp {
                     retransmit: Retransmit::new(cx.now).fail_if_rejected(),
-                    cause: match reason {
-                        LostReason::Closed => ReleaseCause::Close,
+                    cause: match lock.loss.as_ref().and_then(Error::lost_reason) {
+                        Some(LostReason::Closed) => ReleaseCause::Close,
                         _ => ReleaseCause::Token,
                     },
                     ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
                 }
                 .spawn(None, cx);
                 let state = LockState::Lost {
-                    reason,
                     needs_release: false,
                 };
                 cx.locks.update(id, |lock| lock.state = state);
@@ -247,20 +241,25 @@ impl ReleaseOp {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
-        let lock = self.cause.lock();
+        let (lock, loss) = (self.cause.lock(), self.reported_loss(cx));
         let was_held = lock.and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
         let was_held = was_held.unwrap_or(confirmed);
-        let lost = || Error::lost(LostReason::Taken);
+        let lost = || Error::lost(LostReason::Taken, &self.key.decode());
         // Only these holders still believed that they had the lock.
-        if !was_held && (lock.is_some() || self.cause == ReleaseCause::Close) {
-            cx.log(LogLevel::Warn, "lock_lost", &self.key, lost());
+        if !was_held && loss.is_none() && (lock.is_some() || self.cause == ReleaseCause::Close) {
+            cx.log_loss(&lost());
         }
         let result = match self.cause {
             ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
-            ReleaseCause::Scope(_) => Err(lost()),
+            ReleaseCause::Scope(_) => Err(loss.unwrap_or_else(lost)),
             _ => Ok(CallOutcome::confirmed_if(was_held)),
         };
         cx.finish(exchange, result);
+    }
+
+    /// Returns the loss of a campaign that was kept for its scope after the client closed.
+    fn reported_loss(&self, cx: &OpContext) -> Option<Error> {
+        cx.locks.get(self.cause.lock()?)?.loss.clone()
     }
 
     /// Handles the possibility that the answered release, or the grant, was not replicated.
@@ -309,7 +308,7 @@ impl ReleaseOp {
             });
         }
         let result = match self.cause {
-            ReleaseCause::Scope(_) => Ok(CallOutcome::Done),
+            ReleaseCause::Scope(_) => self.reported_loss(cx).map_or(Ok(CallOutcome::Done), Err),
             _ => Err(error),
         };
         cx.finish(exchange, result);
@@ -343,5 +342,9 @@ impl Operation for ReleaseOp {
     fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.stale_deadline
             .or_else(|| self.retransmit.deadline(exchange))
+    }
+
+    fn lock(&self) -> Option<LockId> {
+        self.cause.lock()
     }
 }

@@ -96,9 +96,12 @@ impl RenewOp {
         cx: &mut OpContext,
     ) {
         cx.check_expiry(id);
-        let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
+        // After a reported loss, only automatic renewal can continue.
+        let is_held =
+            |lock: &&TrackedLock| lock.is_held(cx.now) && call.and(lock.loss.as_ref()).is_none();
+        let Some(lock) = cx.locks.get(id).filter(is_held) else {
             if let Some(call) = call {
-                cx.complete(call, Err(not_held(cx.locks.state(id))));
+                cx.complete(call, Err(not_held(cx.locks.get(id))));
             }
             return;
         };
@@ -208,7 +211,8 @@ impl RenewOp {
                 cx.check_expiry(id);
             }
             (RenewTarget::Lock(id), None) => {
-                self.finish(Err(Error::lost(LostReason::Taken)), exchange, cx);
+                let error = Error::lost(LostReason::Taken, &self.key.decode());
+                self.finish(Err(error), exchange, cx);
                 cx.lose_lock(id, LostReason::Taken);
             }
             (RenewTarget::Verification { lock, .. }, _) => {
@@ -265,7 +269,7 @@ impl RenewOp {
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {
-        if let RenewTarget::Lock(id) | RenewTarget::Verification { lock: id, .. } = self.target {
+        if let Some(id) = self.lock() {
             cx.locks.update(id, |lock| {
                 lock.renewals.remove(&exchange.id);
                 lock.verification.take_if(|id| *id == exchange.id);
@@ -313,6 +317,13 @@ impl Operation for RenewOp {
     fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.retransmit.deadline(exchange)
     }
+
+    fn lock(&self) -> Option<LockId> {
+        match self.target {
+            RenewTarget::Lock(lock) | RenewTarget::Verification { lock, .. } => Some(lock),
+            RenewTarget::Token | RenewTarget::Acquire(_) | RenewTarget::Detached => None,
+        }
+    }
 }
 
 /// Returns the retransmission interval for renewing `lease`.
@@ -320,10 +331,14 @@ fn interval(lease: Millis) -> Micros {
     (micros(lease) / 12).max(MIN_INTERVAL)
 }
 
-fn not_held(state: Option<LockState>) -> Error {
-    match state {
-        Some(LockState::Lost { reason, .. }) => Error::lost(reason),
-        Some(LockState::Released { was_held: false }) => Error::lost(LostReason::Taken),
+fn not_held(lock: Option<&TrackedLock>) -> Error {
+    match lock {
+        Some(TrackedLock {
+            loss: Some(loss), ..
+        }) => loss.clone(),
+        Some(lock) if lock.state == (LockState::Released { was_held: false }) => {
+            lock.describe_loss(LostReason::Taken)
+        }
         _ => Error::invalid_argument("cannot renew a released lock"),
     }
 }

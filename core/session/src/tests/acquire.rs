@@ -577,3 +577,39 @@ fn timeout_message_describes_holder() {
          b:1 for 12.3s (released; its minimum hold time ends in 4.0s), and by 2 more"
     );
 }
+
+#[test]
+fn clones_of_a_session_use_different_tags() {
+    let tags = [0, 1 << 40, u64::MAX].map(|entropy| {
+        let mut h = Harness::connected(&["a:1"]);
+        h.session.reseed_tags(entropy);
+        h.acquire("k", Wait::Forever);
+        let (slot, _) = h.all_lines().pop().expect("an acquire");
+        h.disconnect(slot);
+        let (_, retry) = h.all_lines().pop().expect("a retry");
+        tag(&retry).to_owned()
+    });
+    assert_eq!(tags, ["#1.1", "#274877906945.1", "#4611686018427387904.1"]);
+}
+
+#[test]
+fn error_names_retry_for_if_it_cut_the_wait_short() {
+    for (wait, is_named) in [
+        (Wait::Forever, true),
+        (wait_ms(60_000), true),
+        (wait_ms(1_000), false),
+        (Wait::No, false),
+    ] {
+        let mut h = Harness::new(&["a:1"]);
+        let call = h.acquire("k", wait);
+        for _ in 0..100 {
+            for slot in Vec::from_iter(h.sockets.keys().copied()) {
+                h.refuse(slot);
+            }
+            h.advance(50 * MS);
+        }
+        let error = h.result(call).expect("a result").expect_err("no server");
+        assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        assert_eq!(error.to_string().contains("retry_for"), is_named, "{error}");
+    }
+}

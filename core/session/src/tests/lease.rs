@@ -434,7 +434,7 @@ fn max_hold_stops_keep_alive() {
             value: None,
             lease: Millis(3000),
             wait: Wait::Forever,
-            keep_alive: true,
+            renewal: Renewal::Always,
             min_hold: None,
             release_after_disconnect: None,
             max_hold: Some(Millis(2500)),
@@ -452,6 +452,61 @@ fn max_hold_stops_keep_alive() {
     }
     assert_eq!(renewed, 2, "at 1 s and 2 s");
     assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
+}
+
+/// Acquires `k` and answers its renewals for five minutes. Returns the message of a loss.
+fn loss_of(options: AcquireOptions, target: fn(Key) -> Target, collect: bool) -> Option<String> {
+    let mut h = Harness::connected(&["a:1"]);
+    let key = Key::encode(b"k").expect("a key");
+    let call = h.submit(options.command(target(key)).expect("valid options"));
+    let (index, line) = h.all_lines().pop().expect("sent");
+    h.reply(index, &format!("A k 100 {}", tag(&line)));
+    let lock = h.grant(call).lock;
+    let renews = collect.then(|| h.session.handle_collected(lock, h.now));
+    for _ in 0..3_000 {
+        for (index, line) in idle(&mut h, 100 * MS) {
+            h.reply(index, &format!("K k ok {}", tag(&line)));
+        }
+    }
+    assert!(renews.is_none_or(|renews| renews == h.lost.is_empty()));
+    h.session.loss(lock).map(|loss| loss.to_string())
+}
+
+#[test]
+fn renewal_follows_the_options() {
+    let not_renewed = "lock lost: the lease expired and was not being renewed (key \"k\")";
+    let (key, campaign): (fn(_) -> _, fn(_) -> _) = (Target::Key, Target::Campaign);
+    let lease = Some(Duration::from_secs(10));
+    for (target, lease, keep_alive, renewed, renewed_if_collected) in [
+        (key, None, None, true, false),
+        (key, None, Some(true), true, true),
+        (key, None, Some(false), false, false),
+        (key, lease, None, false, false),
+        (key, lease, Some(true), true, true),
+        (campaign, None, None, true, true),
+        (campaign, lease, None, true, true),
+    ] {
+        let options = AcquireOptions {
+            lease,
+            keep_alive,
+            ..AcquireOptions::default()
+        };
+        for (collect, renewed) in [(false, renewed), (true, renewed_if_collected)] {
+            let loss = loss_of(options.clone(), target, collect);
+            let expected = (!renewed).then_some(not_renewed);
+            assert_eq!(loss.as_deref(), expected, "{options:?}, {collect}");
+        }
+    }
+}
+
+#[test]
+fn max_hold_limits_the_default_renewal() {
+    let options = AcquireOptions {
+        max_hold: Some(Duration::from_secs(60)),
+        ..AcquireOptions::default()
+    };
+    let expected = "lock lost: the lease expired after max_hold was reached (key \"k\")";
+    assert_eq!(loss_of(options, Target::Key, false).unwrap(), expected);
 }
 
 #[test]

@@ -287,7 +287,7 @@ impl Harness {
     fn hold(&mut self, key: &str, lease_ms: u64, keep_alive: bool) -> Grant {
         let mut command = acquire(key, lease_ms, Wait::Forever);
         if let Command::Acquire { options, .. } = &mut command {
-            options.keep_alive = keep_alive;
+            options.renewal = keep_alive.into();
         }
         let call = self.submit(command);
         let (slot, line) = self.all_lines().pop().expect("an acquire");
@@ -330,7 +330,7 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
             value: None,
             lease: Millis(lease_ms),
             wait,
-            keep_alive: false,
+            renewal: Renewal::Off,
             min_hold: None,
             release_after_disconnect: None,
             max_hold: None,

@@ -175,7 +175,7 @@ impl Simulation {
                     _ => 8_000,
                 }),
                 wait,
-                keep_alive: self.rng.once_in(2),
+                renewal: self.rng.once_in(2).into(),
                 min_hold: None,
                 release_after_disconnect: None,
                 max_hold: None,

@@ -189,10 +189,10 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             return;
         };
         self.unnumbered.insert(&lock, 0);
-        if lock.is_held() {
+        if let Some(outcome) = lock.handle_collected() {
             let key = lock.key();
             let message = format!(
-                "lock {key:?} was garbage collected without release() or detach(); it stays held"
+                "lock {key:?} was garbage collected without release() or detach(); {outcome}"
             );
             let mut record = LogRecord::new(LogLevel::Warn, "lock_discarded", &message);
             record.key = Some(lock.key_bytes().to_vec());

@@ -41,9 +41,7 @@ impl LockRegistry {
             entries.locks.insert(id, (lock.share(), owner));
             id
         };
-        let registration = RetainGuard { entries, id };
-        lock.disable_release_on_drop();
-        lock.on_lost_inline(move |_| drop(registration));
+        lock.retain(RetainGuard { entries, id });
     }
 
     /// Releases the locks whose owner `select` accepts, and blocks for at most 1 s.
@@ -66,7 +64,7 @@ impl LockRegistry {
     }
 }
 
-/// Removes an entry when it is dropped, along with the lock's other loss listeners.
+/// Removes an entry when it is dropped.
 struct RetainGuard {
     entries: Arc<Mutex<RetainedLocks>>,
     id: u64,
