@@ -3,3 +3,9 @@ CREATE TABLE accounts (
     balance bigint NOT NULL DEFAULT 0,
     token   bigint NOT NULL DEFAULT 0
 );
+
+CREATE TABLE deposits (
+    id      bigserial PRIMARY KEY,
+    account bigint NOT NULL,
+    amount  bigint NOT NULL
+);

@@ -2,33 +2,46 @@
 
 import logging
 import time
-from collections.abc import AsyncIterator
 from typing import Annotated
 
+import accounts
 import fairlock
 import fastapi
+import psycopg
 
 app = fastapi.FastAPI()
 client = fairlock.AsyncClient()
 
 
-async def lock_account(account: int) -> AsyncIterator[fairlock.AsyncLock]:
-    async with client.lock(f"account:{account}", wait=30) as lock:
+async def lock_account(account: int):
+    async with client.lock(f"account:{account}", wait=30, raise_on_lost=False) as lock:
         yield lock
 
 
-# With scope="function", the block ends before the response is sent, so a loss fails the request.
-AccountLock = Annotated[fairlock.AsyncLock, fastapi.Depends(lock_account, scope="function")]
+def get_db():
+    with psycopg.connect() as db:  # Commits after the response, when the lock is already released.
+        yield db
 
 
 @app.post("/accounts/{account}/deposit")
-def deposit(lock: AccountLock):
-    time.sleep(0.02)  # Blocking work, fenced with lock.token.
-    return {"token": str(lock.token)}
+def deposit(
+    account: int,
+    amount: Annotated[int, fastapi.Body(embed=True)],
+    # The lock comes first, so that waiters do not hold database connections.
+    lock: Annotated[fairlock.AsyncLock, fastapi.Depends(lock_account, scope="function")],
+    db: Annotated[psycopg.Connection, fastapi.Depends(get_db)],
+):
+    balance = accounts.read_balance(db, account, lock.token) + amount
+    time.sleep(0.02)  # Slow work, such as a fraud check.
+    db.execute("INSERT INTO deposits (account, amount) VALUES (%s, %s)", (account, amount))
+    accounts.commit_balance(db, account, lock.token, balance)  # Commit here, not in get_db.
+    return {"balance": balance}
 
 
 @app.exception_handler(fairlock.WaitTimeout)
 @app.exception_handler(fairlock.ConnectionFailed)
-async def not_acquired(request, error):
+@app.exception_handler(fairlock.ClientClosed)
+@app.exception_handler(fairlock.StaleToken)
+async def try_again(request, error):
     logging.warning("%s", error)
     return fastapi.Response("try again later", 503, {"Retry-After": "1"})

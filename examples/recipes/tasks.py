@@ -1,6 +1,7 @@
 """Run with: celery --app tasks worker"""
 
 import celery
+import celery.signals
 import fairlock
 
 QUEUE_LEASE = 600  # Seconds. It must cover the time in the queue.
@@ -13,13 +14,16 @@ client = fairlock.Client()
 
 def request_export(customer):
     """Queue an export and return its result, or return None if one is queued or running."""
-    lock = client.try_acquire(f"export:{customer}", lease=QUEUE_LEASE)
+    key = f"export:{customer}"
+    lock = client.try_acquire(key, lease=QUEUE_LEASE)
     if lock is None:
         return None
-    with lock:  # Releases the lock if the task cannot be queued.
-        result = export.delay(customer, str(lock.token))
-        lock.detach()
-    return result
+    token = lock.detach()
+    try:
+        return export.delay(customer, str(token))
+    except Exception:
+        client.release(key, token)
+        raise
 
 
 @app.task(
@@ -28,10 +32,10 @@ def request_export(customer):
 def export(task, customer, token):
     key = f"export:{customer}"
     try:
-        lock = client.attach(key, int(token), keep_alive=True)
+        lock = client.attach(key, int(token))
     except fairlock.LockLost:
         # A crashed worker has used the token, or the lease expired in the queue.
-        lock = client.try_acquire(key, keep_alive=True)
+        lock = client.try_acquire(key)
         if lock is None:
             raise task.retry() from None
     with lock:
@@ -43,6 +47,14 @@ def export(task, customer, token):
             retry = task.retry((customer, str(lock.token)), exc=error, throw=False)
             lock.detach()
             raise retry from error
+
+
+@celery.signals.task_revoked.connect
+def release_revoked(sender, request, **_):
+    # A task that is revoked or expires in the queue never runs, so it cannot release its lock.
+    if sender.name == export.name:
+        customer, token = request.args
+        client.release(f"export:{customer}", int(token))
 
 
 def write_export(customer, token):

@@ -13,16 +13,23 @@ client = fairlock.Client()
 
 @app.post("/accounts/<int:account>/deposit")
 def deposit(account):
-    with client.lock(f"account:{account}", wait=5) as lock, psycopg.connect(autocommit=True) as db:
-        balance = accounts.read_balance(db, account, lock.token) + flask.request.json["amount"]
-        time.sleep(0.02)  # Slow work, such as a call to a payment provider.
-        accounts.write_balance(db, account, lock.token, balance)
+    amount = flask.request.json["amount"]
+    with (
+        client.lock(f"account:{account}", wait=5, raise_on_lost=False) as lock,
+        psycopg.connect() as db,
+    ):
+        balance = accounts.read_balance(db, account, lock.token) + amount
+        time.sleep(0.02)  # Slow work, such as a fraud check.
+        db.execute("INSERT INTO deposits (account, amount) VALUES (%s, %s)", (account, amount))
+        accounts.commit_balance(db, account, lock.token, balance)
     return {"balance": balance}
 
 
 @app.errorhandler(fairlock.WaitTimeout)
 @app.errorhandler(fairlock.ConnectionFailed)
-def not_acquired(error):
-    # The handler's body did not run, so the request is safe to repeat.
+@app.errorhandler(fairlock.ClientClosed)
+@app.errorhandler(fairlock.StaleToken)
+def try_again(error):
+    # No deposit was committed, so the request is safe to repeat.
     app.logger.warning("%s", error)
-    return {"error": "try again later"}, 503, {"Retry-After": "1"}
+    return "try again later", 503, {"Retry-After": "1"}

@@ -43,7 +43,7 @@ EXAMPLES = {
     "c": "examples/c/*.c",
     "cron": "examples/recipes/crontab",
     "haproxy": "examples/recipes/*.cfg",
-    "js": "examples/node/*.mjs",
+    "js": "examples/*/*.mjs",
     "python": "examples/*/*.py",
     "rust": "examples/rust/src/bin/*.rs",
     "sql": "examples/recipes/*.sql",

@@ -1,13 +1,16 @@
 """Runs the recipes. The sandbox replaces ports 7420 to 7439 with free ones."""
 
+import importlib
 import json
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -36,6 +39,25 @@ def eventually(probe):
 def spawn_python(sandbox, arguments):
     sandbox.env["PYTHONPATH"] = str(RECIPES)
     return sandbox.spawn(sys.executable, "-B", "-m", *sandbox.map_ports(arguments).split())
+
+
+def install_node_packages(sandbox):
+    """Make fairlock, Express and pg importable from the sandbox's home directory."""
+    modules = sandbox.home / "node_modules"
+    modules.mkdir()
+    (modules / "fairlock").symlink_to(RECIPES.parents[1] / "bindings/node")
+    for name in "express", "pg":
+        (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
+    addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
+    sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
+
+
+def import_recipe(name, sandbox, monkeypatch):
+    """Import a recipe whose module-level client reads the sandbox's environment."""
+    for variable, value in sandbox.env.items():
+        monkeypatch.setenv(variable, value)
+    sys.modules.pop(name, None)
+    return importlib.import_module(name)
 
 
 @pytest.fixture
@@ -69,16 +91,75 @@ def db(postgres, sandbox):
         db.execute((RECIPES / "accounts.sql").read_text())
         db.execute("INSERT INTO accounts (id) VALUES (1), (2)")
         yield db
-        db.execute("DROP TABLE accounts")
+        db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
 
 
 def test_cron_job_runs_once(sandbox, client):
     job = sandbox.home / "make-report"
     job.write_text("#!/bin/sh\necho report\n")
     job.chmod(0o755)
-    command = (RECIPES / "crontab").read_text().split(maxsplit=5)[5]
-    options = {"shell": True, "env": sandbox.env, "stderr": subprocess.STDOUT}
-    assert [subprocess.check_output(command, **options) for _ in "abc"] == [b"report\n", b"", b""]
+    crontab = sandbox.map_ports((RECIPES / "crontab").read_text())
+    crontab = crontab.replace("/usr/local/bin", str(sandbox.home))
+    *variables, entry = crontab.replace("locks.example.com", "127.0.0.1").splitlines()
+    # cron passes on almost nothing but the crontab's own variables.
+    env = {"PATH": "/usr/bin:/bin"} | dict(line.split("=") for line in variables)
+
+    def run(_):
+        command = entry.split(maxsplit=5)[5]
+        return subprocess.check_output(command, shell=True, env=env, stderr=subprocess.STDOUT)
+
+    with ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(run, range(3))) == [b"", b"", b"report\n"]
+    assert run("late") == b""
+
+
+# Each program prints whether it ran a job that lasts until its standard input is closed.
+PYTHON_JOB = """
+import sys, jobs
+print(str(jobs.run_or_skip("report", lambda lock: sys.stdin.read())).lower())
+"""
+NODE_JOB = """
+import { text } from 'node:stream/consumers'
+import { runOrSkip } from './jobs.mjs'
+console.log(await runOrSkip('report', () => text(process.stdin)))
+"""
+
+
+@pytest.mark.parametrize("language", ["node", "python"])
+def test_job_runs_or_skips(sandbox, client, language):
+    if language == "node":
+        install_node_packages(sandbox)
+        shutil.copy(RECIPES / "jobs.mjs", sandbox.home)
+        command = ["node", "--input-type=module", "--eval", NODE_JOB]
+    else:
+        sandbox.env["PYTHONPATH"] = str(RECIPES)
+        command = [sys.executable, "-B", "-c", PYTHON_JOB]
+    jobs = [sandbox.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in "abc"]
+    eventually(lambda: [job.poll() for job in jobs].count(0) == 2)
+
+    # Only a renewal moves the expiry.
+    def expiry():
+        return time.monotonic() + (client.inspect("report").remaining or 0)
+
+    first = expiry()
+    eventually(lambda: expiry() > first + 5 or not client.locked("report"))
+    assert client.locked("report")
+    assert sorted(job.communicate()[0] for job in jobs) == ["false\n", "false\n", "true\n"]
+    assert not client.locked("report")
+
+
+def test_rate_limit(sandbox, client, monkeypatch):
+    rate_limit = import_recipe("rate_limit", sandbox, monkeypatch)
+    start = time.monotonic()
+
+    def call(address):
+        assert rate_limit.geocode(address) == f"coordinates of {address}"
+        return time.monotonic() - start
+
+    with rate_limit.client, ThreadPoolExecutor(15) as pool:
+        times = sorted(pool.map(call, range(30)))
+    assert all(elapsed > index // 10 - 0.01 for index, elapsed in enumerate(times))
+    assert times[-1] < 10
 
 
 def test_postgres_rejects_stale_holder(client, db):
@@ -87,16 +168,53 @@ def test_postgres_rejects_stale_holder(client, db):
     with client.lock("account:1") as fast:
         assert accounts.read_balance(db, 1, fast.token) == 0
         with pytest.raises(fairlock.StaleToken):
-            accounts.write_balance(db, 1, slow, 5)
+            accounts.commit_balance(db, 1, slow, 5)
         with pytest.raises(fairlock.StaleToken):
             accounts.read_balance(db, 1, slow)
-        accounts.write_balance(db, 1, fast.token, 7)
+        accounts.commit_balance(db, 1, fast.token, 7)
         assert accounts.read_balance(db, 1, fast.token) == 7
 
 
-@pytest.mark.parametrize("preload", ["", "--preload"])
-def test_gunicorn_with_gevent(sandbox, client, db, preload):
-    spawn_python(sandbox, f"gunicorn -k gevent -w 2 -b 127.0.0.1:7430 {preload} web:app")
+def test_fenced_write_commits_without_autocommit(postgres, db):
+    with psycopg.connect(host=postgres, user="postgres") as writer:
+        accounts.commit_balance(writer, 1, 5, accounts.read_balance(writer, 1, 5) + 1)
+        assert db.execute("SELECT balance FROM accounts WHERE id = 1").fetchone() == (1,)
+        # A holder that stalls after its read does not block the next one.
+        accounts.read_balance(writer, 1, 6)
+        db.execute("SET lock_timeout = '5s'")
+        assert accounts.read_balance(db, 1, 7) == 1
+
+
+DJANGO_SETTINGS = """
+SECRET_KEY = "test"
+ALLOWED_HOSTS = ["*"]
+ROOT_URLCONF = "django_views"
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "ATOMIC_REQUESTS": True
+    }
+}
+"""
+WEB_SERVERS = {
+    "django": "gunicorn -w 2 --threads 4 -b 127.0.0.1:7430 django.core.wsgi:get_wsgi_application()",
+    "fastapi": "uvicorn api:app --port 7430 --log-level warning",
+    "flask": "gunicorn -k gevent -w 2 -b 127.0.0.1:7430 web:app",
+    "flask-preload": "gunicorn -k gevent -w 2 -b 127.0.0.1:7430 --preload web:app",
+}
+each_framework = pytest.mark.parametrize("framework", ["django", "express", "fastapi", "flask"])
+
+
+@pytest.fixture
+def deposit(sandbox, client, db, framework):
+    """Start a web recipe. Return a function that deposits 1 and returns the new balance."""
+    if framework == "express":
+        install_node_packages(sandbox)
+        sandbox.env["PORT"] = sandbox.map_ports("7430")
+        process = sandbox.spawn("node", shutil.copy(RECIPES / "express.mjs", sandbox.home))
+    else:
+        (sandbox.home / "settings.py").write_text(DJANGO_SETTINGS)
+        sandbox.env["DJANGO_SETTINGS_MODULE"] = "settings"
+        process = spawn_python(sandbox, WEB_SERVERS[framework])
 
     def deposit(account):
         url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/deposit")
@@ -105,6 +223,77 @@ def test_gunicorn_with_gevent(sandbox, client, db, preload):
             return json.load(response)["balance"]
 
     eventually(lambda: deposit(2))
+    deposit.process = process
+    return deposit
+
+
+def stored(db):
+    """Return the balance of account 1 and the number of its deposits."""
+    count = "SELECT count(*) FROM deposits WHERE account = 1"
+    return db.execute(f"SELECT balance, ({count}) FROM accounts WHERE id = 1").fetchone()
+
+
+@each_framework
+def test_concurrent_deposits_are_all_stored(db, deposit):
+    with ThreadPoolExecutor(6) as pool:
+        assert sorted(pool.map(deposit, [1] * 40)) == list(range(1, 41))
+    assert stored(db) == (40, 40)
+
+
+@pytest.mark.parametrize("framework", ["express"])
+def test_sigterm_lets_requests_finish(client, db, deposit):
+    with ThreadPoolExecutor(1) as pool:
+        with client.lock("account:1"):
+            balance = pool.submit(deposit, 1)
+            eventually(lambda: client.inspect("account:1").waiters == 1)
+            deposit.process.terminate()
+        assert balance.result() == 1
+    assert deposit.process.wait(20) == 0
+    assert not client.locked("account:1")
+
+
+# Delays the commit of a new balance for as long as the test holds advisory lock 1.
+DELAY_COMMIT = """
+CREATE FUNCTION delay() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+CREATE CONSTRAINT TRIGGER delay AFTER UPDATE OF balance ON accounts INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION delay();
+SELECT pg_advisory_lock(1);
+"""
+
+
+@each_framework
+def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
+    db.execute(DELAY_COMMIT)
+    with ThreadPoolExecutor(1) as pool:
+        balance = pool.submit(deposit, 1)
+        try:
+            eventually(lambda: db.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchone())
+            assert client.force_release("account:1"), "released before the commit"
+        finally:
+            db.execute("SELECT pg_advisory_unlock(1)")
+        assert balance.result() == 1
+    assert stored(db) == (1, 1)
+
+
+# A later holder records its token between the handler's read and its write.
+OVERTAKE = """
+CREATE FUNCTION overtake() RETURNS trigger LANGUAGE plpgsql
+    AS 'BEGIN NEW.token = NEW.token + 1; RETURN NEW; END';
+CREATE TRIGGER overtake BEFORE UPDATE OF token ON accounts FOR EACH ROW EXECUTE FUNCTION overtake();
+"""
+
+
+@each_framework
+def test_stale_deposit_is_rolled_back(db, deposit):
+    db.execute(OVERTAKE)
+    with pytest.raises(HTTPError, match="503"):
+        deposit(1)
+    assert stored(db) == (0, 0)
+
+
+@pytest.mark.parametrize("framework", ["flask", "flask-preload"])
+def test_gunicorn_with_gevent(client, deposit):
     with ThreadPoolExecutor(6) as pool:
         with client.lock("account:1"):
             with pytest.raises(HTTPError, match="503"):
@@ -116,21 +305,14 @@ def test_gunicorn_with_gevent(sandbox, client, db, preload):
         assert sorted(balances) == list(range(1, 19))
 
 
-def test_fastapi_with_more_waiters_than_threads(sandbox, client):
-    spawn_python(sandbox, "uvicorn api:app --port 7430 --log-level warning")
-
-    def deposit(account):
-        url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/deposit")
-        with urlopen(Request(url, b"")) as response:
-            return json.load(response)["token"]
-
-    eventually(lambda: deposit(2))
+@pytest.mark.parametrize("framework", ["fastapi"])
+def test_fastapi_with_more_waiters_than_threads(client, deposit):
     with ThreadPoolExecutor(60) as pool:
         with client.lock("account:1"):
-            tokens = pool.map(deposit, [1] * 60)
+            balances = pool.map(deposit, [1] * 60)
             eventually(lambda: client.inspect("account:1").waiters == 60)
-            assert deposit(2)
-        assert len(set(tokens)) == 60
+            assert deposit(2) == 2
+        assert sorted(balances) == list(range(1, 61))
     assert not client.locked("account:1")
 
 
@@ -152,21 +334,24 @@ app, tasks.write_export = tasks.app, write_export
 """
 
 
-def test_celery_with_retry_and_redelivery(sandbox, client, monkeypatch):
+@pytest.fixture
+def tasks(sandbox, client, monkeypatch):
+    """Start Redis, and import the Celery recipe."""
     sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
     eventually(lambda: sandbox.connect(7430))
     url = sandbox.map_ports("redis://127.0.0.1:7430")
     sandbox.env.update(CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
-    for name, value in sandbox.env.items():
-        monkeypatch.setenv(name, value)
-    import tasks
+    tasks = import_recipe("tasks", sandbox, monkeypatch)
+    with tasks.client:
+        yield tasks
 
+
+def test_celery_with_retry_and_redelivery(sandbox, client, tasks):
     def runs(customer):
         return [int(token) for token in (sandbox.home / customer).read_text().split()]
 
-    with tasks.client:
-        results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
-        assert tasks.request_export("acme") is None
+    results = {name: tasks.request_export(name) for name in ("acme", "error", "crash")}
+    assert tasks.request_export("acme") is None
     (sandbox.home / "faulty.py").write_text(FAULTY_WORKER)
     spawn_python(sandbox, "celery --app faulty worker --concurrency 2")
 
@@ -183,6 +368,52 @@ def test_celery_with_retry_and_redelivery(sandbox, client, monkeypatch):
         assert result.get(timeout=60) == f"exported {name}"
         assert not client.locked(f"export:{name}")
     assert (len(runs("acme")), len(runs("crash"))) == (1, 2)
+
+
+def test_celery_releases_a_revoked_task(sandbox, client, tasks):
+    # The worker consumes the task's queue only after it has received the revocation.
+    spawn_python(sandbox, "celery --app tasks worker -c 1 --queues other --without-mingle")
+    control = tasks.app.control
+    eventually(lambda: control.ping(limit=1))
+    result = tasks.request_export("acme")
+    assert control.revoke(result.id, reply=True, timeout=30, limit=1)
+    control.add_consumer("celery")
+    eventually(lambda: result.state == "REVOKED")
+    client.acquire("export:acme", wait=10).release()
+
+
+def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch):
+    monkeypatch.setattr(tasks.export, "delay", Mock(side_effect=OSError))
+    with pytest.raises(OSError):
+        tasks.request_export("acme")
+    assert not client.locked("export:acme")
+
+
+def test_eager_celery_task_logs_no_loss(sandbox, client):
+    sandbox.env["PYTHONPATH"] = str(RECIPES)
+    program = (
+        "import tasks, time; tasks.app.conf.task_always_eager = True; "
+        "print(tasks.request_export('acme').get()); time.sleep(0.2)"  # Logging is asynchronous.
+    )
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    process = sandbox.spawn(sys.executable, "-B", "-c", program, **pipes)
+    assert process.communicate() == ("exported acme\n", "")
+
+
+def test_leader_is_replaced_soon_after_an_outage(sandbox):
+    server = sandbox.serve()
+    with fairlock.Client(sandbox.env["FAIRLOCK_SERVERS"], retry_for=30) as client:
+        election = client.election("scheduler")
+        old = spawn_python(sandbox, "leader old")
+        eventually(election.leader)
+        spawn_python(sandbox, "leader new")
+        eventually(lambda: client.inspect("scheduler").waiters == 1)
+        server.terminate()
+        server.wait()
+        assert old.wait() == 1
+        # The server restores the grant of the process that has exited, with a whole lease.
+        sandbox.serve()
+        wait_for(lambda: (leader := election.leader()) and leader.value == "new", timeout=20)
 
 
 def test_leader_resigns_on_sigterm(sandbox, client):
@@ -208,10 +439,7 @@ def test_election_example_resigns_on_sigterm(sandbox, client, language):
         flags = [f"-I{bindings}/c/include", "-pthread", "-ldl", "-lm", "-o", *command]
         subprocess.run(["cc", f"{source}.c", build / "libfairlock_c.a", *flags], check=True)
     elif language == "node":
-        (sandbox.home / "node_modules").mkdir()
-        (sandbox.home / "node_modules/fairlock").symlink_to(bindings / "node")
-        addon = shutil.copy(build / "libfairlock_node.so", sandbox.home / "fairlock.node")
-        sandbox.env["FAIRLOCK_NODE_ADDON"] = str(addon)
+        install_node_packages(sandbox)
         command = ["node", shutil.copy(f"{source}.mjs", sandbox.home)]
     elif language == "python":
         command = [sys.executable, f"{source}.py"]

@@ -127,7 +127,7 @@ def test_all_examples_are_tested() -> None:
 
 
 def test_readme_snippets(address: str) -> None:
-    blocking, asynchronous, decorator, handover, modes, election, fencing, _ = SNIPPETS
+    blocking, asynchronous, decorator, run_or_skip, modes, election, fencing, _ = SNIPPETS
     blocking = blocking.replace("127.0.0.1:7420", address)
     asynchronous = asynchronous.replace("127.0.0.1:7420", address)
     script = f"""
@@ -136,7 +136,7 @@ def write_order(token): print("written")
 {blocking}
 {decorator}
 ship(42)
-{handover}
+{run_or_skip}
 {modes}
 {election}
 {fencing}

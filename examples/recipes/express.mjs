@@ -1,0 +1,63 @@
+// Run with: PORT=3000 node express.mjs
+
+import { setTimeout as sleep } from 'node:timers/promises'
+import express from 'express'
+import { Client, ConnectionFailed, StaleToken, WaitTimeout } from 'fairlock'
+import pg from 'pg'
+
+const app = express().use(express.json())
+const client = new Client()
+const pool = new pg.Pool().on('error', console.error)
+
+async function addDeposit(account, amount, token) {
+  const { rows } = await pool.query(
+    'UPDATE accounts SET token = $2 WHERE id = $1 AND token <= $2 RETURNING balance',
+    [account, token],
+  )
+  if (rows.length === 0) throw new StaleToken(`account ${account} is missing or has a later holder`)
+  const balance = Number(rows[0].balance) + amount
+  await sleep(20) // Slow work, such as a fraud check.
+
+  const db = await pool.connect()
+  try {
+    await db.query('BEGIN')
+    await db.query('INSERT INTO deposits (account, amount) VALUES ($1, $2)', [account, amount])
+    const { rowCount } = await db.query(
+      'UPDATE accounts SET balance = $3 WHERE id = $1 AND token = $2',
+      [account, token, balance],
+    )
+    if (rowCount === 0) throw new StaleToken(`account ${account} has a later holder`)
+    await db.query('COMMIT')
+    return balance
+  } catch (error) {
+    await db.query('ROLLBACK')
+    throw error
+  } finally {
+    db.release()
+  }
+}
+
+app.post('/accounts/:account/deposit', async (request, response) => {
+  const account = Number(request.params.account)
+  let balance
+  try {
+    await client.withLock(`account:${account}`, { waitMs: 5_000 }, async (lock) => {
+      balance = await addDeposit(account, Number(request.body.amount), lock.token)
+    })
+  } catch (error) {
+    // Ignore a LockLost that follows the commit.
+    if (balance === undefined) throw error
+  }
+  response.json({ balance })
+})
+
+app.use((error, request, response, next) => {
+  const retry = [WaitTimeout, ConnectionFailed, StaleToken].some((type) => error instanceof type)
+  if (!retry) return next(error)
+  console.warn(error.message)
+  response.status(503).set('Retry-After', '1').send('try again later')
+})
+
+const server = app.listen(process.env.PORT)
+// Let the requests finish first. process.exit() would release their locks in mid-transaction.
+process.once('SIGTERM', () => server.close(() => Promise.all([client.close(), pool.end()])))
