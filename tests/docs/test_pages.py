@@ -77,7 +77,8 @@ def test_cited_pages_and_sections_exist():
                 continue
             for section in re.findall(r'"([^"]+)"', before + after):
                 sections += 1
-                if not resolves(ROOT / page, "#" + section.lower().replace(" ", "-")):
+                anchor = section.lower().replace("'", "").replace(" ", "-")
+                if not resolves(ROOT / page, "#" + anchor):
                     broken.append((source, page, section))
     assert sections and not broken
 
