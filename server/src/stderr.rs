@@ -46,7 +46,7 @@ impl Queue {
     }
 }
 
-/// Makes later calls of [`write`] nonblocking. The process must call [`flush`] before it exits.
+/// Makes later calls of [`write()`] nonblocking. The process must call [`flush`] before exiting.
 pub(crate) fn start_queue() -> io::Result<()> {
     let (sender, receiver) = bounded(QUEUE_LINES);
     let entries = receiver.clone();
