@@ -47,6 +47,19 @@ pub struct PoolConnectionId {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CallId(pub(crate) OperationId);
 
+/// For a driver in another language, which holds IDs as numbers.
+impl From<CallId> for u64 {
+    fn from(call: CallId) -> Self {
+        call.0.0
+    }
+}
+
+impl From<u64> for CallId {
+    fn from(number: u64) -> Self {
+        Self(OperationId(number))
+    }
+}
+
 /// Identifies an operation, with or without a caller. Ordered by creation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct OperationId(pub(super) u64);
@@ -54,6 +67,18 @@ pub(crate) struct OperationId(pub(super) u64);
 /// Identifies an acquired lock. The first lock of a set stands for the whole set. Never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LockId(pub(crate) u64);
+
+impl From<LockId> for u64 {
+    fn from(lock: LockId) -> Self {
+        lock.0
+    }
+}
+
+impl From<u64> for LockId {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
 
 /// Stands for a key in an index, which then neither copies keys nor compares their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

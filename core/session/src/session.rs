@@ -20,7 +20,7 @@ use crate::pool::Pool;
 use crate::retry::RetryConfig;
 use crate::router::Router;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
-use crate::{ConnectionError, inbound, recovery};
+use crate::{ConnectionError, inbound, messages, recovery};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;
@@ -102,6 +102,14 @@ impl Session {
             self.cx.dispatch(part.0, OpInput::Abort(Error::cancelled()));
         }
         self.finish_if_done();
+    }
+
+    /// Returns a `ConnectionFailed` error unless the client has a healthy connection to an active
+    /// node. This tells a caller that cancels at its own deadline why the call took so long.
+    pub fn outage(&self) -> Option<Error> {
+        let pool = &self.cx.router.pool;
+        let is_served = pool.iter().any(|each| pool.is_serving(each.id.slot));
+        (!is_served).then(|| messages::connection_failed(pool, self.cx.now - self.retry.retry_for))
     }
 
     /// Returns the state of a lock. If its lease has expired, this also reports the loss.
