@@ -70,6 +70,22 @@ conda_tool() { # program, version, package (default: the program)
     export PATH="$PATH:$directory"
 }
 
+# Fails if the optional toolchain of a language is missing, and lists the tests as skipped.
+has_toolchain() { # language, name of the tests
+    local program
+    case $1 in go) program=go ;; *) return 0 ;; esac
+    command -v $program >/dev/null && return
+    echo "$2: $1 needs $program" | tee -a "${FAIRLOCK_SKIPPED:-/dev/null}" >&2
+    return 1
+}
+
+# Installs a Go program in the cache, and puts it on PATH.
+go_tool() { # package, version
+    local directory=$CACHE/tools/${1##*/}-$2
+    [ -x "$directory/${1##*/}" ] || (cd / && GOBIN=$directory GOOS='' GOARCH='' go install "$1@$2") || return
+    export PATH="$directory:$PATH"
+}
+
 use_mdbook() {
     export PATH="$PATH:$CACHE/tools/mdbook-0.5.2/bin"
     conda_tool mdbook 0.5.2 ||

@@ -1,0 +1,246 @@
+//! The application's calls.
+//!
+//! A function that starts a call returns its ID. If an argument is invalid, it reports the error
+//! and returns zero.
+
+use crate::memory::Input;
+use crate::options::{self, count, duration};
+use crate::{driver, report};
+use fairlock_protocol::{Key, Millis, Token};
+use fairlock_session::{
+    Command, Error, LogLevel, LogRecord, Namespace, Target, WaitLimit, validate,
+};
+use std::time::Duration;
+
+/// The number of locks that `locks` fetches at a time.
+const PAGE_ROWS: u32 = 1000;
+
+fn submit(command: impl FnOnce(&Namespace) -> Result<Command, Error>) -> u64 {
+    driver::with(|driver, now| match command(&driver.namespace) {
+        Ok(command) => driver.session.submit(command, now).into(),
+        Err(error) => {
+            report::error(&error);
+            0
+        }
+    })
+}
+
+fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -> u64 {
+    submit(|namespace| command(namespace.key(&key.into_bytes())?))
+}
+
+/// Acquires the keys of the draft with its options.
+fn submit_draft(
+    waits: bool,
+    target: impl FnOnce(&Namespace, &[Vec<u8>]) -> Result<Target, Error>,
+) -> u64 {
+    let mut draft = options::take();
+    submit(|namespace| {
+        draft.error.map_or(Ok(()), Err)?;
+        if !waits {
+            if !matches!(draft.options.wait, WaitLimit::Wait(Duration::ZERO)) {
+                let message = "Wait and Deadline do not apply to a call that does not wait";
+                return Err(Error::invalid_argument(message));
+            }
+            draft.options.wait = WaitLimit::Remaining(Duration::ZERO);
+        }
+        draft.options.command(target(namespace, &draft.keys)?)
+    })
+}
+
+fn to_token(token: u64) -> Result<Token, Error> {
+    Token::new(token).ok_or_else(|| Error::invalid_argument(format!("invalid token {token}")))
+}
+
+fn to_lease(nanos: i64) -> Result<Millis, Error> {
+    validate::duration("lease", duration("Lease", nanos)?)
+}
+
+fn to_row_limit(limit: i64) -> Result<u32, Error> {
+    validate::row_limit(count("limit", limit)?)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn acquire(waits: bool) -> u64 {
+    submit_draft(waits, |namespace, keys| match keys {
+        [key] => namespace.key(key).map(Target::Key),
+        _ => namespace.set(keys).map(Target::Set),
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn campaign() -> u64 {
+    submit_draft(true, |namespace, keys| {
+        namespace.key(&keys[0]).map(Target::Campaign)
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn attach(token: u64) -> u64 {
+    submit_draft(true, |namespace, keys| {
+        Ok(Target::Attach(namespace.key(&keys[0])?, to_token(token)?))
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn await_connection() -> u64 {
+    submit(|_| Ok(Command::Connect))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn release_token(key: Input, token: u64) -> u64 {
+    submit_for(key, |key| {
+        let (token, force) = (to_token(token)?, false);
+        Ok(Command::Release { key, token, force })
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn renew_token(key: Input, token: u64, lease: i64) -> u64 {
+    submit_for(key, |key| {
+        let (token, lease) = (to_token(token)?, to_lease(lease)?);
+        Ok(Command::Renew { key, token, lease })
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn force_release(key: Input) -> u64 {
+    submit_for(key, |key| Ok(Command::ForceRelease { key }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn inspect(key: Input) -> u64 {
+    submit_for(key, |key| Ok(Command::Inspect { key }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn list_holders(key: Input, limit: i64) -> u64 {
+    submit_for(key, |key| {
+        let (after, limit) = (None, to_row_limit(limit)?);
+        Ok(Command::Holders { key, after, limit })
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn list_waiters(key: Input, limit: i64) -> u64 {
+    submit_for(key, |key| {
+        let limit = to_row_limit(limit)?;
+        Ok(Command::Waiters { key, limit })
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn list_locks(prefix: Input, is_first_page: bool, after: Input) -> u64 {
+    let (prefix, after) = (prefix.into_bytes(), after.into_bytes());
+    submit(|namespace| {
+        Ok(Command::Locks {
+            prefix: namespace.prefix(&prefix)?,
+            after: (!is_first_page)
+                .then(|| namespace.cursor(&after))
+                .transpose()?,
+            limit: PAGE_ROWS,
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn get_leader(key: Input) -> u64 {
+    submit_for(key, |key| Ok(Command::Leader { key }))
+}
+
+/// `known` is zero if there was no leader.
+#[unsafe(no_mangle)]
+extern "C" fn observe(key: Input, known: u64) -> u64 {
+    let known = Token::new(known);
+    submit_for(key, |key| Ok(Command::Observe { key, known }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn get_status() -> u64 {
+    submit(|_| Ok(Command::Status))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn close() -> u64 {
+    submit(|_| Ok(Command::Close))
+}
+
+/// Completes a call at the next `poll`. Reports the current outage, if there is one.
+#[unsafe(no_mangle)]
+extern "C" fn cancel(call: u64) {
+    driver::with(|driver, now| {
+        driver.session.outage().iter().for_each(report::error);
+        driver.session.cancel(call.into(), now);
+    });
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn release_lock(lock: u64) -> u64 {
+    submit(|_| Ok(Command::ReleaseLock { lock: lock.into() }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn finish_lock(lock: u64) -> u64 {
+    submit(|_| Ok(Command::FinishLock { lock: lock.into() }))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn renew_lock(lock: u64, has_lease: bool, lease: i64) -> u64 {
+    submit(|_| {
+        Ok(Command::RenewLock {
+            lock: lock.into(),
+            lease: has_lease.then(|| to_lease(lease)).transpose()?,
+        })
+    })
+}
+
+/// Returns the remaining lease. If that has run out, the next `poll` reports the loss.
+#[unsafe(no_mangle)]
+extern "C" fn check_lock(lock: u64) -> u64 {
+    let status = driver::with(|driver, now| driver.session.lock_status(lock.into(), now));
+    report::nanos(status.remaining)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn enter_scope(lock: u64) {
+    driver::with(|driver, _| driver.session.enter_scope(lock.into()));
+}
+
+/// Forgets a lock without releasing it.
+#[unsafe(no_mangle)]
+extern "C" fn detach_lock(lock: u64) {
+    driver::with(|driver, now| driver.session.detach_lock(lock.into(), now));
+}
+
+/// Forgets a lock, and releases it in the background if necessary.
+#[unsafe(no_mangle)]
+extern "C" fn drop_lock(lock: u64) {
+    driver::with(|driver, now| driver.session.drop_lock(lock.into(), now));
+}
+
+/// Undoes a grant that the caller does not receive.
+#[unsafe(no_mangle)]
+extern "C" fn discard_lock(lock: u64) {
+    driver::with(|driver, now| driver.session.discard_lock(lock.into(), now));
+}
+
+/// Reports that the application can no longer reach a lock (Clients 11).
+#[unsafe(no_mangle)]
+extern "C" fn handle_collected(lock: u64, key: Input) {
+    let (lock, key) = (lock.into(), key.into_bytes());
+    driver::with(|driver, now| {
+        if !driver.session.lock_status(lock, now).held {
+            return;
+        }
+        let outcome = match driver.session.handle_collected(lock, now) {
+            true => "it stays held and is still being renewed",
+            false => "it is not being renewed, and stays held until its lease expires",
+        };
+        let name = String::from_utf8_lossy(&key);
+        let message =
+            format!("lock {name:?} was garbage collected without Release or Detach; {outcome}");
+        let mut record = LogRecord::new(LogLevel::Warn, "lock_discarded", &message);
+        record.key = Some(key);
+        report::log(&record);
+    });
+}

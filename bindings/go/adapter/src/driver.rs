@@ -1,0 +1,262 @@
+//! The session's configuration, its connections, its clock and its events.
+
+use crate::memory::{Input, lend, lend_optional};
+use crate::options::{duration, go_name};
+use crate::{host, report};
+use fairlock_protocol::ClientId;
+use fairlock_session::config::{
+    ClientConfig, ClientOptions, Env, SecretSource, TlsOptions, default_name, parse_secrets,
+};
+use fairlock_session::option_name::spell_options_with;
+use fairlock_session::{
+    ClientEvent, ConnectionError, Error, FollowRedirects, Namespace, PoolConnectionId, Session,
+    Timestamp,
+};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+pub(crate) struct Driver {
+    pub(crate) session: Session,
+    pub(crate) namespace: Namespace,
+    /// The open connections, by the numbers that Go knows them by.
+    connections: BTreeMap<u32, PoolConnectionId>,
+    last_connection: u32,
+}
+
+thread_local! {
+    static DRIVER: RefCell<Option<Driver>> = const { RefCell::new(None) };
+    static NOW: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
+}
+
+pub(crate) fn with<T>(f: impl FnOnce(&mut Driver, Timestamp) -> T) -> T {
+    DRIVER.with_borrow_mut(|driver| f(driver.as_mut().expect("the session is open"), NOW.get()))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn set_time(now: u64) {
+    NOW.set(Timestamp(now));
+}
+
+/// Creates the session, and reports its `settings` or an error. Empty and zero arguments are unset,
+/// and a negative `retry_for` stands for zero.
+///
+/// `environment` has `NAME=value` entries that are separated by NUL. `id` has 16 bytes.
+#[unsafe(no_mangle)]
+extern "C" fn open(
+    servers: Input,
+    name: Input,
+    namespace: Input,
+    secret: Input,
+    secret_file: Input,
+    connect_timeout: i64,
+    retry_for: i64,
+    listed_only: bool,
+    tls: bool,
+    ca_file: Input,
+    cert_file: Input,
+    key_file: Input,
+    environment: Input,
+    hostname: Input,
+    pid: u32,
+    id: Input,
+    seed: u64,
+) {
+    std::panic::set_hook(Box::new(|panic| host::panicked(lend(&panic.to_string()))));
+    spell_options_with(go_name);
+    let path = |path: Input| path.text().map(PathBuf::from);
+    let resolve = || {
+        let options = ClientOptions {
+            servers: servers.text().map(|servers| vec![servers]),
+            name: name.non_empty(),
+            namespace: namespace.non_empty(),
+            secret: secret.non_empty(),
+            secret_file: path(secret_file),
+            connect_timeout: match connect_timeout {
+                0 => None,
+                nanos => Some(duration("ConnectTimeout", nanos)?),
+            },
+            retry_for: match retry_for {
+                0 => None,
+                nanos => Some(duration("RetryFor", nanos.max(0))?),
+            },
+            follow_redirects: match listed_only {
+                true => FollowRedirects::Listed,
+                false => FollowRedirects::Any,
+            },
+            tls: TlsOptions {
+                enabled: tls.then_some(true),
+                ca_file: path(ca_file),
+                cert_file: path(cert_file),
+                key_file: path(key_file),
+                server_name: None,
+            },
+        };
+        let environment = environment.text().unwrap_or_default();
+        let variable = |name: &str| {
+            let mut entries = environment.split('\0');
+            entries.find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.into()))
+        };
+        options.resolve(Env(&variable), true)
+    };
+    let config = match resolve() {
+        Ok(config) => config,
+        Err(error) => return report::error(&error),
+    };
+    report_settings(&config);
+    let id = ClientId(id.into_bytes().try_into().expect("an ID has 16 bytes"));
+    let name = (config.name.clone()).unwrap_or_else(|| default_name(hostname.into_bytes(), pid));
+    let secret = match &config.secret {
+        Some(SecretSource::Fixed(secret)) => Some(secret.clone()),
+        _ => None,
+    };
+    DRIVER.set(Some(Driver {
+        session: Session::new(config.session(id, seed, name, secret), NOW.get()),
+        namespace: config.namespace,
+        connections: BTreeMap::new(),
+        last_connection: 0,
+    }));
+}
+
+fn report_settings(config: &ClientConfig) {
+    let secret_file = match &config.secret {
+        Some(SecretSource::File(path)) => path.to_str(),
+        _ => None,
+    };
+    let tls = config.tls.clone().unwrap_or_default();
+    let [ca_file, cert_file, key_file] =
+        [&tls.ca_file, &tls.cert_file, &tls.key_file].map(|path| path.as_ref()?.to_str());
+    host::settings(
+        report::nanos(config.connect_timeout),
+        lend_optional(secret_file),
+        config.tls.is_some(),
+        lend_optional(ca_file),
+        lend_optional(cert_file),
+        lend_optional(key_file),
+        lend_optional(tls.server_name.as_ref()),
+    );
+}
+
+/// Uses the first secret of a file for later connections, or reports why the file is invalid.
+#[unsafe(no_mangle)]
+extern "C" fn set_secret_file(contents: Input) {
+    let text = String::from_utf8(contents.into_bytes());
+    let text = text.map_err(|_| "file is not valid UTF-8 text".to_owned());
+    match text.and_then(|text| parse_secrets(&text)) {
+        Ok(secrets) => with(|driver, _| driver.session.set_secret(secrets[0].as_bytes())),
+        Err(problem) => report::error(&Error::invalid_argument(problem)),
+    }
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn reseed_tags(entropy: u64) {
+    with(|driver, _| driver.session.reseed_tags(entropy));
+}
+
+/// Ignores a connection that the session has closed.
+fn with_connection(number: u32, f: impl FnOnce(&mut Session, PoolConnectionId, Timestamp)) {
+    with(|driver, now| {
+        if let Some(&connection) = driver.connections.get(&number) {
+            f(&mut driver.session, connection, now);
+        }
+    });
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn handle_connected(connection: u32) {
+    with_connection(connection, Session::handle_connected);
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn handle_bytes(connection: u32, bytes: Input) {
+    let bytes = bytes.into_bytes();
+    with_connection(connection, |session, connection, now| {
+        session.handle_bytes(connection, &bytes, now);
+    });
+}
+
+/// `layer` is `dns`, `tls`, `tcp`, or `eof` if the server has closed the connection.
+#[unsafe(no_mangle)]
+extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input) {
+    let message = message.text().unwrap_or_default();
+    let source = io::Error::other(message.clone());
+    let error = match &layer.into_bytes()[..] {
+        b"dns" => ConnectionError::unresolved(source),
+        b"tls" => ConnectionError::tls(message, source),
+        b"eof" => ConnectionError::closed(),
+        _ => ConnectionError::io(source),
+    };
+    with_connection(connection, |session, connection, now| {
+        session.handle_disconnected(connection, error, now);
+    });
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn handle_timeout() {
+    with(|driver, now| driver.session.handle_timeout(now));
+}
+
+/// Passes the session's events and requests to Go. Returns when to call `handle_timeout`.
+#[unsafe(no_mangle)]
+extern "C" fn poll() -> i64 {
+    with(|driver, _| {
+        while let Some(event) = driver.session.poll_event() {
+            driver.report(event);
+        }
+        for (&number, &connection) in &driver.connections {
+            if let Some(buffer) = driver.session.send_buffer(connection)
+                && !buffer.is_empty()
+            {
+                host::send(number, lend(buffer));
+                buffer.clear();
+            }
+        }
+        let deadline = driver.session.poll_timeout().unwrap_or(Timestamp::NEVER);
+        deadline.0.try_into().unwrap_or(i64::MAX)
+    })
+}
+
+impl Driver {
+    fn report(&mut self, event: ClientEvent) {
+        match event {
+            ClientEvent::Connect {
+                connection,
+                address,
+                rotation,
+            } => {
+                self.last_connection = self.last_connection.wrapping_add(1);
+                self.connections.insert(self.last_connection, connection);
+                host::connect(
+                    self.last_connection,
+                    lend(address.as_str()),
+                    rotation as u32,
+                );
+            }
+            ClientEvent::Close { connection, reset } => {
+                self.connections.retain(|&number, open| {
+                    if *open == connection {
+                        host::disconnect(number, reset);
+                    }
+                    *open != connection
+                });
+            }
+            ClientEvent::Completed { call, result } => {
+                match result {
+                    Ok(outcome) => report::outcome(&outcome),
+                    Err(error) => report::error(&error),
+                }
+                host::complete(call.into());
+            }
+            ClientEvent::Lost { lock, .. } => {
+                // A lock that was detached at the moment of its loss is no longer known.
+                if let Some(loss) = self.session.loss(lock) {
+                    report::error(&loss);
+                    host::lose(lock.into());
+                }
+            }
+            ClientEvent::Log(record) => report::log(&record),
+            ClientEvent::Finished => host::finish(),
+        }
+    }
+}

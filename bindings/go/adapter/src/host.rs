@@ -1,0 +1,103 @@
+//! The functions that Go provides. None of them blocks or calls back.
+
+use crate::memory::Output;
+
+// Instructions for the driver.
+#[link(wasm_import_module = "host")]
+unsafe extern "C" {
+    pub(crate) safe fn connect(connection: u32, address: Output<'_>, rotation: u32);
+    pub(crate) safe fn send(connection: u32, bytes: Output<'_>);
+    pub(crate) safe fn disconnect(connection: u32, reset: bool);
+    /// Delivers the result so far to a call.
+    pub(crate) safe fn complete(call: u64);
+    /// Delivers the result so far, which is an error, to a lock.
+    pub(crate) safe fn lose(lock: u64);
+    pub(crate) safe fn finish();
+    pub(crate) safe fn panicked(message: Output<'_>);
+    /// `level` is that of `log/slog`. `duration` applies only if there is an `outcome`.
+    pub(crate) safe fn log(
+        level: i32,
+        event: Output<'_>,
+        message: Output<'_>,
+        key: Output<'_>,
+        server: Output<'_>,
+        token: u64,
+        outcome: Output<'_>,
+        duration: u64,
+    );
+}
+
+// The parts of a result. Unless it is delivered, it belongs to the current input.
+#[link(wasm_import_module = "host")]
+unsafe extern "C" {
+    pub(crate) safe fn settings(
+        connect_timeout: u64,
+        secret_file: Output<'_>,
+        tls: bool,
+        ca_file: Output<'_>,
+        cert_file: Output<'_>,
+        key_file: Output<'_>,
+        server_name: Output<'_>,
+    );
+    /// Follows the `holder` of a timeout.
+    pub(crate) safe fn error(
+        kind: Output<'_>,
+        message: Output<'_>,
+        key: Output<'_>,
+        code: Output<'_>,
+        reason: Output<'_>,
+        position: u64,
+        retryable: bool,
+        has_source: bool,
+    );
+    /// Called for each key of a lock.
+    pub(crate) safe fn grant(lock: u64, key: Output<'_>, token: u64);
+    pub(crate) safe fn confirmed();
+    pub(crate) safe fn count(count: u64);
+    pub(crate) safe fn next_page(after: Output<'_>);
+    pub(crate) safe fn leader(token: u64, value: Output<'_>, name: Output<'_>);
+    pub(crate) safe fn holder(
+        key: Output<'_>,
+        token: u64,
+        mode: Output<'_>,
+        limit: u32,
+        weight: u32,
+        value: Output<'_>,
+        state: Output<'_>,
+        age: u64,
+        remaining: u64,
+        holders: u64,
+        held_weight: u64,
+        waiters: u64,
+        user: Output<'_>,
+        name: Output<'_>,
+        address: Output<'_>,
+    );
+    pub(crate) safe fn waiter(
+        position: u64,
+        mode: Output<'_>,
+        limit: u32,
+        weight: u32,
+        waited: u64,
+        user: Output<'_>,
+        name: Output<'_>,
+        address: Output<'_>,
+    );
+    /// `standbys` and `peers` are separated by commas.
+    pub(crate) safe fn status(
+        cluster_id: Output<'_>,
+        version: Output<'_>,
+        role: Output<'_>,
+        node: Output<'_>,
+        active: Output<'_>,
+        term: u32,
+        held: u64,
+        waiting: u64,
+        connections: u64,
+        standbys: Output<'_>,
+        peers: Output<'_>,
+        voters: u64,
+        preemption_suspended: bool,
+        config_error: Output<'_>,
+    );
+}

@@ -1,0 +1,52 @@
+//! Byte strings that cross the boundary, as an address in the upper 32 bits and a length in the
+//! lower 32 bits.
+
+use std::marker::PhantomData;
+use std::ptr;
+
+/// Bytes that Go has written to an allocation from [`allocate`]. Zero is the empty string.
+#[repr(transparent)]
+pub(crate) struct Input(u64);
+
+impl Input {
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
+        let (address, len) = ((self.0 >> 32) as usize, self.0 as u32 as usize);
+        if len == 0 {
+            return Vec::new();
+        }
+        let bytes = ptr::slice_from_raw_parts_mut(ptr::with_exposed_provenance_mut(address), len);
+        // SAFETY: Go passes each result of `allocate` to exactly one export.
+        unsafe { Box::<[u8]>::from_raw(bytes) }.into()
+    }
+
+    /// Returns `None` for the empty string, which is Go's unset value.
+    pub(crate) fn non_empty(self) -> Option<Vec<u8>> {
+        Some(self.into_bytes()).filter(|bytes| !bytes.is_empty())
+    }
+
+    pub(crate) fn text(self) -> Option<String> {
+        Some(String::from_utf8_lossy(&self.non_empty()?).into_owned())
+    }
+}
+
+/// Bytes that Go may read until the import that receives them returns.
+#[repr(transparent)]
+pub(crate) struct Output<'a>(u64, PhantomData<&'a [u8]>);
+
+pub(crate) fn lend(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Output<'_> {
+    Output(pack(bytes.as_ref()), PhantomData)
+}
+
+/// Go receives `None` as the empty string.
+pub(crate) fn lend_optional(bytes: Option<&(impl AsRef<[u8]> + ?Sized)>) -> Output<'_> {
+    bytes.map_or(lend(""), lend)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn allocate(len: u32) -> Input {
+    Input(pack(Box::into_raw(vec![0; len as usize].into())))
+}
+
+fn pack(bytes: *const [u8]) -> u64 {
+    (bytes.cast::<u8>().expose_provenance() as u64) << 32 | bytes.len() as u64
+}

@@ -1,0 +1,66 @@
+package fairlock
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+var errSlow = errors.New("timed out")
+
+// cached keeps the last value that load has returned without an error. At most one load runs at a
+// time, so a file system or name server that hangs blocks only one goroutine.
+type cached[T any] struct {
+	load func() (T, error)
+
+	mu       sync.Mutex
+	value    T
+	hasValue bool
+	err      error
+	// loaded is closed when the running load returns. It is nil if there is none.
+	loaded chan struct{}
+}
+
+func (c *cached[T]) last() T {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.value
+}
+
+// refresh loads the value again. If that fails, it returns the last value with the error. If there
+// is a last value, a load that takes longer than patience counts as failed, but keeps running.
+func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, error) {
+	c.mu.Lock()
+	if c.loaded == nil {
+		c.loaded = make(chan struct{})
+		go c.run()
+	}
+	loaded := c.loaded
+	var slow <-chan time.Time
+	if c.hasValue {
+		slow = time.After(patience)
+	}
+	c.mu.Unlock()
+
+	select {
+	case <-loaded:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return c.value, c.err
+	case <-slow:
+	case <-ctx.Done():
+	}
+	return c.last(), errSlow
+}
+
+func (c *cached[T]) run() {
+	value, err := c.load()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err = err; err == nil {
+		c.value, c.hasValue = value, true
+	}
+	close(c.loaded)
+	c.loaded = nil
+}

@@ -1,0 +1,150 @@
+package fairlock
+
+import (
+	"context"
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+// Config configures a [Client]. The zero value takes its settings from the environment. See
+// "Configuration and logging" in docs/semantics.md.
+type Config struct {
+	// Servers has the addresses of one cluster as "host[:port]", separated by commas, or one URL
+	// such as "fairlocks://user:password@a,b". The default is $FAIRLOCK_SERVERS, or else
+	// "127.0.0.1:7420".
+	Servers string
+	// Namespace is a prefix for all keys. Returned keys omit it. The default is
+	// $FAIRLOCK_NAMESPACE.
+	Namespace string
+	// Name is shown to operators for this client's locks. The default is "hostname:pid".
+	Name string
+
+	// Secret is the shared secret, or "user:password". The default is $FAIRLOCK_SECRET.
+	Secret string
+	// SecretFile is a file whose first line is the secret. It is read again for each connection.
+	// The default is $FAIRLOCK_SECRET_FILE.
+	SecretFile string
+
+	// TLS enables TLS with this configuration. So do the files below, a "fairlocks://" URL and
+	// FAIRLOCK_TLS=true. An empty ServerName defaults to $FAIRLOCK_SERVER_NAME, or else to the host
+	// of each address.
+	TLS *tls.Config
+	// CAFile, CertFile and KeyFile are PEM files with the trusted CAs, the client's certificate and
+	// its key. They apply unless TLS has its own, and are read again for each connection. The
+	// defaults are $FAIRLOCK_CA_FILE, $FAIRLOCK_CERT_FILE and $FAIRLOCK_KEY_FILE.
+	CAFile, CertFile, KeyFile string
+
+	// ConnectTimeout limits each connection attempt, including TLS and authentication. The default
+	// is 3 s.
+	ConnectTimeout time.Duration
+	// RetryFor is how long a call keeps retrying while it reaches no active server. The default is
+	// 3 s. With a negative value, a call makes only one attempt per connection.
+	RetryFor time.Duration
+	// ListedOnly makes the client ignore redirects to addresses that are not in Servers.
+	ListedOnly bool
+	// DialContext opens TCP connections. It receives host names unresolved. By default, the client
+	// resolves them, takes turns among their IP addresses, and keeps those if a lookup fails.
+	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
+
+	// Logger receives reconnects, failovers, lost locks and failed releases, and at the debug level
+	// every acquire and release. A slow logger delays nothing, but loses records once 1,024 are
+	// waiting. The default is [slog.Default].
+	Logger *slog.Logger
+}
+
+// A Client is a set of connections to one cluster. It is safe for concurrent use, and reconnects
+// and follows failovers in the background. The zero value is a client with the zero [Config].
+//
+// See "Clients" in docs/semantics.md.
+type Client struct {
+	config Config
+
+	mu      sync.Mutex
+	environ []string
+	session *session
+	closed  bool
+}
+
+// New returns a client that connects in the background. Call [Client.Close] before the process
+// exits, or its locks stay held until their leases expire.
+//
+// New fails with [ErrInvalidArgument] if a setting is invalid or a file cannot be read.
+func New(config Config) (*Client, error) {
+	config.TLS = config.TLS.Clone()
+	c := &Client{config: config}
+	if _, err := c.currentSession(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// Connect waits until the client is connected to a server. Other calls do so too, so this is only
+// needed to detect a wrong address or secret at startup.
+func (c *Client) Connect(ctx context.Context) error {
+	return c.call(ctx, (*core.Module).Xawait_connection).err
+}
+
+// Close fails pending and later calls with [ErrClosed], reports the client's locks as lost and
+// releases them. It waits at most 1 s for the servers and 250 ms for the logger. It is idempotent,
+// and always returns nil.
+//
+// A running [Client.Do] keeps its lock until its function returns, and Close does not wait for
+// that. The same holds for [Election.Lead], whose context ends. See "Scopes" in docs/semantics.md.
+func (c *Client) Close() error {
+	c.mu.Lock()
+	s := c.session
+	c.closed = true
+	c.mu.Unlock()
+	if s != nil {
+		s.close()
+	}
+	return nil
+}
+
+// currentSession starts a session if there is none, or if the last one has failed.
+func (c *Client) currentSession() (*session, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, &Error{kind: ErrClosed, message: "client is closed"}
+	}
+	if c.session == nil || c.session.hasEnded() {
+		if c.environ == nil {
+			c.environ = os.Environ()
+		}
+		s, err := openSession(c.config, c.environ)
+		if err != nil {
+			return nil, err
+		}
+		c.session = s
+	}
+	return c.session, nil
+}
+
+// call runs a call that does not belong to a held lock.
+func (c *Client) call(ctx context.Context, submit func(*core.Module) int64) result {
+	if err := ctx.Err(); err != nil {
+		return result{err: err}
+	}
+	s, err := c.currentSession()
+	if err != nil {
+		return result{err: err}
+	}
+	return s.call(ctx, func(m *core.Module) int64 {
+		s.reseedIfIdle()
+		return submit(m)
+	})
+}
+
+func (c Config) logger() *slog.Logger {
+	if c.Logger != nil {
+		return c.Logger
+	}
+	return slog.Default()
+}

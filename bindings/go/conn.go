@@ -1,0 +1,162 @@
+package fairlock
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+const readBufferBytes = 16 << 10
+
+// errReset ends a connection whose unsent data must be discarded.
+var errReset = errors.New("connection reset by the client")
+
+// A conn is one connection attempt and the resulting socket.
+type conn struct {
+	session *session
+	id      int32
+	address string
+	// ctx ends when the core closes the connection.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// unsent is guarded by session.mu, and hasUnsent wakes the writer.
+	unsent    []byte
+	hasUnsent chan struct{}
+}
+
+func newConn(s *session, id int32, address string) *conn {
+	c := &conn{session: s, id: id, address: address, hasUnsent: make(chan struct{}, 1)}
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	return c
+}
+
+// serve opens the socket, and closes it when the core says so.
+func (c *conn) serve(rotation uint32) {
+	s := c.session
+	secret, reloadErrs := s.dialer.reload(c.ctx)
+	socket, err := s.dialer.dial(c.ctx, c.address, rotation)
+	s.run(func(m *core.Module) {
+		if secret != nil {
+			reloadErrs = append(reloadErrs, s.setSecretFile(secret))
+		}
+		if err == nil {
+			m.Xhandle_connected(c.id)
+		}
+	})
+	for _, reloadErr := range reloadErrs {
+		// An outage would repeat the warning with every attempt.
+		if reloadErr != nil && (err == nil || isTLSError(err)) {
+			message := reloadErr.Error() + "; using the previous contents"
+			s.logs.add(slog.LevelWarn, message, slog.String("event", "reload_failed"))
+		}
+	}
+	if err != nil {
+		c.fail(err)
+		return
+	}
+	s.tasks.Go(func() { c.fail(c.read(socket)) })
+	s.tasks.Go(func() { c.fail(c.write(socket)) })
+	<-c.ctx.Done()
+	if context.Cause(c.ctx) == errReset {
+		reset(socket)
+	}
+	socket.Close()
+}
+
+func (c *conn) read(socket net.Conn) error {
+	buffer := make([]byte, readBufferBytes)
+	for {
+		n, err := socket.Read(buffer)
+		if n > 0 {
+			c.session.run(func(m *core.Module) { m.Xhandle_bytes(c.id, pass(m, buffer[:n])) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// send is called with session.mu held.
+func (c *conn) send(requests []byte) {
+	c.unsent = append(c.unsent, requests...)
+	select {
+	case c.hasUnsent <- struct{}{}:
+	default:
+	}
+}
+
+func (c *conn) write(socket net.Conn) error {
+	var batch []byte
+	for {
+		select {
+		case <-c.hasUnsent:
+		case <-c.ctx.Done():
+			return c.ctx.Err()
+		}
+		c.session.mu.Lock()
+		batch, c.unsent = c.unsent, batch[:0]
+		c.session.mu.Unlock()
+		if len(batch) == 0 {
+			continue
+		}
+		if _, err := socket.Write(batch); err != nil {
+			return err
+		}
+	}
+}
+
+// fail reports an error to the core, unless that has already closed the connection.
+func (c *conn) fail(err error) {
+	layer, message := describe(err)
+	c.session.run(func(m *core.Module) {
+		if c.ctx.Err() == nil {
+			c.session.lastConnErr = err
+			m.Xhandle_disconnected(c.id, pass(m, layer), pass(m, message))
+		}
+	})
+}
+
+// describe returns the layer that has failed, and a message without the address of the server.
+func describe(err error) (layer, message string) {
+	message = strings.ReplaceAll(err.Error(), "\n", ", ")
+	if _, ok := errors.AsType[lookupError](err); ok {
+		return "dns", message
+	}
+	if isTLSError(err) {
+		return "tls", message
+	}
+	if err == io.EOF || err == io.ErrUnexpectedEOF {
+		return "eof", message
+	}
+	if op, ok := err.(*net.OpError); ok {
+		message = op.Err.Error()
+	}
+	return "tcp", message
+}
+
+func isTLSError(err error) bool {
+	if _, ok := errors.AsType[handshakeError](err); ok {
+		return true
+	}
+	// In TLS 1.3, the server's rejection of a certificate arrives after the handshake.
+	op, ok := err.(*net.OpError)
+	return ok && op.Op == "remote error"
+}
+
+// reset closes a socket with a TCP reset, so that a request in its buffer cannot arrive long after
+// the retry.
+func reset(socket net.Conn) {
+	if secure, ok := socket.(*tls.Conn); ok {
+		socket = secure.NetConn()
+	}
+	if tcp, ok := socket.(interface{ SetLinger(int) error }); ok {
+		tcp.SetLinger(0)
+	}
+	socket.Close()
+}

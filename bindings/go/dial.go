@@ -1,0 +1,281 @@
+package fairlock
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// How long to wait for one IP address before also trying the next, as in RFC 8305.
+	attemptDelay = 250 * time.Millisecond
+	// Servers can redirect to arbitrary names, so the cache needs a bound.
+	maxCachedHosts = 1024
+	maxFileBytes   = 4 << 20
+)
+
+// settings are the parts of the configuration that the core has resolved for the dialer.
+type settings struct {
+	connectTimeout            time.Duration
+	secretFile                string
+	tls                       bool
+	caFile, certFile, keyFile string
+	serverName                string
+}
+
+// A dialer reads the client's files and opens its connections.
+type dialer struct {
+	// ctx ends with the session. A lookup can outlast the attempt that has started it.
+	ctx     context.Context
+	timeout time.Duration
+	// custom is Config.DialContext.
+	custom func(ctx context.Context, network, address string) (net.Conn, error)
+
+	secretPath string
+	secretFile *cached[[]byte]
+	// tls is nil for plain TCP.
+	tls *cached[*tls.Config]
+
+	mu    sync.Mutex
+	hosts map[string]*cached[[]netip.Addr]
+}
+
+// lookupIP is replaced in tests.
+var lookupIP = func(ctx context.Context, host string) ([]netip.Addr, error) {
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+}
+
+type lookupError struct{ error }
+
+func (e lookupError) Unwrap() error { return e.error }
+
+type handshakeError struct{ error }
+
+func (e handshakeError) Unwrap() error { return e.error }
+
+func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err error) {
+	// The application may change its working directory before the files are read again.
+	for _, path := range []*string{&s.secretFile, &s.caFile, &s.certFile, &s.keyFile} {
+		if absolute, err := filepath.Abs(*path); *path != "" && err == nil {
+			*path = absolute
+		}
+	}
+	d = &dialer{
+		ctx: ctx,
+		// Time out shortly before the core does, so that the error names the step that stalled.
+		timeout:    s.connectTimeout / 16 * 15,
+		custom:     config.DialContext,
+		secretPath: s.secretFile,
+		hosts:      make(map[string]*cached[[]netip.Addr]),
+	}
+	if s.secretFile != "" {
+		d.secretFile, err = loadFiles(func() ([]byte, error) { return readFile(s.secretFile) },
+			s.secretFile)
+		if err != nil {
+			return nil, invalidArgument("cannot read secret file: %w", err)
+		}
+	}
+	if s.tls {
+		d.tls, err = loadFiles(func() (*tls.Config, error) { return loadTLS(config.TLS, s) },
+			s.caFile, s.certFile, s.keyFile)
+		if err != nil {
+			return nil, invalidArgument("invalid TLS configuration: %w", err)
+		}
+	}
+	return d, nil
+}
+
+// loadFiles calls load, and returns a cache that calls it again if the paths can be read twice.
+func loadFiles[T any](load func() (T, error), paths ...string) (*cached[T], error) {
+	value, err := load()
+	isPipe := func(path string) bool {
+		info, err := os.Stat(path)
+		return err == nil && !info.Mode().IsRegular()
+	}
+	if slices.ContainsFunc(paths, isPipe) {
+		load = func() (T, error) { return value, nil }
+	}
+	return &cached[T]{load: load, value: value, hasValue: true}, err
+}
+
+func readFile(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	contents, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
+	if len(contents) > maxFileBytes {
+		return nil, fmt.Errorf("%s exceeds 4 MiB", path)
+	}
+	return contents, err
+}
+
+// loadTLS fills the unset parts of base from the settings.
+func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
+	config := base.Clone()
+	if config == nil {
+		config = &tls.Config{MinVersion: tls.VersionTLS13}
+	}
+	if config.ServerName == "" {
+		config.ServerName = s.serverName
+	}
+	if s.caFile != "" && config.RootCAs == nil {
+		pem, err := readFile(s.caFile)
+		if err != nil {
+			return nil, err
+		}
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("%s contains no certificate", s.caFile)
+		}
+	}
+	if s.certFile != "" && len(config.Certificates) == 0 && config.GetClientCertificate == nil {
+		certificate, err := tls.LoadX509KeyPair(s.certFile, s.keyFile)
+		if err != nil {
+			return nil, fmt.Errorf("%s and %s: %w", s.certFile, s.keyFile, err)
+		}
+		config.Certificates = []tls.Certificate{certificate}
+	}
+	return config, nil
+}
+
+// reload reads the files again. It returns the contents of the secret file, if there is one. A file
+// that is slow or invalid keeps its previous contents, and adds an error.
+func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
+	patience := min(d.timeout/4, time.Second)
+	if d.tls != nil {
+		if _, err := d.tls.refresh(ctx, patience); err != nil {
+			errs = append(errs, fmt.Errorf("invalid TLS configuration: %w", err))
+		}
+	}
+	if d.secretFile != nil {
+		var err error
+		if secret, err = d.secretFile.refresh(ctx, patience); err != nil {
+			errs = append(errs, fmt.Errorf("cannot read secret file %s: %w", d.secretPath, err))
+		}
+	}
+	return secret, errs
+}
+
+// dial connects to the first IP address of address that accepts the connection. A paused server
+// still accepts connections, so rotation selects the one to try first.
+func (d *dialer) dial(ctx context.Context, address string, rotation uint32) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, d.timeout)
+	defer cancel()
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := netip.ParseAddr(host); err == nil || d.custom != nil {
+		return d.connect(ctx, address, host)
+	}
+	ips, err := d.resolve(ctx, host)
+	if len(ips) == 0 {
+		return nil, lookupError{err}
+	}
+	ips = rotate(ips, rotation)
+	delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
+	return firstSuccess(ctx, len(ips), delay, func(ctx context.Context, i int) (net.Conn, error) {
+		return d.connect(ctx, net.JoinHostPort(ips[i].Unmap().String(), port), host)
+	})
+}
+
+// resolve looks host up, and returns an earlier result if that is slow or fails.
+func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
+	d.mu.Lock()
+	entry := d.hosts[host]
+	if entry == nil {
+		if len(d.hosts) >= maxCachedHosts {
+			clear(d.hosts)
+		}
+		entry = &cached[[]netip.Addr]{
+			load: func() ([]netip.Addr, error) { return lookupIP(d.ctx, host) },
+		}
+		d.hosts[host] = entry
+	}
+	d.mu.Unlock()
+	return entry.refresh(ctx, d.timeout/2)
+}
+
+// rotate rotates the leading addresses of one family, which keeps the system's preference for IPv4
+// or IPv6.
+func rotate(ips []netip.Addr, rotation uint32) []netip.Addr {
+	n := 1
+	for n < len(ips) && ips[n].Unmap().Is4() == ips[0].Unmap().Is4() {
+		n++
+	}
+	first := rotation % uint32(n)
+	return slices.Concat(ips[first:n], ips[:first], ips[n:])
+}
+
+// firstSuccess races count attempts, and starts the next whenever one fails or delay has passed.
+func firstSuccess(
+	ctx context.Context, count int, delay time.Duration,
+	attempt func(context.Context, int) (net.Conn, error),
+) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var attempts sync.WaitGroup
+	winner, failed := make(chan net.Conn, 1), make(chan struct{}, count)
+	errs := make([]error, count)
+	for i := 0; i < count && (i == 0 || ctx.Err() == nil); i++ {
+		attempts.Go(func() {
+			var socket net.Conn
+			if socket, errs[i] = attempt(ctx, i); errs[i] != nil {
+				failed <- struct{}{}
+				return
+			}
+			select {
+			case winner <- socket:
+				cancel()
+			default:
+				socket.Close()
+			}
+		})
+		select {
+		case <-ctx.Done():
+		case <-failed:
+		case <-time.After(delay):
+		}
+	}
+	attempts.Wait()
+	if len(winner) == 0 {
+		return nil, errors.Join(errs...)
+	}
+	return <-winner, nil
+}
+
+func (d *dialer) connect(ctx context.Context, address, host string) (net.Conn, error) {
+	dial := d.custom
+	if dial == nil {
+		dial = new(net.Dialer).DialContext
+	}
+	socket, err := dial(ctx, "tcp", address)
+	if err != nil || d.tls == nil {
+		return socket, err
+	}
+	config := d.tls.last().Clone()
+	if config.ServerName == "" {
+		config.ServerName = host
+	}
+	secure := tls.Client(socket, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		socket.Close()
+		if _, ok := errors.AsType[tls.RecordHeaderError](err); ok || errors.Is(err, io.EOF) {
+			err = fmt.Errorf("%w; is TLS enabled on the server?", err)
+		}
+		return nil, handshakeError{fmt.Errorf("TLS handshake failed: %w", err)}
+	}
+	return secure, nil
+}

@@ -1,0 +1,87 @@
+package fairlock
+
+import (
+	"errors"
+	"fmt"
+)
+
+// The kinds of errors. Test for them with [errors.Is].
+var (
+	// ErrWaitTimeout means that others held the key until the wait ended. The request has left the
+	// queue.
+	ErrWaitTimeout = errors.New("fairlock: wait timed out")
+	// ErrConnectionFailed means that no active server was reachable.
+	ErrConnectionFailed = errors.New("fairlock: connection failed")
+	// ErrRefused means that the server rejected the request. [Error.Code] has the reason.
+	ErrRefused = errors.New("fairlock: request refused")
+	// ErrLockLost means that another client may hold the lock. [Error.Reason] has the cause.
+	ErrLockLost = errors.New("fairlock: lock lost")
+	// ErrReleased means that the application has released or detached the lock.
+	ErrReleased = errors.New("fairlock: lock was released or detached")
+	// ErrReleaseUnconfirmed means that no server confirmed a release within 5 s. The key may stay
+	// held until its lease expires.
+	ErrReleaseUnconfirmed = errors.New("fairlock: release was not confirmed")
+	// ErrStaleToken means that a [Fence] has recorded a higher token.
+	ErrStaleToken = errors.New("fairlock: stale fencing token")
+	// ErrInvalidArgument means that an argument or option is invalid. The call had no effect.
+	ErrInvalidArgument = errors.New("fairlock: invalid argument")
+	// ErrClosed means that the client is closed.
+	ErrClosed = errors.New("fairlock: client is closed")
+
+	// errCancelled is replaced with the reason for the cancellation before a call returns.
+	errCancelled = errors.New("fairlock: call cancelled")
+)
+
+// A LostReason says why a lock was lost. See "Leases" in docs/semantics.md.
+type LostReason string
+
+const (
+	// LostExpired means that the lease reached its last eighth and was not being renewed.
+	LostExpired LostReason = "expired"
+	// LostUnconfirmed means that no server confirmed a renewal in time.
+	LostUnconfirmed LostReason = "unconfirmed"
+	// LostTaken means that the server no longer has the grant, as after a forced release.
+	LostTaken LostReason = "taken"
+	// LostClosed means that the client was closed.
+	LostClosed LostReason = "closed"
+)
+
+// An Error has the details of a failure. It wraps one of the package's error variables, and any
+// network, TLS or context error that caused it.
+type Error struct {
+	// Key is the key concerned, if any, without the client's namespace.
+	Key string
+	// Code is the server's code for [ErrRefused], such as "auth", "denied" or "busy".
+	Code string
+	// Reason is set for [ErrLockLost].
+	Reason LostReason
+	// Holder is the oldest holder of the key when a [Wait] or [Deadline] ended. It is nil if the
+	// server did not name one.
+	Holder *Holder
+	// Position is the request's last position in the queue, from 1. It is 0 if it is unknown.
+	Position int
+	// Retryable reports whether the same call may succeed later.
+	Retryable bool
+
+	kind    error
+	message string
+	cause   error
+}
+
+func (e *Error) Error() string { return "fairlock: " + e.message }
+
+// Is reports whether target is the kind of the error, such as [ErrLockLost].
+func (e *Error) Is(target error) bool { return target == e.kind }
+
+// Unwrap returns the cause of the error, if any.
+func (e *Error) Unwrap() error { return e.cause }
+
+func invalidArgument(format string, args ...any) *Error {
+	err := fmt.Errorf(format, args...)
+	return &Error{kind: ErrInvalidArgument, message: err.Error(), cause: errors.Unwrap(err)}
+}
+
+func lockLost(key string, reason LostReason, cause string) *Error {
+	message := fmt.Sprintf("lock lost: %s (key %q)", cause, key)
+	return &Error{Key: key, Reason: reason, kind: ErrLockLost, message: message}
+}

@@ -1,0 +1,3 @@
+module fairlock.example/fairlock
+
+go 1.26

@@ -1,0 +1,217 @@
+package fairlock
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+// host implements the functions that the core imports. adapter/src/host.rs defines them. They are
+// called with session.mu held.
+type host struct{ s *session }
+
+// pass copies b to the core, which takes ownership when it receives the result as an argument.
+func pass[T string | []byte](m *core.Module, b T) int64 {
+	if len(b) == 0 {
+		return 0
+	}
+	ref := m.Xallocate(int32(len(b)))
+	copy(view(m, ref), b)
+	return ref
+}
+
+// view returns a part of the core's memory. It is valid until the core runs again.
+func view(m *core.Module, ref int64) []byte {
+	return (*m.Xmemory().Slice())[uint32(ref>>32):][:uint32(ref)]
+}
+
+func toFlag(b bool) int32 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+func (h host) text(ref int64) string { return string(view(h.s.core, ref)) }
+
+func (h host) list(ref int64) []string {
+	return strings.FieldsFunc(h.text(ref), func(r rune) bool { return r == ',' })
+}
+
+func (h host) Xconnect(id int32, address int64, rotation int32) {
+	c := newConn(h.s, id, h.text(address))
+	h.s.conns[id] = c
+	h.s.tasks.Go(func() { c.serve(uint32(rotation)) })
+}
+
+func (h host) Xsend(id int32, bytes int64) { h.s.conns[id].send(view(h.s.core, bytes)) }
+
+func (h host) Xdisconnect(id, reset int32) {
+	var cause error
+	if reset != 0 {
+		cause = errReset
+	}
+	h.s.conns[id].cancel(cause)
+	delete(h.s.conns, id)
+}
+
+func (h host) Xcomplete(call int64) {
+	h.s.calls[call] <- h.s.takeResult()
+	delete(h.s.calls, call)
+}
+
+func (h host) Xlose(lock int64) {
+	loss := h.s.takeResult().err
+	// The core also reports the later keys of a set, which have no grant of their own.
+	if g := h.s.grants[lock]; g != nil {
+		g.lose(loss)
+	}
+}
+
+func (h host) Xfinish() { h.s.stop() }
+
+func (h host) Xpanicked(message int64) { h.s.panicMessage = h.text(message) }
+
+func (h host) Xlog(level int32, event, message, key, server, token, outcome, duration int64) {
+	attrs := []slog.Attr{slog.String("event", h.text(event))}
+	if key := h.text(key); key != "" {
+		attrs = append(attrs, slog.String("key", key))
+	}
+	if server := h.text(server); server != "" {
+		attrs = append(attrs, slog.String("server", server))
+	}
+	if token != 0 {
+		attrs = append(attrs, slog.Uint64("token", uint64(token)))
+	}
+	if outcome := h.text(outcome); outcome != "" {
+		attrs = append(attrs,
+			slog.String("outcome", outcome), slog.Duration("duration", time.Duration(duration)))
+	}
+	h.s.logs.add(slog.Level(level), h.text(message), attrs...)
+}
+
+func (h host) Xsettings(
+	connectTimeout, secretFile int64, tls int32, caFile, certFile, keyFile, serverName int64,
+) {
+	h.s.result.settings = &settings{
+		connectTimeout: time.Duration(connectTimeout),
+		secretFile:     h.text(secretFile),
+		tls:            tls != 0,
+		caFile:         h.text(caFile),
+		certFile:       h.text(certFile),
+		keyFile:        h.text(keyFile),
+		serverName:     h.text(serverName),
+	}
+}
+
+var errorKinds = map[string]error{
+	"wait_timeout":        ErrWaitTimeout,
+	"connection_failed":   ErrConnectionFailed,
+	"refused":             ErrRefused,
+	"lock_lost":           ErrLockLost,
+	"release_unconfirmed": ErrReleaseUnconfirmed,
+	"closed":              ErrClosed,
+	"cancelled":           errCancelled,
+	"invalid_argument":    ErrInvalidArgument,
+}
+
+func (h host) Xerror(kind, message, key, code, reason, position int64, retryable, hasSource int32) {
+	err := &Error{
+		Key:       h.text(key),
+		Code:      h.text(code),
+		Reason:    LostReason(h.text(reason)),
+		Holder:    h.s.result.holder(),
+		Position:  int(position),
+		Retryable: retryable != 0,
+		kind:      errorKinds[h.text(kind)],
+		message:   h.text(message),
+	}
+	if hasSource != 0 {
+		err.cause = h.s.lastConnErr
+	}
+	h.s.result = result{err: err}
+}
+
+func (h host) Xgrant(lock, key, token int64) {
+	g := h.s.result.grant
+	if g == nil {
+		g = &grant{session: h.s, id: lock}
+		g.ctx, g.cancel = context.WithCancelCause(context.Background())
+		h.s.result.grant, h.s.grants[lock] = g, g
+	}
+	g.keys, g.tokens = append(g.keys, h.text(key)), append(g.tokens, uint64(token))
+}
+
+func (h host) Xconfirmed() { h.s.result.confirmed = true }
+
+func (h host) Xcount(count int64) { h.s.result.count = int(count) }
+
+func (h host) Xnext_page(after int64) { h.s.result.hasNext, h.s.result.next = true, h.text(after) }
+
+func (h host) Xleader(token, value, name int64) {
+	h.s.result.leader = &Leader{Value: h.text(value), Token: uint64(token), Name: h.text(name)}
+}
+
+func (h host) Xholder(
+	key, token, mode int64, limit, weight int32,
+	value, state, age, remaining, holders, heldWeight, waiters, user, name, address int64,
+) {
+	h.s.result.holders = append(h.s.result.holders, Holder{
+		Key:        h.text(key),
+		Token:      uint64(token),
+		Mode:       Mode(h.text(mode)),
+		Limit:      int(uint32(limit)),
+		Weight:     int(uint32(weight)),
+		Value:      h.text(value),
+		State:      h.text(state),
+		Age:        time.Duration(age),
+		Remaining:  time.Duration(remaining),
+		Holders:    int(holders),
+		HeldWeight: int(heldWeight),
+		Waiters:    int(waiters),
+		User:       h.text(user),
+		Name:       h.text(name),
+		Address:    h.text(address),
+	})
+}
+
+func (h host) Xwaiter(
+	position, mode int64, limit, weight int32, waited, user, name, address int64,
+) {
+	h.s.result.waiters = append(h.s.result.waiters, Waiter{
+		Position: int(position),
+		Waited:   time.Duration(waited),
+		Mode:     Mode(h.text(mode)),
+		Limit:    int(uint32(limit)),
+		Weight:   int(uint32(weight)),
+		User:     h.text(user),
+		Name:     h.text(name),
+		Address:  h.text(address),
+	})
+}
+
+func (h host) Xstatus(
+	clusterID, version, role, node, active int64, term int32,
+	held, waiting, connections, standbys, peers, voters int64,
+	preemptionSuspended int32, configError int64,
+) {
+	h.s.result.status = &Status{
+		ClusterID:           h.text(clusterID),
+		Version:             h.text(version),
+		Role:                h.text(role),
+		Node:                h.text(node),
+		Active:              h.text(active),
+		Term:                uint32(term),
+		Held:                int(held),
+		Waiting:             int(waiting),
+		Connections:         int(connections),
+		Standbys:            h.list(standbys),
+		Peers:               h.list(peers),
+		Voters:              int(voters),
+		PreemptionSuspended: preemptionSuspended != 0,
+		ConfigError:         h.text(configError),
+	}
+}

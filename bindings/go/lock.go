@@ -1,0 +1,292 @@
+package fairlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+// A Lock is a held lock, permit, lock set or leadership. It is safe for concurrent use, and any
+// goroutine may release it.
+//
+// The garbage collector never releases a lock. If a held Lock becomes unreachable, the client logs
+// a warning and lets it expire, unless it has [KeepAlive].
+type Lock struct {
+	grant   *grant
+	cleanup runtime.Cleanup
+}
+
+// A grant is the state of a Lock. The session refers only to this, so that the Lock can be
+// collected.
+type grant struct {
+	session *session
+	id      int64
+	keys    []string
+	tokens  []uint64
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+
+	// Guarded by session.mu.
+	loss        error
+	cancelScope context.CancelCauseFunc
+	collected   bool
+	forgotten   bool
+	// The result of Release once the session has forgotten the lock.
+	releaseErr error
+}
+
+func newLock(g *grant, err error) (*Lock, error) {
+	if err != nil {
+		return nil, err
+	}
+	l := &Lock{grant: g}
+	l.cleanup = runtime.AddCleanup(l, (*grant).collect, g)
+	return l, nil
+}
+
+// Key returns the locked key, without the client's namespace. For a set, this is the first key.
+func (l *Lock) Key() string { return l.grant.keys[0] }
+
+// Keys returns the keys of a set in sorted order.
+func (l *Lock) Keys() []string { return slices.Clone(l.grant.keys) }
+
+// Token returns the fencing token of [Lock.Key]. It is positive and fits in an int64. See [Fence].
+func (l *Lock) Token() uint64 { return l.grant.tokens[0] }
+
+// TokenFor returns the fencing token of one key of a set, and whether the set has that key.
+func (l *Lock) TokenFor(key string) (token uint64, ok bool) {
+	i, ok := slices.BinarySearch(l.grant.keys, key)
+	if !ok {
+		return 0, false
+	}
+	return l.grant.tokens[i], true
+}
+
+// Context returns a context that ends when the lock is no longer held. Its [context.Cause] matches
+// [ErrLockLost] or [ErrReleased]. It does not derive from the context of the acquire.
+//
+// The client reports an expiring lease when one eighth of it remains. See "Leases" in
+// docs/semantics.md.
+func (l *Lock) Context() context.Context { return l.grant.ctx }
+
+// Err returns nil while the lock is held, and then an error that matches [ErrLockLost] or
+// [ErrReleased]. It does not contact the server. It does read the clock, so unlike a context it is
+// up to date immediately after the process was paused.
+func (l *Lock) Err() error {
+	_, err := l.check()
+	return err
+}
+
+// Remaining returns a lower bound on the time until the lease expires, or 0 if the lock is not
+// held.
+func (l *Lock) Remaining() time.Duration {
+	remaining, _ := l.check()
+	return remaining
+}
+
+func (l *Lock) check() (remaining time.Duration, err error) {
+	g, s := l.grant, l.grant.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.step(func(m *core.Module) { remaining = time.Duration(m.Xcheck_lock(g.id)) })
+	if g.loss != nil {
+		return 0, g.loss
+	}
+	return remaining, context.Cause(g.ctx)
+}
+
+// Renew renews the lease for its full length. It retries until a server confirms that, and fails
+// with [ErrLockLost] or [ErrReleased] if the lock is no longer held. If the context ends, the
+// renewal may still take effect.
+func (l *Lock) Renew(ctx context.Context) error {
+	return l.renew(ctx, false, 0)
+}
+
+// RenewFor is like [Lock.Renew], but makes the lock last for at least lease from now.
+func (l *Lock) RenewFor(ctx context.Context, lease time.Duration) error {
+	return l.renew(ctx, true, lease)
+}
+
+func (l *Lock) renew(ctx context.Context, hasLease bool, lease time.Duration) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	g := l.grant
+	r := g.session.call(ctx, func(m *core.Module) int64 {
+		return m.Xrenew_lock(g.id, toFlag(hasLease), int64(lease))
+	})
+	if end := l.Err(); r.err != nil && end != nil && !errors.Is(r.err, ErrClosed) {
+		return end
+	}
+	return r.err
+}
+
+// Release releases the lock. It fails with [ErrLockLost] if the lock had been lost, and with
+// [ErrReleaseUnconfirmed] if no server replies within 5 s. Releasing again returns the same result,
+// or retries an unconfirmed release.
+//
+// The release is always sent and retried. The context bounds only the wait for the reply, and one
+// that has already ended allows 1 s, so "defer lock.Release(ctx)" works after a cancellation.
+func (l *Lock) Release(ctx context.Context) error {
+	if l == nil {
+		return invalidArgument("the lock is nil")
+	}
+	ctx, cancel := releaseContext(ctx)
+	defer cancel()
+	g, s := l.grant, l.grant.session
+	r := s.call(ctx, func(m *core.Module) int64 {
+		g.cancel(ErrReleased)
+		return m.Xrelease_lock(g.id)
+	})
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case g.forgotten:
+		return g.releaseErr
+	case r.err != nil && g.loss == nil:
+		return r.err
+	case !r.confirmed && g.loss == nil:
+		g.loss = lockLost(l.Key(), LostTaken, "the token no longer holds the key")
+	}
+	l.cleanup.Stop()
+	g.forgetLocked((*core.Module).Xdrop_lock, g.loss)
+	return g.loss
+}
+
+// releaseContext replaces a context that has already ended. The process may exit as soon as the
+// release returns, so that has to wait until it is sent.
+func releaseContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if ctx.Err() == nil {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(context.Background(), time.Second)
+}
+
+// Detach stops renewing the lock and returns its token, without releasing it. The key stays held
+// until the lease expires. Until then, any process can pass the token to [Client.Attach] or
+// [Client.Release]. See "Detach and attach" in docs/semantics.md.
+func (l *Lock) Detach() uint64 {
+	l.cleanup.Stop()
+	l.grant.forget((*core.Module).Xdetach_lock)
+	return l.Token()
+}
+
+// Do calls fn, and releases the lock once fn has returned or panicked. If the lock is no longer
+// held or ctx has ended, Do returns that error without calling fn.
+//
+// The context of fn ends with ctx, and when the lock is lost, with [ErrLockLost] as its cause. The
+// lock is renewed until fn returns, even after ctx has ended or the client has closed.
+//
+// Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. A release
+// that fails is only logged. After [Lock.Release] or [Lock.Detach] in fn, Do does nothing more. See
+// "Scopes" in docs/semantics.md.
+func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
+	if l == nil || fn == nil {
+		return invalidArgument("the lock or the function is nil")
+	}
+	scope, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if !l.enterScope(cancel) {
+		return invalidArgument("Do was already called for lock %q", l.Key())
+	}
+	defer func() {
+		switch loss := l.exitScope(); {
+		case err == nil:
+			err = loss
+		case loss != nil && !errors.Is(err, loss):
+			err = fmt.Errorf("%w (%w)", err, loss)
+		}
+	}()
+	if err := l.Err(); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return fn(scope, l)
+}
+
+// enterScope reports false if the lock already has a scope.
+func (l *Lock) enterScope(cancel context.CancelCauseFunc) bool {
+	g, s := l.grant, l.grant.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g.cancelScope != nil {
+		return false
+	}
+	l.cleanup.Stop()
+	g.cancelScope = cancel
+	s.step(func(m *core.Module) { m.Xenter_scope(g.id) })
+	return true
+}
+
+// exitScope releases the lock, and returns its loss if there was one.
+func (l *Lock) exitScope() error {
+	g, s := l.grant, l.grant.session
+	r := s.call(context.Background(), func(m *core.Module) int64 {
+		g.cancel(ErrReleased)
+		return m.Xfinish_lock(g.id)
+	})
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g.forgotten {
+		return nil
+	}
+	if g.loss == nil && errors.Is(r.err, ErrLockLost) {
+		g.loss = r.err
+	}
+	g.forgetLocked((*core.Module).Xdrop_lock, g.loss)
+	return g.loss
+}
+
+// lose is called with session.mu held.
+func (g *grant) lose(loss error) {
+	if g.loss != nil {
+		return
+	}
+	g.loss = loss
+	g.cancel(loss)
+	if g.cancelScope != nil {
+		g.cancelScope(loss)
+	}
+	if g.collected {
+		go g.collect()
+	}
+}
+
+// collect is called once the Lock is unreachable, and again if it is then lost.
+func (g *grant) collect() {
+	s := g.session
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g.ctx.Err() != nil {
+		g.forgetLocked((*core.Module).Xdetach_lock, ErrReleased)
+		return
+	}
+	g.collected = true
+	s.step(func(m *core.Module) { m.Xhandle_collected(g.id, pass(m, g.keys[0])) })
+}
+
+// forget removes the lock from the session with remove, which decides the fate of the key.
+func (g *grant) forget(remove func(*core.Module, int64)) {
+	g.session.mu.Lock()
+	defer g.session.mu.Unlock()
+	g.forgetLocked(remove, ErrReleased)
+}
+
+func (g *grant) forgetLocked(remove func(*core.Module, int64), releaseErr error) {
+	if g.forgotten {
+		return
+	}
+	g.forgotten, g.releaseErr = true, releaseErr
+	g.cancel(ErrReleased)
+	delete(g.session.grants, g.id)
+	g.session.step(func(m *core.Module) { remove(m, g.id) })
+}

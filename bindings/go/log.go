@@ -1,0 +1,63 @@
+package fairlock
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+)
+
+const maxQueuedRecords = 1024
+
+// A logQueue keeps a slow logger from delaying the session.
+type logQueue struct {
+	records chan *slog.Record
+	dropped atomic.Int64
+}
+
+func newLogQueue() *logQueue {
+	return &logQueue{records: make(chan *slog.Record, maxQueuedRecords)}
+}
+
+func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Record {
+	record := slog.NewRecord(time.Now(), level, "fairlock: "+message, 0)
+	record.AddAttrs(attrs...)
+	return &record
+}
+
+// add queues a record, or counts it as dropped. It never blocks.
+func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
+	// Debug records can be as frequent as requests, and must leave room for warnings.
+	if level > slog.LevelDebug || len(q.records) < maxQueuedRecords/2 {
+		select {
+		case q.records <- newRecord(level, message, attrs...):
+			return
+		default:
+		}
+	}
+	q.dropped.Add(1)
+}
+
+// deliver passes records to the logger until ctx has ended and the queue is empty.
+func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
+	handle := func(record *slog.Record) {
+		ctx, handler := context.Background(), logger().Handler()
+		if handler.Enabled(ctx, record.Level) {
+			// Like slog.Logger, this has nowhere to report an error.
+			_ = handler.Handle(ctx, *record)
+		}
+	}
+	for ctx.Err() == nil || len(q.records) > 0 {
+		select {
+		case record := <-q.records:
+			handle(record)
+		case <-ctx.Done():
+		}
+		if len(q.records) == 0 && q.dropped.Load() > 0 {
+			count := q.dropped.Swap(0)
+			message := fmt.Sprintf("dropped %d log records because the logger is too slow", count)
+			handle(newRecord(slog.LevelWarn, message, slog.String("event", "log_dropped")))
+		}
+	}
+}

@@ -1,0 +1,176 @@
+package fairlock
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+// A Mode says which other holders a grant is compatible with.
+type Mode string
+
+// The modes, which [Shared] and [Limit] select.
+const (
+	ModeExclusive Mode = "exclusive"
+	ModeShared    Mode = "shared"
+	ModePermit    Mode = "permit"
+)
+
+// A Holder is a grant, as reported by the server.
+type Holder struct {
+	Key   string
+	Token uint64
+	Mode  Mode
+	// Limit is that of a permit, and otherwise 0. Weight is 1 unless a permit has another.
+	Limit, Weight int
+	// Value is the value of a campaign.
+	Value string
+	// State is "held", or else "released" or "expired" while only [MinHold] keeps the key held.
+	State string
+	// Age is the time since the grant, and Remaining the time until it ends unless it is renewed.
+	Age, Remaining time.Duration
+	// Holders is the number of holders of the key, and HeldWeight the sum of their weights.
+	Holders, HeldWeight int
+	// Waiters is the length of the key's queue.
+	Waiters int
+	// User is empty unless the holder's client has logged in as a user.
+	User string
+	// Name and Address identify the holder's client.
+	Name, Address string
+}
+
+// A Waiter is a request in the queue of a key. Its other fields are those of a [Holder].
+type Waiter struct {
+	// Position is the position in the queue, from 1.
+	Position int
+	// Waited is the time spent in the queue so far.
+	Waited              time.Duration
+	Mode                Mode
+	Limit, Weight       int
+	User, Name, Address string
+}
+
+// KeyState is the result of [Client.Inspect].
+type KeyState struct {
+	// Holder is the latest holder, or nil if the key is free.
+	Holder *Holder
+	// Waiters is the length of the queue. A free key has one only while it is reserved for a waiter
+	// that is reconnecting.
+	Waiters int
+}
+
+// Status describes a server node.
+type Status struct {
+	// ClusterID is empty until the node has formed or joined a cluster.
+	ClusterID string
+	Version   string
+	// Role is "starting", "standby", "active" or "leaving".
+	Role string
+	// Node is the node's address, and Active that of the active node, if it is known.
+	Node, Active string
+	// Term forms the upper 32 bits of new fencing tokens.
+	Term uint32
+	// Held, Waiting and Connections count keys, queued requests and client connections.
+	Held, Waiting, Connections int
+	// Standbys has the nodes that replicate this one, and Peers all nodes in priority order.
+	Standbys, Peers []string
+	// Voters is the number of voting members in Raft mode, and otherwise 0.
+	Voters int
+	// PreemptionSuspended reports that a requested handoff keeps a lower-priority node active.
+	PreemptionSuspended bool
+	// ConfigError is the misconfiguration that keeps the node from serving, if any.
+	ConfigError string
+}
+
+// Locked reports whether any client holds key. The answer can be out of date when it arrives.
+func (c *Client) Locked(ctx context.Context, key string) (bool, error) {
+	state, err := c.Inspect(ctx, key)
+	return state.Holder != nil, err
+}
+
+// Inspect returns the holder of key and the length of its queue.
+func (c *Client) Inspect(ctx context.Context, key string) (KeyState, error) {
+	r := c.call(ctx, func(m *core.Module) int64 { return m.Xinspect(pass(m, key)) })
+	return KeyState{Holder: r.holder(), Waiters: r.count}, r.err
+}
+
+// Holders returns the first holders of key in token order, and the number of all. The limit is from
+// 1 to 100,000.
+func (c *Client) Holders(
+	ctx context.Context, key string, limit int,
+) (first []Holder, count int, err error) {
+	r := c.call(ctx, func(m *core.Module) int64 {
+		return m.Xlist_holders(pass(m, key), int64(limit))
+	})
+	return r.holders, r.count, r.err
+}
+
+// Waiters returns the head of the queue for key, and its whole length. The limit is from 1 to
+// 100,000.
+func (c *Client) Waiters(
+	ctx context.Context, key string, limit int,
+) (first []Waiter, count int, err error) {
+	r := c.call(ctx, func(m *core.Module) int64 {
+		return m.Xlist_waiters(pass(m, key), int64(limit))
+	})
+	return r.waiters, r.count, r.err
+}
+
+// Locks yields the oldest holder of each held key that starts with prefix, in unspecified order.
+// It fetches them in pages, so the result is not a snapshot. An error ends the sequence.
+func (c *Client) Locks(ctx context.Context, prefix string) iter.Seq2[Holder, error] {
+	return func(yield func(Holder, error) bool) {
+		var page result
+		for isFirst := true; isFirst || page.hasNext; isFirst = false {
+			page = c.call(ctx, func(m *core.Module) int64 {
+				return m.Xlist_locks(pass(m, prefix), toFlag(isFirst), pass(m, page.next))
+			})
+			if page.err != nil {
+				yield(Holder{}, page.err)
+				return
+			}
+			for _, holder := range page.holders {
+				if !yield(holder, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Status returns the status of the node that serves this client.
+func (c *Client) Status(ctx context.Context) (*Status, error) {
+	r := c.call(ctx, (*core.Module).Xget_status)
+	return r.status, r.err
+}
+
+// Release releases the grant of key that has token, and reports whether there was one. The context
+// and the errors are as for [Lock.Release].
+func (c *Client) Release(ctx context.Context, key string, token uint64) (bool, error) {
+	ctx, cancel := releaseContext(ctx)
+	defer cancel()
+	r := c.call(ctx, func(m *core.Module) int64 {
+		return m.Xrelease_token(pass(m, key), int64(token))
+	})
+	return r.confirmed, r.err
+}
+
+// Renew makes the grant of key that has token last for at least lease from now, and reports whether
+// there was one.
+func (c *Client) Renew(
+	ctx context.Context, key string, token uint64, lease time.Duration,
+) (bool, error) {
+	r := c.call(ctx, func(m *core.Module) int64 {
+		return m.Xrenew_token(pass(m, key), int64(token), int64(lease))
+	})
+	return r.confirmed, r.err
+}
+
+// ForceRelease releases the current grants of key, and reports whether there were any. The server
+// notifies the holders, but does not wait for them to stop. See "Leases" in docs/semantics.md.
+func (c *Client) ForceRelease(ctx context.Context, key string) (bool, error) {
+	r := c.call(ctx, func(m *core.Module) int64 { return m.Xforce_release(pass(m, key)) })
+	return r.confirmed, r.err
+}

@@ -1,0 +1,312 @@
+package fairlock
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+const (
+	// Go's timers stop during a system suspend, so this bounds how late a loss is reported after it.
+	maxSleepWithLocks = 250 * time.Millisecond
+	// A timer that is this late shows that the process was paused.
+	pauseThreshold = 50 * time.Millisecond
+	// How long timeouts wait after a pause, so that replies that have arrived are read first.
+	pauseGrace = 20 * time.Millisecond
+	// How long close waits for the logger and the connections.
+	shutdownTimeout = 250 * time.Millisecond
+
+	never = time.Duration(math.MaxInt64)
+)
+
+// A session drives one instance of the Rust session, which makes every protocol decision. See "The
+// driver's contract" in docs/architecture.md.
+type session struct {
+	dialer *dialer
+	logs   *logQueue
+	// ctx ends with the session, and stopped is closed once all tasks have returned.
+	ctx     context.Context
+	cancel  context.CancelFunc
+	tasks   sync.WaitGroup
+	stopped chan struct{}
+
+	// mu guards the rest. Nothing that blocks and no code of the application runs under it.
+	mu   sync.Mutex
+	core *core.Module
+	// failure is set once the core has panicked.
+	failure      *Error
+	panicMessage string
+	// result collects the parts of the result that the core is reporting.
+	result result
+	calls  map[int64]chan<- result
+	grants map[int64]*grant
+	conns  map[int32]*conn
+	// lastConnErr is the Go error behind the latest connection failure that the core knows of.
+	lastConnErr error
+
+	clock      func() time.Duration
+	timer      *time.Timer
+	wakeAt     time.Duration
+	graceUntil time.Duration
+}
+
+// A result is the outcome of a call or an input. Each of them sets only a few fields.
+type result struct {
+	err error
+	// interrupted is set if the call ended because of its context.
+	interrupted *Error
+	grant       *grant
+	confirmed   bool
+	hasNext     bool
+	next        string
+	count       int
+	holders     []Holder
+	waiters     []Waiter
+	leader      *Leader
+	status      *Status
+	settings    *settings
+}
+
+func (r result) holder() *Holder {
+	if len(r.holders) == 0 {
+		return nil
+	}
+	return &r.holders[0]
+}
+
+func openSession(config Config, environ []string) (*session, error) {
+	s := &session{
+		logs:    newLogQueue(),
+		stopped: make(chan struct{}),
+		calls:   make(map[int64]chan<- result),
+		grants:  make(map[int64]*grant),
+		conns:   make(map[int32]*conn),
+		clock:   leaseClock,
+		wakeAt:  never,
+	}
+	s.core = core.New(host{s})
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.timer = time.AfterFunc(never, s.handleTimer)
+	if err := s.configure(config, environ); err != nil {
+		s.cancel()
+		s.timer.Stop()
+		return nil, err
+	}
+	s.tasks.Go(func() { s.logs.deliver(s.ctx, config.logger) })
+	// The first step starts the connections.
+	s.run(func(*core.Module) {})
+	return s, nil
+}
+
+// configure creates the core's session and the dialer. No other goroutine is running yet.
+func (s *session) configure(config Config, environ []string) error {
+	var variables []string
+	for _, entry := range environ {
+		if strings.HasPrefix(entry, "FAIRLOCK_") {
+			variables = append(variables, entry)
+		}
+	}
+	// Without a host name, the client's name still has the process ID.
+	hostname, _ := os.Hostname()
+	var id [16]byte
+	rand.Read(id[:])
+
+	m := s.core
+	m.Xset_time(s.clock().Microseconds())
+	m.Xopen(
+		pass(m, config.Servers), pass(m, config.Name), pass(m, config.Namespace),
+		pass(m, config.Secret), pass(m, config.SecretFile),
+		int64(config.ConnectTimeout), int64(config.RetryFor), toFlag(config.ListedOnly),
+		toFlag(config.TLS != nil),
+		pass(m, config.CAFile), pass(m, config.CertFile), pass(m, config.KeyFile),
+		pass(m, strings.Join(variables, "\x00")), pass(m, hostname), int32(os.Getpid()),
+		pass(m, id[:]), entropy(),
+	)
+	r := s.takeResult()
+	if r.err != nil {
+		return r.err
+	}
+	var err error
+	if s.dialer, err = newDialer(s.ctx, config, *r.settings); err != nil {
+		return err
+	}
+	if file := s.dialer.secretFile; file != nil {
+		return s.setSecretFile(file.last())
+	}
+	return nil
+}
+
+// setSecretFile is called with mu held.
+func (s *session) setSecretFile(contents []byte) error {
+	s.core.Xset_secret_file(pass(s.core, contents))
+	if err, ok := errors.AsType[*Error](s.takeResult().err); ok {
+		return invalidArgument("cannot read secret file %s: %s", s.dialer.secretPath, err.message)
+	}
+	return nil
+}
+
+func entropy() int64 {
+	var b [8]byte
+	rand.Read(b[:])
+	return int64(binary.LittleEndian.Uint64(b[:]))
+}
+
+// reseedIfIdle keeps processes that are restored from one memory snapshot from sending the same
+// requests. It is called from a step.
+func (s *session) reseedIfIdle() {
+	if len(s.calls) == 0 {
+		s.core.Xreseed_tags(entropy())
+	}
+}
+
+func (s *session) hasEnded() bool { return s.ctx.Err() != nil }
+
+func (s *session) takeResult() result {
+	r := s.result
+	s.result = result{}
+	return r
+}
+
+// run is step for a caller that does not hold mu.
+func (s *session) run(input func(*core.Module)) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.step(input)
+}
+
+// step passes one input to the core, and executes the resulting events. It returns the error that
+// the input has reported, if any.
+func (s *session) step(input func(*core.Module)) (err error) {
+	if s.failure != nil {
+		return s.failure
+	}
+	defer func() {
+		if cause := recover(); cause != nil {
+			s.fail(cause)
+			err = s.failure
+		}
+	}()
+	now := s.clock()
+	s.core.Xset_time(now.Microseconds())
+	input(s.core)
+	err = s.takeResult().err
+	deadline := time.Duration(min(s.core.Xpoll(), never.Microseconds())) * time.Microsecond
+	if len(s.grants) > 0 {
+		deadline = min(deadline, now+maxSleepWithLocks)
+	}
+	// Firing early is harmless, so the timer is never postponed.
+	if deadline = max(deadline, s.graceUntil); deadline < s.wakeAt && !s.hasEnded() {
+		s.wakeAt = deadline
+		s.timer.Reset(deadline - now)
+	}
+	return err
+}
+
+func (s *session) handleTimer() {
+	s.run(func(m *core.Module) {
+		now, due := s.clock(), s.wakeAt
+		s.wakeAt = never
+		// Go cannot ask whether the readers have caught up, so it gives them a moment. It does so
+		// only once, or an overloaded process would never report a loss.
+		if now-due > pauseThreshold && due != s.graceUntil {
+			s.graceUntil = now + pauseGrace
+			return
+		}
+		m.Xhandle_timeout()
+	})
+}
+
+// call starts a call with submit, which returns its ID, and waits for the result.
+func (s *session) call(ctx context.Context, submit func(*core.Module) int64) result {
+	var id int64
+	done := make(chan result, 1)
+	err := s.run(func(m *core.Module) {
+		if id = submit(m); id != 0 {
+			s.calls[id] = done
+		}
+	})
+	if err != nil {
+		return result{err: err}
+	}
+	select {
+	case r := <-done:
+		return r
+	case <-ctx.Done():
+	}
+
+	outage := s.run(func(m *core.Module) { m.Xcancel(id) })
+	// The call may have completed before it was cancelled.
+	r := <-done
+	cancelled, ok := errors.AsType[*Error](r.err)
+	if !ok || cancelled.kind != errCancelled {
+		return r
+	}
+	if outage, ok := errors.AsType[*Error](outage); ok {
+		err := *outage
+		err.Key, err.cause = cancelled.Key, errors.Join(ctx.Err(), err.cause)
+		err.message = fmt.Sprintf("%v: %s", ctx.Err(), err.message)
+		return result{err: &err, interrupted: cancelled}
+	}
+	return result{err: ctx.Err(), interrupted: cancelled}
+}
+
+func (s *session) close() {
+	s.call(context.Background(), (*core.Module).Xclose)
+	// Taking the mutex waits for the rest of the step that has completed the call.
+	s.mu.Lock()
+	hasScopes := !s.hasEnded()
+	s.mu.Unlock()
+	if hasScopes {
+		return
+	}
+	select {
+	case <-s.stopped:
+	case <-time.After(shutdownTimeout):
+	}
+}
+
+// stop ends the session's tasks. It is called with mu held.
+func (s *session) stop() {
+	if s.hasEnded() {
+		return
+	}
+	s.cancel()
+	s.timer.Stop()
+	go func() {
+		s.tasks.Wait()
+		close(s.stopped)
+	}()
+}
+
+// fail abandons a core that has panicked. Its state is unknown, so its keys are left to expire.
+func (s *session) fail(cause any) {
+	if s.panicMessage != "" {
+		cause = s.panicMessage
+	}
+	message := fmt.Sprintf("the client's session has panicked: %q", fmt.Sprint(cause))
+	s.failure = &Error{Retryable: true, kind: ErrConnectionFailed, message: message}
+	s.logs.add(slog.LevelError, message, slog.String("event", "session_failed"))
+	for _, g := range s.grants {
+		if g.ctx.Err() == nil {
+			g.lose(lockLost(g.keys[0], LostUnconfirmed, message))
+		}
+	}
+	for _, done := range s.calls {
+		done <- result{err: s.failure}
+	}
+	for _, c := range s.conns {
+		c.cancel(errReset)
+	}
+	s.core, s.calls, s.conns = nil, nil, nil
+	s.stop()
+}
