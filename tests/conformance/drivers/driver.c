@@ -289,6 +289,7 @@ static void open_client(struct command *command) {
     if (secret != NULL) decode(secret);
     options.name = name;
     options.secret = secret;
+    options.ca_file = option(command, "ca_file");
     options.connect_timeout_ms = milliseconds(command, "connect_timeout", 0);
     options.retry_for_ms = (int64_t)milliseconds(command, "retry_for", 0);
     if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;

@@ -99,6 +99,7 @@ class Context {
       namespace: options.namespace,
       name: options.name && decode(options.name).toString(),
       secret: options.secret && decode(options.secret).toString(),
+      caFile: options.ca_file,
       connectTimeoutMs: options.connect_timeout && Number(options.connect_timeout),
       retryForMs: options.retry_for && Number(options.retry_for),
       followRedirects: options.follow_redirects,

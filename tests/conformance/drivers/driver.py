@@ -56,6 +56,7 @@ class Command:
             "name": text(self.option("name")),
             "namespace": text(self.option("namespace")),
             "secret": text(self.option("secret")),
+            "ca_file": self.option("ca_file"),
             "connect_timeout": self.seconds("connect_timeout"),
             "retry_for": self.seconds("retry_for"),
             "follow_redirects": self.option("follow_redirects"),

@@ -153,6 +153,9 @@ impl Context {
         if let Some(secret) = command.option("secret") {
             builder = builder.secret(decode(secret));
         }
+        if let Some(path) = command.option("ca_file") {
+            builder = builder.ca_file(path);
+        }
         if let Some(time) = command.time("connect_timeout") {
             builder = builder.connect_timeout(time);
         }

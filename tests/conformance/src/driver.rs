@@ -2,6 +2,7 @@
 //! the results. It serves many runs at once, so each line starts with a run ID.
 
 use crate::server::{Event, EventKind};
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -19,6 +20,8 @@ pub(crate) trait Driver {
     fn attach(&self, run_id: u64, events: Sender<Event>) -> bool;
     /// Sends one command line.
     fn send(&self, run_id: u64, command: &str);
+    /// Stops or continues the driver, with all its runs.
+    fn set_paused(&self, paused: bool);
     /// Finishes a run and closes its client.
     fn detach(&self, run_id: u64);
 }
@@ -91,6 +94,12 @@ impl Driver for DriverProcess {
         let mut input = self.input.lock().expect("mutex poisoned");
         // A dead driver is reported to each run as `DriverExited`.
         let _ = writeln!(input, "{run_id} {command}");
+    }
+
+    fn set_paused(&self, paused: bool) {
+        let pid = Pid::from_child(&self.child.lock().expect("mutex poisoned"));
+        // A dead driver is reported to each run as `DriverExited`.
+        let _ = kill_process(pid, if paused { Signal::STOP } else { Signal::CONT });
     }
 
     fn detach(&self, run_id: u64) {

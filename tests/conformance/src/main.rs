@@ -7,6 +7,7 @@ mod pattern;
 mod report;
 mod scenario;
 mod server;
+mod stream;
 
 use clap::Parser;
 use driver::DriverProcess;
@@ -22,7 +23,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Every language that has a driver.
-const LANGUAGES: [&str; 5] = ["rust", "python", "python-asyncio", "node", "c"];
+const LANGUAGES: [&str; 6] = ["rust", "go", "python", "python-asyncio", "node", "c"];
 
 /// Maximum number of serial reruns after an inconclusive failure.
 const MAX_RERUNS: usize = 2;
@@ -247,7 +248,8 @@ impl DriverPool {
     fn driver(&self, scenario: &Scenario, language: &str) -> Result<Arc<DriverProcess>, String> {
         let command = &self.commands[language];
         // Blocking Python calls are cancelled by SIGINT, which interrupts only the main thread.
-        if self.isolated || (language == "python" && scenario.interrupts()) {
+        let is_interrupted = language == "python" && scenario.interrupts();
+        if self.isolated || is_interrupted || scenario.pauses() {
             return DriverProcess::start(command).map(Arc::new);
         }
         let mut running = self.running.lock().expect("mutex poisoned");

@@ -3,8 +3,10 @@
 //! It replies to handshakes, pings and other requests as configured by [`Behaviour`], and forwards
 //! everything else to the executor as an [`Event`].
 
+use crate::stream::Stream;
+use rustls::ServerConfig;
 use socket2::{Domain, Socket, Type};
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -69,6 +71,8 @@ pub(crate) enum AutoReply {
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviour {
     pub(crate) listener: ListenerMode,
+    /// `None` selects plain TCP.
+    pub(crate) tls: Option<Arc<ServerConfig>>,
     /// The handshake reply, or `None` if the scenario handles the handshake.
     pub(crate) hello: Option<String>,
     /// Whether pings are answered automatically.
@@ -97,7 +101,7 @@ struct Node {
 
 #[derive(Debug)]
 struct Shared {
-    connections: Mutex<Vec<Option<Arc<TcpStream>>>>,
+    connections: Mutex<Vec<Option<Arc<Stream>>>>,
     events: Sender<Event>,
     log: Mutex<Vec<String>>,
     start: Instant,
@@ -131,6 +135,7 @@ impl MockServer {
             listener: None,
             behaviour: Arc::new(Mutex::new(Behaviour {
                 listener: ListenerMode::Closed,
+                tls: None,
                 hello: None,
                 pings: true,
                 verifications: true,
@@ -168,7 +173,7 @@ impl MockServer {
             .log_traffic(connection, ">", &String::from_utf8_lossy(bytes));
         if let Some(stream) = self.stream(connection) {
             // The reader thread reports disconnections.
-            let _ = (&*stream).write_all(bytes);
+            let _ = stream.write_all(bytes);
         }
     }
 
@@ -176,7 +181,7 @@ impl MockServer {
     pub(crate) fn half_close(&self, connection: usize) {
         self.shared.log_traffic(connection, "half-close", "");
         if let Some(stream) = self.stream(connection) {
-            let _ = stream.shutdown(Shutdown::Write);
+            let _ = stream.tcp.shutdown(Shutdown::Write);
         }
     }
 
@@ -184,7 +189,7 @@ impl MockServer {
     pub(crate) fn close(&self, connection: usize) {
         self.shared.log_traffic(connection, "close", "");
         if let Some(stream) = self.take_stream(connection) {
-            let _ = stream.shutdown(Shutdown::Both);
+            let _ = stream.tcp.shutdown(Shutdown::Both);
         }
     }
 
@@ -192,7 +197,7 @@ impl MockServer {
     pub(crate) fn reset(&self, connection: usize) {
         self.shared.log_traffic(connection, "reset", "");
         if let Some(stream) = self.take_stream(connection) {
-            reset(&stream);
+            reset(&stream.tcp);
         }
     }
 
@@ -206,11 +211,11 @@ impl MockServer {
     }
 
     /// Returns the socket unless the server has closed it.
-    fn stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
+    fn stream(&self, connection: usize) -> Option<Arc<Stream>> {
         self.shared.streams()[connection].clone()
     }
 
-    fn take_stream(&self, connection: usize) -> Option<Arc<TcpStream>> {
+    fn take_stream(&self, connection: usize) -> Option<Arc<Stream>> {
         self.shared.streams()[connection].take()
     }
 }
@@ -223,13 +228,13 @@ impl Drop for MockServer {
             }
         }
         for stream in self.shared.streams().drain(..).flatten() {
-            reset(&stream);
+            reset(&stream.tcp);
         }
     }
 }
 
 impl Shared {
-    fn streams(&self) -> MutexGuard<'_, Vec<Option<Arc<TcpStream>>>> {
+    fn streams(&self) -> MutexGuard<'_, Vec<Option<Arc<Stream>>>> {
         self.connections.lock().expect("mutex poisoned")
     }
 
@@ -269,7 +274,8 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
             continue;
         }
         let _ = stream.set_nodelay(true);
-        let stream = Arc::new(stream);
+        let tls = behaviour.lock().expect("mutex poisoned").tls.clone();
+        let stream = Arc::new(Stream::new(stream, tls));
         let connection = {
             let mut connections = shared.streams();
             connections.push(Some(stream.clone()));
@@ -285,7 +291,11 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
     }
 }
 
-fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
+fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
+    if let Err(error) = stream.handshake() {
+        let _ = stream.tcp.shutdown(Shutdown::Both);
+        return shared.log_traffic(connection, "TLS handshake failed:", &error.to_string());
+    }
     let mut pending = Vec::new();
     let mut chunk = [0; 4096];
     let mut first = true;
@@ -328,7 +338,7 @@ fn read(connection: usize, mut stream: &TcpStream, behaviour: &Mutex<Behaviour>,
                     if first {
                         shared.emit(EventKind::Hello { connection, line });
                         if refused {
-                            let _ = stream.shutdown(Shutdown::Both);
+                            let _ = stream.tcp.shutdown(Shutdown::Both);
                             return;
                         }
                     }

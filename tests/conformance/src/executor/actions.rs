@@ -6,6 +6,7 @@ use crate::pattern::Pattern;
 use crate::scenario;
 use crate::scenario::{CloseMode, Selector};
 use crate::server::{AutoReply, Behaviour, ListenerMode};
+use crate::stream::Certificates;
 use std::collections::{BTreeMap, VecDeque};
 use std::thread;
 use std::time::Instant;
@@ -78,12 +79,17 @@ impl Executor<'_> {
         };
         Ok(Behaviour {
             listener,
+            tls: (node.settings.get("tls")).map(|name| self.certificates().server_config(name)),
             hello,
             pings: !is_manual("pings"),
             verifications: !is_manual("verifications"),
             ignore_resets: setting("resets", "") == "ignore",
             auto_replies: self.auto_replies(&setting("auto", ""))?,
         })
+    }
+
+    fn certificates(&self) -> &Certificates {
+        self.certificates.get_or_init(Certificates::new)
     }
 
     /// Parses a list such as `R:ok,K:ignore,A:redirect:ADDRESS`.
@@ -140,6 +146,10 @@ impl Executor<'_> {
             .map(|name| name.rsplit(':').next().unwrap_or(name))
             .collect();
         let mut options = options.join(" ");
+        if options.contains("ca_file=") {
+            let directory = self.certificates().directory().display();
+            options = options.replace("ca_file=", &format!("ca_file={directory}/"));
+        }
         if !options.contains("name=") {
             options.push_str(" name=conformance");
         }

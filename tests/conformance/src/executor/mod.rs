@@ -14,6 +14,8 @@ use crate::driver::Driver;
 use crate::pattern::Bindings;
 use crate::scenario::{Action, Scenario, Step, Window};
 use crate::server::{Event, MockServer};
+use crate::stream::Certificates;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, channel};
@@ -89,6 +91,8 @@ struct Executor<'a> {
     last: Instant,
     marks: HashMap<String, Instant>,
     driver_exit: Option<String>,
+    /// Created when a step first needs it.
+    certificates: OnceCell<Certificates>,
     /// When the current step received its first event.
     first_event: Option<Instant>,
     trace: Vec<String>,
@@ -139,6 +143,7 @@ pub(crate) fn execute(
         last: Instant::now(),
         marks: HashMap::new(),
         driver_exit: None,
+        certificates: OnceCell::new(),
         first_event: None,
         trace: Vec::new(),
     };
@@ -218,6 +223,11 @@ impl Executor<'_> {
             }
             Action::Send { connection, bytes } => return self.send(connection, bytes),
             Action::Disconnect { connection, mode } => return self.disconnect(connection, *mode),
+            Action::Pause { paused } => {
+                self.driver.set_paused(*paused);
+                self.last = Instant::now();
+                return Ok(());
+            }
             Action::Quiet { time } => return self.expect_quiet(*time),
             Action::Sleep { time } => {
                 thread::sleep(*time);

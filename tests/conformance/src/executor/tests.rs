@@ -56,6 +56,8 @@ impl Driver for FakeDriver {
         true
     }
 
+    fn set_paused(&self, _: bool) {}
+
     fn send(&self, _: u64, command: &str) {
         let words: Vec<&str> = command.split(' ').collect();
         match words.as_slice() {

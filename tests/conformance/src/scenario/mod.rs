@@ -30,6 +30,11 @@ impl Scenario {
             matches!(&step.action, Action::Do { verb, .. } if verb == "cancel" || verb == "close")
         })
     }
+
+    /// Returns whether the scenario pauses the client's process.
+    pub(crate) fn pauses(&self) -> bool {
+        (self.steps.iter()).any(|step| matches!(step.action, Action::Pause { .. }))
+    }
 }
 
 /// One line of a scenario.
@@ -97,6 +102,8 @@ pub(crate) enum Action {
         connection: Selector,
         mode: CloseMode,
     },
+    /// `pause` or `resume`: stop or continue the client's process.
+    Pause { paused: bool },
     /// `mark t`: name the time of the previous step.
     Mark { name: String },
     /// `quiet 300ms`: expect no new or unconsumed events.

@@ -34,8 +34,8 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             covers.trim().clone_into(&mut scenario.covers);
             continue;
         }
-        if content == "rust-only" {
-            let bindings = LANGUAGES.into_iter().filter(|name| *name != "rust");
+        if content == "skip-bindings" {
+            let bindings = (LANGUAGES.into_iter()).filter(|name| !["rust", "go"].contains(name));
             scenario.skip.extend(bindings.map(str::to_owned));
             continue;
         }
@@ -163,6 +163,9 @@ fn action(text: &str) -> Result<Action, String> {
                 pattern: Pattern::parse(result.trim())?,
             })
         }
+        "pause" | "resume" => Ok(Action::Pause {
+            paused: subject == "pause",
+        }),
         "mark" => Ok(Action::Mark {
             name: rest.trim().to_owned(),
         }),

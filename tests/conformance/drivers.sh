@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Builds the drivers. Source this file after packaging/common.sh, and call build_workspace first.
+
+LANGUAGES=(rust go python python-asyncio node c)
+
+# Builds the driver of a language, and prints its command.
+driver_command() { # language
+    local sources=$ROOT/tests/conformance/drivers build=$CARGO_TARGET_DIR/debug
+    local out=$CARGO_TARGET_DIR/conformance python mode=sync
+    mkdir -p "$out"
+    case $1 in
+    rust) echo "$build/conformance-driver" ;;
+    go)
+        "$ROOT/bindings/go/generate.sh" >&2 &&
+            go -C "$ROOT/bindings/go" build -o "$out/driver-go" "$sources/driver.go" >&2 &&
+            echo "$out/driver-go"
+        ;;
+    python | python-asyncio)
+        [ "$1" = python ] || mode=asyncio
+        python=$(BUILD=no "$ROOT/bindings/python/test.sh" --install) &&
+            echo "$python -X dev -W error $sources/driver.py $mode"
+        ;;
+    node) echo "env FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so node --unhandled-rejections=strict $sources/driver.mjs" ;;
+    c)
+        cc -std=c99 -Wall -Wextra -Werror -I"$ROOT/bindings/c/include" "$sources/driver.c" \
+            "$build/libfairlock_c.a" -o "$out/driver-c" -lgcc_s -lutil -lrt -lpthread -lm -ldl >&2 &&
+            echo "$out/driver-c"
+        ;;
+    esac
+}

@@ -1,0 +1,362 @@
+// The Go conformance driver. See ../README.md for the commands.
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"fairlock.example/fairlock"
+)
+
+var errScope = errors.New("scope")
+
+// A run is the state of one scenario.
+type run struct {
+	id     string
+	client *fairlock.Client
+	fence  fairlock.Fence
+	// By operation: the *fairlock.Lock, the context.CancelFunc, and the func() error that ends a scope.
+	locks, cancels, scopes sync.Map
+}
+
+type command struct {
+	verb, op  string
+	arguments []string
+	options   map[string]string
+}
+
+// A startContext reports when a call starts to wait, which it does once its request is queued.
+type startContext struct {
+	context.Context
+	started func()
+}
+
+func (c startContext) Done() <-chan struct{} {
+	c.started()
+	return c.Context.Done()
+}
+
+func main() {
+	// Scenarios lose locks on purpose.
+	slog.SetDefault(slog.New(slog.DiscardHandler))
+	runs := map[string]*run{}
+	fmt.Println("ready")
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Split(lines.Text(), " ")
+		r := runs[words[0]]
+		if r == nil {
+			r = &run{id: words[0]}
+			runs[r.id] = r
+		}
+		if words[1] != "end" {
+			r.start(parse(words[1:]))
+			continue
+		}
+		delete(runs, r.id)
+		if r.client != nil {
+			go r.client.Close()
+		}
+	}
+}
+
+func parse(words []string) command {
+	c := command{verb: words[0], op: words[1], options: map[string]string{}}
+	for _, word := range words[2:] {
+		name, value, isOption := strings.Cut(word, "=")
+		c.options[name] = value
+		if !isOption {
+			c.arguments = append(c.arguments, word)
+		}
+	}
+	return c
+}
+
+func (c command) key() string { return decode(c.arguments[0]) }
+
+func (c command) token() uint64 {
+	token, _ := strconv.ParseUint(c.arguments[1], 10, 64)
+	return token
+}
+
+func (c command) has(name string) bool {
+	_, ok := c.options[name]
+	return ok
+}
+
+func (c command) number(name string) int {
+	number, _ := strconv.Atoi(c.options[name])
+	return number
+}
+
+func (c command) duration(name string) time.Duration {
+	return time.Duration(c.number(name)) * time.Millisecond
+}
+
+func (c command) lockOptions() (options []fairlock.Option) {
+	for name, option := range map[string]fairlock.Option{
+		"lease":      fairlock.Lease(c.duration("lease")),
+		"wait":       fairlock.Wait(c.duration("wait")),
+		"deadline":   fairlock.Deadline(time.Now().Add(c.duration("deadline"))),
+		"keep_alive": fairlock.KeepAlive(),
+		"min_hold":   fairlock.MinHold(c.duration("min_hold")),
+		"max_hold":   fairlock.MaxHold(c.duration("max_hold")),
+		"shared":     fairlock.Shared(),
+		"limit":      fairlock.Limit(c.number("limit")),
+		"weight":     fairlock.Weight(c.number("weight")),
+
+		"release_after_disconnect": fairlock.ReleaseAfterDisconnect(c.duration("release_after_disconnect")),
+	} {
+		if c.has(name) {
+			options = append(options, option)
+		}
+	}
+	return options
+}
+
+func (r *run) report(op, text string) { fmt.Println(r.id, op, text) }
+
+// start returns once the command has sent its request or finished, which keeps the order of calls.
+func (r *run) start(c command) {
+	if c.verb == "cancel" {
+		cancel, _ := r.cancels.Load(c.op)
+		cancel.(context.CancelFunc)()
+		return
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	r.cancels.Store(c.op, cancel)
+	started := make(chan struct{})
+	proceed := sync.OnceFunc(func() { close(started) })
+	go func() {
+		defer proceed()
+		text, err := r.execute(startContext{ctx, proceed}, c)
+		if err != nil {
+			text = formatError(err)
+		}
+		if text != "" {
+			r.report(c.op, text)
+		}
+	}()
+	<-started
+}
+
+func (r *run) execute(ctx startContext, c command) (string, error) {
+	options := c.lockOptions()
+	granted := func(lock *fairlock.Lock, err error) (string, error) {
+		if lock == nil {
+			return "none", err
+		}
+		r.granted(c.op, lock)
+		return "", nil
+	}
+	switch c.verb {
+	case "open":
+		return "open", r.open(c)
+	case "acquire":
+		return granted(r.client.Acquire(ctx, c.key(), options...))
+	case "try":
+		lock, _, err := r.client.TryAcquire(ctx, c.key(), options...)
+		return granted(lock, err)
+	case "acquire_all":
+		return granted(r.client.AcquireAll(ctx, strings.Split(c.key(), ","), options...))
+	case "attach":
+		return granted(r.client.Attach(ctx, c.key(), c.token(), options...))
+	case "campaign":
+		return granted(r.client.Election(c.key()).Campaign(ctx, decode(c.arguments[1]), options...))
+	case "enter_scope":
+		return r.enterScope(ctx, c)
+	case "locked":
+		locked, err := r.client.Locked(ctx, c.key())
+		return fmt.Sprint("locked ", locked), err
+	case "force_release":
+		released, err := r.client.ForceRelease(ctx, c.key())
+		return fmt.Sprint("released ", released), err
+	case "leader":
+		leader, err := r.client.Election(c.key()).Leader(ctx)
+		return formatLeader(leader), err
+	case "observe":
+		for leader, err := range r.client.Election(c.key()).Observe(ctx) {
+			if err != nil {
+				return "", err
+			}
+			r.report(c.op, formatLeader(leader))
+		}
+		return "unreachable", nil
+	case "fence":
+		if c.has("shared") {
+			return "passed", r.fence.CheckShared(c.key(), c.token())
+		}
+		return "passed", r.fence.Check(c.key(), c.token())
+	case "close":
+		ctx.started()
+		return "closed", r.client.Close()
+	}
+	lock, _ := r.locks.Load(c.arguments[0])
+	return r.executeOn(ctx, lock.(*fairlock.Lock), c)
+}
+
+func (r *run) executeOn(ctx startContext, lock *fairlock.Lock, c command) (string, error) {
+	switch c.verb {
+	case "check":
+		return "passed", lock.Err()
+	case "held":
+		return fmt.Sprint("held ", lock.Err() == nil), nil
+	case "remaining":
+		return fmt.Sprint("remaining ", lock.Remaining().Milliseconds()), nil
+	case "detach":
+		return fmt.Sprint("token ", lock.Detach()), nil
+	case "token":
+		token, _ := lock.TokenFor(decode(c.arguments[1]))
+		return fmt.Sprint("token ", token), nil
+	case "renew":
+		if c.has("lease") {
+			return "renewed", lock.RenewFor(ctx, c.duration("lease"))
+		}
+		return "renewed", lock.Renew(ctx)
+	case "release":
+		err := lock.Release(ctx)
+		if errors.Is(err, fairlock.ErrLockLost) || errors.Is(err, fairlock.ErrReleased) {
+			return "released false", nil
+		}
+		return "released true", err
+	case "wait_lost":
+		select {
+		case <-lock.Context().Done():
+			return "ended " + endReason(lock), nil
+		case <-ctx.Done():
+			return "", ctx.Err()
+		}
+	case "exit_scope", "fail_scope":
+		ctx.started()
+		if exit, ok := r.scopes.Load(c.arguments[0]); ok {
+			return "exited", exit.(func() error)()
+		}
+		return "exited", lock.Do(ctx, func(context.Context, *fairlock.Lock) error {
+			if c.verb == "fail_scope" {
+				return errScope
+			}
+			return nil
+		})
+	}
+	return "unknown verb " + c.verb, nil
+}
+
+func (r *run) open(c command) (err error) {
+	config := fairlock.Config{
+		Servers:        c.options["url_prefix"] + c.options["servers"],
+		Namespace:      c.options["namespace"],
+		Name:           decode(c.options["name"]),
+		Secret:         decode(c.options["secret"]),
+		CAFile:         c.options["ca_file"],
+		ConnectTimeout: c.duration("connect_timeout"),
+		RetryFor:       c.duration("retry_for"),
+		ListedOnly:     c.options["follow_redirects"] == "listed",
+	}
+	if c.options["retry_for"] == "0" {
+		config.RetryFor = -1
+	}
+	r.client, err = fairlock.New(config)
+	return err
+}
+
+func (r *run) granted(op string, lock *fairlock.Lock) {
+	r.locks.Store(op, lock)
+	r.report(op, fmt.Sprint("granted ", encode(lock.Key()), " ", lock.Token()))
+	context.AfterFunc(lock.Context(), func() {
+		if reason := endReason(lock); reason != "released" {
+			r.report(op, "lost "+reason)
+		}
+	})
+}
+
+// enterScope reports the grant from within Do, whose result belongs to exit_scope.
+func (r *run) enterScope(ctx context.Context, c command) (string, error) {
+	exit, exited := make(chan struct{}), make(chan error)
+	entered := false
+	err := r.client.Do(ctx, c.key(), func(_ context.Context, lock *fairlock.Lock) error {
+		entered = true
+		r.scopes.Store(c.op, func() error {
+			close(exit)
+			return <-exited
+		})
+		r.granted(c.op, lock)
+		<-exit
+		return nil
+	}, c.lockOptions()...)
+	if !entered {
+		return "", err
+	}
+	exited <- err
+	return "", nil
+}
+
+func endReason(lock *fairlock.Lock) string {
+	if loss, ok := errors.AsType[*fairlock.Error](context.Cause(lock.Context())); ok {
+		return string(loss.Reason)
+	}
+	return "released"
+}
+
+func formatLeader(leader *fairlock.Leader) string {
+	if leader == nil {
+		return "leader none"
+	}
+	return fmt.Sprint("leader ", leader.Token, " ", encode(leader.Value))
+}
+
+func formatError(err error) string {
+	details, _ := errors.AsType[*fairlock.Error](err)
+	switch {
+	case errors.Is(err, errScope):
+		return "error scope"
+	case errors.Is(err, context.Canceled):
+		return "error cancelled"
+	case errors.Is(err, fairlock.ErrRefused):
+		return "error refused " + details.Code
+	case errors.Is(err, fairlock.ErrLockLost):
+		return "error lock_lost " + string(details.Reason)
+	case errors.Is(err, fairlock.ErrWaitTimeout) && details.Holder != nil:
+		holder := details.Holder
+		return fmt.Sprintf("error wait_timeout %s %s %d %d",
+			holder.Key, holder.Name, holder.Age.Milliseconds(), details.Position)
+	}
+	for kind, name := range map[error]string{
+		fairlock.ErrWaitTimeout:        "wait_timeout",
+		fairlock.ErrConnectionFailed:   "connection_failed",
+		fairlock.ErrReleaseUnconfirmed: "release_unconfirmed",
+		fairlock.ErrStaleToken:         "stale_token",
+		fairlock.ErrClosed:             "closed",
+		fairlock.ErrInvalidArgument:    "invalid_argument",
+		fairlock.ErrReleased:           "invalid_argument",
+	} {
+		if errors.Is(err, kind) {
+			return "error " + name
+		}
+	}
+	return "error " + err.Error()
+}
+
+func decode(encoded string) string {
+	decoded, _ := url.PathUnescape(encoded)
+	return decoded
+}
+
+func encode(key string) string {
+	var encoded strings.Builder
+	for _, b := range []byte(key) {
+		if b <= ' ' || b == '%' || b == 0x7f {
+			fmt.Fprintf(&encoded, "%%%02X", b)
+		} else {
+			encoded.WriteByte(b)
+		}
+	}
+	return encoded.String()
+}
