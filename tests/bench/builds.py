@@ -3,17 +3,21 @@
 import os
 import shutil
 import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+CLIENTS = ROOT / "tests/bench/clients"
+# The programs that each language needs, besides Rust and Python.
+LANGUAGES = {"python": [], "node": ["node"], "go": ["go"], "java": ["java", "javac", "mvn"]}
 PROFILE = os.environ.get("FAIRLOCK_PROFILE", "release")
 OUTPUT = Path(os.environ["CARGO_TARGET_DIR"], "debug" if PROFILE == "dev" else PROFILE).resolve()
 
 
 @dataclass(frozen=True)
 class Build:
-    """A directory with one version of the server, the Python package and the npm package."""
+    """A directory with one version of the server and of the client libraries."""
 
     directory: Path
 
@@ -29,9 +33,21 @@ class Build:
     def node_path(self):
         return self.directory / "node_modules"
 
-    def missing(self, clients):
-        packages = [self.python_path / "fairlock", self.node_path / "fairlock"] if clients else []
-        return [path for path in [self.server, *packages] if not path.exists()]
+    @property
+    def go_client(self):
+        return self.directory / "go-client"
+
+    @property
+    def java_path(self):
+        return self.directory / "classes"
+
+    @property
+    def java_library(self):
+        return self.directory / "libfairlock_java.so"
+
+    def has(self, language):
+        paths = [self.python_path, self.node_path, self.go_client, self.java_path]
+        return dict(zip(LANGUAGES, paths, strict=True))[language].exists()
 
 
 def cargo_build(*packages):
@@ -45,18 +61,41 @@ def build_generator():
     return OUTPUT / "fairlock-load"
 
 
-def build_working_tree(directory, clients):
-    cargo_build("server", *(["python", "node"] if clients else []))
+def java_libraries():
+    """Downloads Redisson, Curator and ZooKeeper if necessary, and returns their class path."""
+    pom, directory = CLIENTS / "java/pom.xml", Path(os.environ["CACHE"], "bench-java")
+    installed = directory / "pom.xml"
+    if not installed.exists() or installed.read_text() != pom.read_text():
+        shutil.rmtree(directory, ignore_errors=True)
+        goal = ["dependency:copy-dependencies", f"-DoutputDirectory={directory}"]
+        subprocess.run(["mvn", "-Bq", "-f", pom, *goal], stdout=sys.stderr, check=True)
+        shutil.copy(pom, installed)
+    return directory / "*"
+
+
+def build_working_tree(directory, languages):
+    cargo_build("server", *(language for language in languages if language != "go"))
     build = Build(directory)
     directory.mkdir(parents=True)
     shutil.copy(OUTPUT / "fairlock", build.server)
-    if clients:
-        python, node = build.python_path / "fairlock", build.node_path / "fairlock"
-        shutil.copytree(ROOT / "bindings/python/python/fairlock", python)
-        shutil.copy(OUTPUT / "libfairlock_python.so", python / "_native.abi3.so")
-        shutil.copytree(ROOT / "bindings/node/lib", node / "lib")
+    if "python" in languages:
+        package = build.python_path / "fairlock"
+        shutil.copytree(ROOT / "bindings/python/python/fairlock", package)
+        shutil.copy(OUTPUT / "libfairlock_python.so", package / "_native.abi3.so")
+    if "node" in languages:
+        package = build.node_path / "fairlock"
+        shutil.copytree(ROOT / "bindings/node/lib", package / "lib")
         for name in ["package.json", "index.js"]:
-            shutil.copy(ROOT / "bindings/node" / name, node)
-        (node / "build").mkdir()
-        shutil.copy(OUTPUT / "libfairlock_node.so", node / "build/fairlock.node")
+            shutil.copy(ROOT / "bindings/node" / name, package)
+        (package / "build").mkdir()
+        shutil.copy(OUTPUT / "libfairlock_node.so", package / "build/fairlock.node")
+    if "go" in languages:
+        subprocess.run([ROOT / "bindings/go/generate.sh"], check=True)
+        command = ["go", "build", "-buildvcs=false", "-o", build.go_client]
+        subprocess.run(command, cwd=CLIENTS / "go", check=True)
+    if "java" in languages:
+        shutil.copy(OUTPUT / build.java_library.name, build.java_library)
+        sources = (ROOT / "bindings/java/fairlock/src/main/java/io").rglob("*.java")
+        options = ["-proc:none", "-cp", java_libraries(), "-d", build.java_path]
+        subprocess.run(["javac", *options, *sources, CLIENTS / "java/Client.java"], check=True)
     return build

@@ -1,7 +1,8 @@
-"""Compares fairlock with Redis, etcd and an echo server, and measures how it scales.
+"""Compares fairlock with other lock servers and libraries, and measures how it scales.
 
 Prints the tables of docs/performance.md, and logs every sample to standard error. The `server`
-section also rewrites docs/throughput.svg. Use an idle Linux machine with at least two cores.
+section also rewrites docs/throughput.svg, and `contention` in all languages docs/waits.svg. Use an
+idle Linux machine with at least two cores. `contention` needs PostgreSQL to be installed.
 
 FAIRLOCK_PROFILE selects another Cargo profile than `release`. BUILD=no skips Cargo.
 """
@@ -10,6 +11,7 @@ import argparse
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,7 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from builds import Build, build_generator, build_working_tree
+from builds import LANGUAGES, Build, build_generator, build_working_tree
 from measure import Bench
 from sections import SECTIONS
 from systems import CORES, BenchmarkError
@@ -40,10 +42,17 @@ def parse_arguments():
     add(
         "--baseline", type=path, metavar="DIR", help="also measure a saved build, except in scaling"
     )
+    add(
+        "--languages",
+        type=lambda text: text.split(","),
+        default=list(LANGUAGES),
+        metavar="LIST",
+        help=f"clients to build and measure (default: {','.join(LANGUAGES)})",
+    )
     add("--generator", type=path, metavar="FILE", help="use a prebuilt fairlock-load")
     add("--rounds", type=int, help="samples per result (default: 5)")
     add("--seconds", type=float, help="duration of each sample (default: 1)")
-    add("--quick", action="store_true", help="only check that everything runs; keeps the chart")
+    add("--quick", action="store_true", help="only check that everything runs; keeps the charts")
     options = parser.parse_intermixed_args()
 
     options.sections = options.sections or list(SECTIONS)
@@ -56,25 +65,38 @@ def parse_arguments():
             parser.error(f"--{name} must be positive")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
+    if not options.save and not {"clients", "contention"} & set(options.sections):
+        options.languages = []
+    for language in options.languages:
+        if language not in LANGUAGES:
+            parser.error(f"unknown language {language!r}")
+        for program in LANGUAGES[language]:
+            if not shutil.which(program):
+                parser.error(f"{language} needs {program}; install it or use --languages")
+        # A baseline is left out of the rows for which it has no client.
+        if options.build and not Build(options.build).has(language):
+            parser.error(f"{options.build} has no {language} client")
     for directory in filter(None, [options.build, options.baseline]):
-        for missing in Build(directory).missing(clients="clients" in options.sections):
-            parser.error(f"{missing} does not exist")
+        if not Build(directory).server.exists():
+            parser.error(f"{Build(directory).server} does not exist")
     return options
 
 
 def describe(bench):
-    def version(*command):
-        return re.search(
-            r"\d+\.\d+\.\d+", subprocess.check_output([*command, "--version"], text=True)
-        )[0]
+    def version(command):
+        return re.search(r"\d+(\.\d+)+", subprocess.check_output(command, text=True))[0]
 
-    programs = {
-        "Redis": "redis-server",
-        "etcd": "etcd",
-        "Python": sys.executable,
-        "Node.js": "node",
+    commands = {
+        "Redis": ["redis-server", "--version"],
+        "etcd": ["etcd", "--version"],
+        "Python": [sys.executable, "--version"],
+        "Node.js": ["node", "--version"],
     }
-    versions = ", ".join(f"{name} {version(program)}" for name, program in programs.items())
+    if "go" in bench.languages:
+        commands["Go"] = ["go", "version"]
+    if "java" in bench.languages:
+        commands["Java"] = ["java", "--version"]
+    versions = ", ".join(f"{name} {version(command)}" for name, command in commands.items())
     return f"Cores: {len(CORES)}. {versions}. Rounds: {bench.rounds} of {bench.seconds} s."
 
 
@@ -111,7 +133,7 @@ def run_section(bench, name):
 def main():
     options = parse_arguments()
     if options.save:
-        build_working_tree(options.save, clients=True)
+        build_working_tree(options.save, options.languages)
         return 0
     sys.stdout.reconfigure(line_buffering=True)
     # Unwinding stops the servers.
@@ -124,12 +146,13 @@ def main():
         if options.build:
             builds = {"fairlock": Build(options.build)}
         else:
-            clients = "clients" in options.sections
-            builds = {"fairlock": build_working_tree(Path(scratch, "build"), clients)}
+            builds = {"fairlock": build_working_tree(Path(scratch, "build"), options.languages)}
         if options.baseline:
             builds["Baseline"] = Build(options.baseline)
         generator = options.generator or build_generator()
-        bench = Bench(builds, generator, options.rounds, options.seconds, options.quick)
+        bench = Bench(
+            builds, generator, options.languages, options.rounds, options.seconds, options.quick
+        )
         print(describe(bench))
         results = [run_section(bench, name) for name in options.sections]
     return 0 if all(results) else 1

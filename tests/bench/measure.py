@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from systems import ENVIRONMENT, LOAD_CORE, BenchmarkError, cpu_seconds, proc_field, spawn
+from systems import LOAD_CORE, BenchmarkError, cpu_seconds, proc_field, settle, spawn
 
 ATTEMPTS = 3
-CLIENTS = Path(__file__).resolve().parent / "clients"
 
 
 class Samples(list):
@@ -33,6 +32,7 @@ class Bench:
     # By column heading: "fairlock", and optionally "Baseline".
     builds: dict
     generator: Path
+    languages: list
     rounds: int
     seconds: float
     quick: bool
@@ -71,7 +71,7 @@ class Bench:
             output = generator.stdout.read()
         if generator.returncode != 0:
             raise BenchmarkError(f"the workload {workload} failed against {server.args[0]}")
-        system.settle()
+        settle(system.processes)
         sample = json.loads(output)
         del sample["workload"]
         deltas = (b - a for a, b in zip(start, stop, strict=True))
@@ -83,21 +83,6 @@ class Bench:
             "written_per_pair": written / sample["pairs"],
             "rss": rss,
         }
-
-    def client(self, system, language, tasks):
-        """Runs a client library against the system."""
-        command = {
-            "python": [sys.executable, CLIENTS / "client.py"],
-            "node": ["node", CLIENTS / "client.cjs"],
-        }[language] + [system.protocol, system.leader()[0], tasks, self.seconds]
-        env = dict(ENVIRONMENT)
-        if system.protocol == "fairlock":
-            env.update(PYTHONPATH=system.build.python_path, NODE_PATH=system.build.node_path)
-        with spawn(command, env=env, stdout=subprocess.PIPE) as client:
-            output = client.stdout.read()
-        if client.returncode != 0:
-            raise BenchmarkError(f"the {language} client of {system.protocol} failed")
-        return {"rate": float(output)}
 
 
 def retry(take_sample, subject):

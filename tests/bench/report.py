@@ -1,4 +1,4 @@
-"""Formats numbers, Markdown tables and the chart."""
+"""Formats numbers, Markdown tables and the charts."""
 
 import math
 
@@ -17,7 +17,8 @@ def percent(fraction):
 
 
 def duration(micros):
-    return f"{number(micros, 2)} µs" if micros < 1000 else f"{number(micros / 1000, 2)} ms"
+    scale, unit = (1, "µs") if micros < 1e3 else (1e3, "ms") if micros < 1e6 else (1e6, "s")
+    return f"{number(micros / scale, 2)} {unit}"
 
 
 def mebibytes(size):
@@ -32,12 +33,11 @@ def table(rows):
     return "\n".join([header, "|---" * len(headings) + "|", *body])
 
 
-def chart(ratios):
+def throughput_chart(ratios):
     """Returns an SVG image with two bars for each label: fairlock's ratio, and Redis at 1."""
     width, height, left = 640, 50 + 60 * len(ratios), 130
     scale = 390 / max(1, *ratios.values())
     lines = [
-        f'<rect width="{width}" height="{height}" fill="#fff"/>',
         '<text x="16" y="26" font-weight="bold">Pairs per second, relative to Redis</text>',
     ]
     for index, (label, ratio) in enumerate(ratios.items()):
@@ -50,6 +50,50 @@ def chart(ratios):
             length = round(value * scale)
             lines.append(f'<rect x="{left}" y="{y}" width="{length}" height="20" fill="{colour}"/>')
             lines.append(f'<text x="{left + length + 8}" y="{y + 15}">{text}</text>')
+    return svg(width, height, lines)
+
+
+def waits_chart(groups):
+    """Returns an SVG image of waits. Each group maps names to p50, p99 and maximum microseconds."""
+    width, left, decade, top, step = 720, 250, 68, 92, 22
+    bottom = top + sum(step * len(group) + 12 for group in groups.values()) - 20
+
+    def x(micros):
+        return round(left + decade * math.log10(max(micros, 10) / 10))
+
+    def text(x, y, content, style=""):
+        return f'<text x="{x}" y="{y + 4}"{style}>{content}</text>'
+
+    def mark(y, p50, p99, longest, colour):
+        line = f'stroke="{colour}" stroke-width="2"'
+        return [
+            f'<path d="M{p50} {y}H{longest}v-6v12" fill="none" {line}/>',
+            f'<path d="M{p50} {y}H{p99}" stroke="{colour}" stroke-width="10"/>',
+            f'<circle cx="{p50}" cy="{y}" r="5" fill="#fff" {line}/>',
+        ]
+
+    bold, caption = ' font-weight="bold"', ' text-anchor="middle" font-size="11" fill="#4b5563"'
+    title = "Wait for a key that eight clients hold for 1 ms each (logarithmic scale)"
+    lines = [text(16, 22, title, bold), *mark(48, left + 20, left + 100, left + 180, "#9ca3af")]
+    for index, label in enumerate(["median", "p99", "longest"]):
+        lines.append(text(left + 20 + 80 * index, 63, label, caption))
+    for power, label in enumerate(["10 µs", "100 µs", "1 ms", "10 ms", "100 ms", "1 s", "10 s"], 1):
+        lines.append(f'<path d="M{x(10**power)} {top - 14}V{bottom}" stroke="#e5e7eb"/>')
+        lines.append(text(x(10**power), bottom + 12, label, caption))
+    y = top
+    for heading, group in groups.items():
+        lines.append(text(16, y, heading, bold))
+        for name, waits in group.items():
+            lines.append(text(82, y, name))
+            lines += mark(y, *map(x, waits), "#2563eb" if name == "fairlock" else "#9ca3af")
+            lines.append(text(x(waits[-1]) + 10, y, duration(waits[-1])))
+            y += step
+        y += 12
+    return svg(width, bottom + 30, lines)
+
+
+def svg(width, height, lines):
+    lines = [f'<rect width="{width}" height="{height}" fill="#fff"/>', *lines]
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}"'
         f' viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="13">\n'

@@ -4,16 +4,39 @@ import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
-from builds import ROOT
-from report import chart, duration, mebibytes, number, percent, table
-from systems import LOAD_CORE, SERVER_CORE, Echo, Etcd, Fairlock, Redis, cpu_seconds
+from builds import LANGUAGES, ROOT
+from report import duration, mebibytes, number, percent, table, throughput_chart, waits_chart
+from systems import (
+    LOAD_CORE,
+    SERVER_CORE,
+    Echo,
+    Etcd,
+    Fairlock,
+    PostgreSQL,
+    Redis,
+    ZooKeeper,
+    cpu_seconds,
+)
+from workers import CONTENDERS, WARM_UP, Workers
 
-CHART = ROOT / "docs/throughput.svg"
+THROUGHPUT_CHART, WAITS_CHART = ROOT / "docs/throughput.svg", ROOT / "docs/waits.svg"
 WORKLOADS = {
     "single": "One connection, one request at a time",
     "connections": "64 connections, one request at a time on each",
     "pipelined": "4 connections, 64 requests in flight on each",
     "hot-key": "16 connections contend for one key",
+}
+# By the names that the programs in clients/ use: the label, and the server.
+PEERS = {
+    "redis-py": ("redis-py `Lock`", Redis),
+    "python-redis-lock": ("python-redis-lock", Redis),
+    "postgresql": ("PostgreSQL advisory lock", PostgreSQL),
+    "ioredis": ("ioredis", Redis),
+    "redis-semaphore": ("redis-semaphore", Redis),
+    "redsync": ("redsync", Redis),
+    "redisson": ("Redisson `RLock`", Redis),
+    "redisson-fair": ("Redisson fair lock", Redis),
+    "curator": ("Curator", ZooKeeper),
 }
 # A limit, not an allocation. Ten million locks are charged 14 GB, but use far less.
 LARGE_BUDGET = ("--max-memory", "20GiB")
@@ -38,7 +61,9 @@ def rates(results):
 def ratios(bench, results, peer, metric="rate"):
     headings = {"fairlock": "Ratio", "Baseline": "Baseline's ratio"}
     return {
-        headings[name]: f"{results[name].ratio(results[peer], metric):.2f}" for name in bench.builds
+        headings[name]: f"{results[name].ratio(results[peer], metric):.2f}"
+        for name in bench.builds
+        if name in results
     }
 
 
@@ -79,11 +104,11 @@ def server(bench):
         label: measured[workload, 20]["fairlock"].ratio(measured[workload, 20]["Redis"])
         for workload, label in labels.items()
     }
-    image = chart(bars)
+    image = throughput_chart(bars)
     if not bench.quick:
-        CHART.write_text(image)
+        THROUGHPUT_CHART.write_text(image)
     summary = ", ".join(f"{label.lower()} {number(ratio, 2)}×" for label, ratio in bars.items())
-    yield f"![Throughput relative to Redis: {summary}]({CHART.name})"
+    yield f"![Throughput relative to Redis: {summary}]({THROUGHPUT_CHART.name})"
     yield table(rate_rows)
     yield "The ratio is to Redis, and in `hot-key` to the echo server."
     yield table(cpu_rows)
@@ -185,21 +210,110 @@ def memory(bench):
     yield table(rows)
 
 
+@contextmanager
+def libraries(bench, language, peers, raft=False, processes=1):
+    """Starts fairlock's client and its peers in one language, each with its own servers."""
+    layout = {"size": 3, "cores": [None] * 3} if raft else {"cores": [None]}
+    arguments = ["--cluster-mode", "raft"] if raft else []
+    subjects = {
+        name: (build, "fairlock", Fairlock(build, *arguments, **layout))
+        for name, build in bench.builds.items()
+        if build.has(language)
+    }
+    for peer in peers:
+        label, server = PEERS[peer]
+        subjects[label] = bench.builds["fairlock"], peer, server(**layout)
+    with ExitStack() as stack:
+        yield {
+            name: stack.enter_context(
+                Workers(build, language, library, stack.enter_context(system), processes)
+            )
+            for name, (build, library, system) in subjects.items()
+        }
+
+
 def clients(bench):
     """Clients"""
-    rows = []
-    with running(fairlocks(bench, cores=[None]) | {"Redis": Redis(cores=[None])}) as systems:
-        for label, language, tasks, library in [
-            ("Python, blocking", "python", 1, "redis-py `Lock`"),
-            ("Python, asyncio with 64 tasks", "python", 64, "redis-py `Lock`"),
-            ("Node.js, one call at a time", "node", 1, "ioredis"),
-            ("Node.js, 64 calls in flight", "node", 64, "ioredis"),
-        ]:
-            sample = partial(bench.client, language=language, tasks=tasks)
-            results = bench.interleave(label, systems, sample)
-            row = {"Client": label, "Compared with": library}
-            rows.append(row | rates(results) | ratios(bench, results, "Redis"))
+    rate_rows, cost_rows = [], []
+    for language, peer, one, many in [
+        ("python", "redis-py", "Python, blocking", "Python, asyncio with 64 tasks"),
+        ("node", "ioredis", "Node.js, one call at a time", "Node.js, 64 calls in flight"),
+        ("go", "redsync", "Go, one goroutine", "Go, 64 goroutines"),
+        ("java", "redisson", "Java, one thread", "Java, 64 threads"),
+        ("java", "curator", "Java in Raft mode, one thread", "Java in Raft mode, 64 threads"),
+    ]:
+        if language not in bench.languages:
+            continue
+        peer_label, server = PEERS[peer]
+        warm_up = 0 if bench.quick else WARM_UP[language]
+        # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
+        with libraries(bench, language, [peer], raft=server is ZooKeeper) as subjects:
+            for workers in subjects.values():
+                workers.pairs(64, warm_up)
+                workers.pairs(1, warm_up / 4)
+            for label, tasks in [(one, 1), (many, 64)]:
+                results = bench.interleave(label, subjects, lambda w: w.pairs(tasks, bench.seconds))
+                results["Peer"] = results.pop(peer_label)
+                row = {"Client": label, "Compared with": peer_label}
+                rate_rows.append(row | rates(results) | ratios(bench, results, "Peer"))
+                costs = {
+                    name: f"{duration(s.median('p99'))} / {duration(s.median('cpu_per_pair'))}"
+                    for name, s in results.items()
+                }
+                cost_rows.append({"Per pair: p99 latency / client's CPU time": label} | costs)
+    yield table(rate_rows)
+    yield table(cost_rows)
+
+
+def contention(bench):
+    """Contention"""
+    rows, waits = [], {}
+    # A wait can hardly be longer than its round, and the unfair locks starve a client for seconds.
+    seconds = 3 * bench.seconds
+    for language, heading, peers in [
+        ("python", "Python", ["postgresql", "python-redis-lock", "redis-py"]),
+        ("node", "Node.js", ["redis-semaphore"]),
+        ("go", "Go", ["redsync"]),
+        ("java", "Java", ["redisson-fair", "redisson"]),
+    ]:
+        if language not in bench.languages:
+            continue
+        # Eight JVMs would spend the run compiling, so one JVM has all the clients.
+        processes = 1 if language == "java" else CONTENDERS
+        with libraries(bench, language, peers, processes=processes) as subjects:
+            for workers in subjects.values():
+                workers.contend(0.001 if bench.quick else WARM_UP[language])
+            results = bench.interleave(
+                f"{heading} contention", subjects, lambda w: w.contend(seconds)
+            )
+        for name, samples in results.items():
+            p50, p99, longest = (
+                samples.median("p50"),
+                samples.median("p99"),
+                max(samples.values("max")),
+            )
+            waits.setdefault(heading, {})[name.replace("`", "")] = p50, p99, longest
+            rows.append(
+                {
+                    "Language": heading,
+                    "Lock": name,
+                    "Grants per second": number(samples.median("rate")),
+                    "Median wait": duration(p50),
+                    "p99 wait": duration(p99),
+                    "Longest wait": duration(longest),
+                    "Most / fewest grants": number(samples.median("spread"), 2),
+                }
+            )
+
+    image = waits_chart(waits)
+    if not bench.quick and bench.languages == list(LANGUAGES):
+        WAITS_CHART.write_text(image)
+    yield f"![The median, p99 and longest wait for each lock of the table]({WAITS_CHART.name})"
     yield table(rows)
+    yield (
+        f"{CONTENDERS} clients hold one key for 1 ms at a time. They stop after {seconds:g} s,"
+        " which limits the wait of a starved client. The longest wait is that of all rounds."
+    )
 
 
 def scaling(bench):
@@ -240,4 +354,6 @@ def scaling(bench):
     yield scaling_table("Held keys", results)
 
 
-SECTIONS = {s.__name__: s for s in [server, replication, raft, memory, clients, scaling]}
+SECTIONS = {
+    s.__name__: s for s in [server, replication, raft, memory, clients, contention, scaling]
+}

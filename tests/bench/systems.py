@@ -3,12 +3,15 @@
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
 import time
 from http.client import HTTPConnection
 from pathlib import Path
+
+from builds import java_libraries
 
 HOST = "127.0.0.1"
 START_TIMEOUT = 60
@@ -31,6 +34,15 @@ def spawn(command, core=None, env=ENVIRONMENT, **options):
 def cpu_seconds(process):
     # The clock ID that clock_getcpuclockid(3) returns. It is finer than the ticks in procfs.
     return time.clock_gettime(~process.pid << 3 | 2)
+
+
+def settle(processes):
+    """Waits for background work, such as a compaction, that would slow the next measurement."""
+    for _ in range(500):
+        before = sum(map(cpu_seconds, processes))
+        time.sleep(0.03)
+        if sum(map(cpu_seconds, processes)) - before < 0.006:
+            return
 
 
 def proc_field(process, file, name):
@@ -56,6 +68,10 @@ class System:
     """A server or a cluster. As a context manager, it runs with an empty data directory."""
 
     protocol = None
+    user = None
+    stop_signal = signal.SIGKILL
+    # Not /tmp, which may be in memory and would make fsync free.
+    parent_directory = os.environ["CARGO_TARGET_DIR"]
 
     def __init__(self, size=1, cores=(SERVER_CORE,)):
         self.size, self.cores = size, cores
@@ -68,15 +84,21 @@ class System:
         raise NotImplementedError
 
     def __enter__(self):
-        # Not in /tmp, which may be in memory and would make fsync free.
-        self.directory = Path(tempfile.mkdtemp("-bench", dir=os.environ["CARGO_TARGET_DIR"]))
-        # etcd needs a second address for its peers.
-        addresses = free_addresses(2 * self.size)
-        self.addresses, self.peer_addresses = addresses[: self.size], addresses[self.size :]
+        self.directory = Path(tempfile.mkdtemp("-bench", dir=self.parent_directory))
+        # etcd needs a second address for its peers, and ZooKeeper also a third.
+        addresses = free_addresses(3 * self.size)
+        self.addresses, self.peer_addresses, self.election_addresses = (
+            addresses[kind::3] for kind in range(3)
+        )
         try:
             for index in range(self.size):
                 with open(self.directory / f"log-{index}", "w") as log:
-                    options = {"cwd": self.directory, "stdout": log, "stderr": log}
+                    options = {
+                        "cwd": self.directory,
+                        "stdout": log,
+                        "stderr": log,
+                        "user": self.user,
+                    }
                     self.processes.append(spawn(self.command(index), self.cores[index], **options))
             self.leader()
         except BaseException:
@@ -86,7 +108,7 @@ class System:
 
     def __exit__(self, *_):
         for process in self.processes:
-            process.kill()
+            process.send_signal(self.stop_signal)
             process.wait()
         shutil.rmtree(self.directory)
 
@@ -105,14 +127,6 @@ class System:
                 except OSError:
                     pass
             time.sleep(0.02)
-
-    def settle(self):
-        """Waits for background work, such as a compaction, that would slow the next measurement."""
-        for _ in range(500):
-            before = sum(map(cpu_seconds, self.processes))
-            time.sleep(0.03)
-            if sum(map(cpu_seconds, self.processes)) - before < 0.006:
-                return
 
     def bytes_written(self):
         """Returns the mean over the nodes."""
@@ -169,6 +183,71 @@ class Etcd(System):
         connection = HTTPConnection(address, timeout=5)
         connection.request("GET", "/metrics", headers={"Connection": "close"})
         return b"\netcd_server_is_leader 1\n" in connection.getresponse().read()
+
+
+class ZooKeeper(System):
+    def command(self, index):
+        data = self.directory / str(index)
+        data.mkdir()
+        (data / "myid").write_text(str(index))
+        settings = {
+            "dataDir": data,
+            "clientPortAddress": HOST,
+            "clientPort": self.addresses[index].split(":")[1],
+            "admin.enableServer": "false",
+            "4lw.commands.whitelist": "mntr",
+            # These have no defaults. The values are those of ZooKeeper's sample configuration.
+            "tickTime": 2000,
+            "initLimit": 10,
+            "syncLimit": 5,
+        }
+        for n, address in enumerate(self.peer_addresses):
+            settings[f"server.{n}"] = f"{address}:{self.election_addresses[n].split(':')[1]}"
+        config = data / "zoo.cfg"
+        config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        return ["java", "-cp", java_libraries(), main, config]
+
+    def is_serving(self, address):
+        with socket.create_connection(address.split(":"), timeout=5) as connection:
+            connection.sendall(b"mntr")
+            return f"zk_synced_followers\t{self.size - 1}\n" in connection.makefile().read()
+
+
+class PostgreSQL(System):
+    # It refuses to run as root, so another user must be able to reach its directory. Advisory
+    # locks write nothing to disk.
+    user = "nobody" if os.geteuid() == 0 else None
+    parent_directory = None
+    # SIGKILL would leak its shared memory.
+    stop_signal = signal.SIGQUIT
+
+    @staticmethod
+    def program(name):
+        path = shutil.which(name) or max(
+            Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=0
+        )
+        if not path:
+            raise BenchmarkError("PostgreSQL is not installed")
+        return path
+
+    def command(self, index):
+        shutil.chown(self.directory, self.user or os.geteuid())
+        initdb = [
+            self.program("initdb"),
+            "--no-sync",
+            "--auth=trust",
+            "--username=postgres",
+            "data",
+        ]
+        options = {"cwd": self.directory, "user": self.user, "stdout": subprocess.DEVNULL}
+        subprocess.run(initdb, check=True, **options)
+        port = self.addresses[index].split(":")[1]
+        return [self.program("postgres"), "-D", "data", "-h", HOST, "-p", port, "-k", ""]
+
+    def is_serving(self, address):
+        command = [self.program("pg_isready"), "-qd", f"postgresql://postgres@{address}"]
+        return subprocess.run(command).returncode == 0
 
 
 class Echo(System):

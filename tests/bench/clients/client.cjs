@@ -1,26 +1,24 @@
-// Prints the pairs per second of one Node.js client. Packages are found through NODE_PATH.
-//
-// Usage: client.cjs fairlock|redis HOST:PORT TASKS SECONDS
+// The Node.js benchmark client. tests/bench/workers.py describes its arguments, commands and
+// replies. Packages are found through NODE_PATH.
 
 'use strict'
 
 const { randomUUID } = require('node:crypto')
+const { createInterface } = require('node:readline')
+const { setTimeout: sleep } = require('node:timers/promises')
 
-const [library, address, tasks, seconds] = process.argv.slice(2)
+const [library, address] = process.argv.slice(2)
 
-// Each function connects, and returns a function that acquires and releases a key.
+// Each function connects, and returns a function that acquires a key. That resolves to an object
+// whose `release` resolves to whether the lock was still held.
 const libraries = {
   async fairlock() {
     const client = await require('fairlock').Client.connect(address)
-    return async (key) => {
-      const lock = await client.acquire(key)
-      return await lock.release()
-    }
+    return (key) => client.acquire(key)
   },
 
-  async redis() {
-    const Redis = require('ioredis')
-    const redis = new Redis(address)
+  async ioredis() {
+    const redis = new (require('ioredis'))(address)
     redis.defineCommand('unlock', {
       numberOfKeys: 1,
       lua: "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end",
@@ -28,7 +26,17 @@ const libraries = {
     return async (key) => {
       const token = randomUUID()
       await redis.set(key, token, 'PX', 30_000, 'NX')
-      return await redis.unlock(key, token)
+      return { release: () => redis.unlock(key, token) }
+    }
+  },
+
+  async 'redis-semaphore'() {
+    const redis = new (require('ioredis'))(address)
+    const { Mutex } = require('redis-semaphore')
+    return async (key) => {
+      const mutex = new Mutex(redis, key)
+      await mutex.acquire()
+      return { release: () => mutex.release().then(() => true) }
     }
   },
 }
@@ -37,21 +45,31 @@ const prefix = `bench:${process.pid.toString(16).padStart(6, '0')}`
 // Starts at eight digits, so that all keys have 20 bytes.
 let nextKey = 10_000_000
 
-async function measure(pair, duration) {
-  let pairs = 0
+async function measure(acquire, contend, tasks, seconds) {
   const start = performance.now()
   async function work() {
+    const micros = []
+    let before = performance.now()
     do {
-      if (!(await pair(prefix + nextKey++))) throw new Error('a lock was not held')
-      pairs++
-    } while (performance.now() - start < duration * 1000)
+      const lock = await acquire(contend ? 'contended' : prefix + nextKey++)
+      const granted = contend && performance.now()
+      if (contend) await sleep(1)
+      if (!(await lock.release())) throw new Error('a lock was not held')
+      const now = performance.now()
+      micros.push(Math.round(((contend ? granted : now) - before) * 1000))
+      before = now
+    } while (before - start < seconds * 1000)
+    return micros
   }
-  await Promise.all(Array.from({ length: Number(tasks) }, work))
-  return (pairs * 1000) / (performance.now() - start)
+  const micros = await Promise.all(Array.from({ length: tasks }, work))
+  console.log(String((performance.now() - start) / 1000))
+  console.log(JSON.stringify(micros))
 }
 
-libraries[library]().then(async (pair) => {
-  // The warm-up gives the compiler time to optimize.
-  await measure(pair, seconds * 0.75)
-  process.stdout.write(`${await measure(pair, seconds)}\n`, () => process.exit())
+libraries[library]().then(async (acquire) => {
+  for await (const line of createInterface(process.stdin)) {
+    const [workload, tasks, seconds] = line.split(' ')
+    await measure(acquire, workload === 'contend', Number(tasks), Number(seconds))
+  }
+  process.exit()
 })

@@ -1,62 +1,96 @@
-"""Prints the pairs per second of one Python client.
+"""The Python benchmark client. tests/bench/workers.py describes its commands and replies.
 
-Usage: client.py fairlock|redis HOST:PORT TASKS SECONDS
-
-One task uses the blocking client, and more use asyncio. A warm-up precedes the measurement.
+One task uses the library's blocking client, and more use its asyncio client.
 """
 
 import asyncio
 import itertools
+import json
 import os
 import sys
 import time
+import zlib
+from contextlib import contextmanager
+from functools import cache, partial
+from time import perf_counter
 
-library, address = sys.argv[1:3]
-tasks, seconds = int(sys.argv[3]), float(sys.argv[4])
+library, address = sys.argv[1:]
 keys = (f"bench:{os.getpid():06x}{number:08x}" for number in itertools.count())
 
-if library == "fairlock":
-    from fairlock import AsyncClient, Client
 
-    connect, url, options = Client if tasks == 1 else AsyncClient, address, {"lease": 30}
-else:
+@cache
+def connect(blocking):
+    """Returns a function that makes a context manager for a key."""
+    if library == "fairlock":
+        import fairlock
+
+        return (fairlock.Client if blocking else fairlock.AsyncClient)(address).lock
+
+    if library == "postgresql":
+        import psycopg
+
+        connection = psycopg.connect(f"postgresql://postgres@{address}", autocommit=True)
+        return partial(advisory_lock, connection)
+
     import redis.asyncio
 
     assert redis.utils.HIREDIS_AVAILABLE
-    connect = (redis if tasks == 1 else redis.asyncio).Redis.from_url
-    url, options = f"redis://{address}", {"timeout": 30}
+    client = (redis if blocking else redis.asyncio).Redis.from_url(f"redis://{address}")
+    if library == "python-redis-lock":
+        import redis_lock
+
+        return partial(redis_lock.Lock, client)
+    return client.lock
 
 
-def blocking_rate(client, duration):
-    pairs, start = 0, time.perf_counter()
-    while pairs == 0 or time.perf_counter() - start < duration:
-        with client.lock(next(keys), **options):
-            pairs += 1
-    return pairs / (time.perf_counter() - start)
+@contextmanager
+def advisory_lock(connection, key):
+    number = zlib.crc32(key.encode())
+    connection.execute("SELECT pg_advisory_lock(%s)", [number])
+    yield
+    connection.execute("SELECT pg_advisory_unlock(%s)", [number])
 
 
-async def asyncio_rate(client, duration):
-    async def work():
-        pairs = 0
-        while pairs == 0 or time.perf_counter() - start < duration:
-            async with client.lock(next(keys), **options):
-                pairs += 1
-        return pairs
-
-    start = time.perf_counter()
-    pairs = await asyncio.gather(*(work() for _ in range(tasks)))
-    return sum(pairs) / (time.perf_counter() - start)
+# Without a timeout, the lock of redis-py would outlive a crashed holder.
+LEASE = {"lease" if library == "fairlock" else "timeout": 30}
 
 
-async def measure_asyncio():
-    async with connect(url) as client:
-        await asyncio_rate(client, seconds / 5)
-        print(await asyncio_rate(client, seconds))
+def contend(end):
+    lock, waits = connect(blocking=True), []
+    while (start := perf_counter()) < end or not waits:
+        with lock("contended"):
+            waits.append(perf_counter() - start)
+            time.sleep(0.001)
+    return waits
 
 
-if tasks == 1:
-    with connect(url) as client:
-        blocking_rate(client, seconds / 5)
-        print(blocking_rate(client, seconds))
-else:
-    asyncio.run(measure_asyncio())
+def blocking_pairs(end):
+    lock, durations = connect(blocking=True), []
+    while (start := perf_counter()) < end or not durations:
+        with lock(next(keys), **LEASE):
+            pass
+        durations.append(perf_counter() - start)
+    return durations
+
+
+async def asyncio_pairs(end):
+    lock, durations = connect(blocking=False), []
+    while (start := perf_counter()) < end or not durations:
+        async with lock(next(keys), **LEASE):
+            pass
+        durations.append(perf_counter() - start)
+    return durations
+
+
+loop = asyncio.new_event_loop()
+for line in sys.stdin:
+    workload, tasks, seconds = line.split()
+    began = perf_counter()
+    end = began + float(seconds)
+    if tasks == "1":
+        results = [{"pairs": blocking_pairs, "contend": contend}[workload](end)]
+    else:
+        running = [loop.create_task(asyncio_pairs(end)) for _ in range(int(tasks))]
+        results = loop.run_until_complete(asyncio.gather(*running))
+    print(perf_counter() - began, flush=True)
+    print(json.dumps([[round(s * 1e6) for s in result] for result in results]), flush=True)
