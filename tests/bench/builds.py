@@ -68,7 +68,7 @@ def java_libraries():
     if not installed.exists() or installed.read_text() != pom.read_text():
         shutil.rmtree(directory, ignore_errors=True)
         goal = ["dependency:copy-dependencies", f"-DoutputDirectory={directory}"]
-        subprocess.run(["mvn", "-Bq", "-f", pom, *goal], stdout=sys.stderr, check=True)
+        subprocess.run(["mvn", "-B", "-q", "-f", pom, *goal], stdout=sys.stderr, check=True)
         shutil.copy(pom, installed)
     return directory / "*"
 

@@ -55,7 +55,7 @@ def throughput_chart(ratios):
 
 def waits_chart(groups):
     """Returns an SVG image of waits. Each group maps names to p50, p99 and maximum microseconds."""
-    width, left, decade, top, step = 720, 250, 68, 92, 22
+    width, left, decade, top, step = 736, 264, 68, 92, 22
     bottom = top + sum(step * len(group) + 12 for group in groups.values()) - 20
 
     def x(micros):
