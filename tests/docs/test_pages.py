@@ -43,7 +43,9 @@ def test_links(page):
     assert not broken
 
 
-@pytest.mark.parametrize("page", ["core", "server", "bindings/python", "bindings/node"])
+@pytest.mark.parametrize(
+    "page", ["core", "server", "bindings/python", "bindings/node", "bindings/go"]
+)
 def test_published_readme_has_no_relative_links(page):
     """A registry shows the README without the files around it."""
     urls = map(urlsplit, links(ROOT / page / "README.md"))

@@ -42,6 +42,7 @@ PAGES = [
 EXAMPLES = {
     "c": "examples/c/*.c",
     "cron": "examples/recipes/crontab",
+    "go": "examples/go/*/*.go",
     "haproxy": "examples/recipes/*.cfg",
     "js": "examples/*/*.mjs",
     "python": "examples/*/*.py",
@@ -50,6 +51,7 @@ EXAMPLES = {
     "text": "examples/expected/*.txt",
 }
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
+EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
 
 
 def shell_blocks(page):
@@ -60,7 +62,7 @@ def shell_blocks(page):
 def test_excerpt(block):
     # The source may indent all lines by the same amount.
     lines = [r"(?:\1)" + re.escape(line) if line else "" for line in block.code.splitlines()]
-    pattern = re.compile("^(?=( *))" + "\n".join(lines) + "$", re.M)
+    pattern = re.compile("^(?=([ \t]*))" + "\n".join(lines) + "$", re.M)
     sources = EXAMPLES[block.language]
     assert any(pattern.search(path.read_text()) for path in ROOT.glob(sources)), sources
 

@@ -67,7 +67,7 @@ func Start(t testing.TB, args ...string) *Server {
 	line, _ := bufio.NewReader(stdout).ReadString('\n')
 	_, address, ok := strings.Cut(strings.TrimSpace(line), "listening on ")
 	if !ok {
-		t.Fatal("fairlocktest: the server did not start")
+		t.Fatalf("fairlocktest: %s did not start", path)
 	}
 	s.Addr, _, _ = strings.Cut(address, " ")
 	return s

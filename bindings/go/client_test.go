@@ -1,0 +1,353 @@
+package fairlock_test
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"runtime"
+	"runtime/pprof"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestInvalidConfig(t *testing.T) {
+	for want, config := range map[string]fairlock.Config{
+		"invalid server address":                    {Servers: "a:b"},
+		"ConnectTimeout must not be negative":       {ConnectTimeout: -1},
+		"RetryFor must be at most 1 year":           {RetryFor: 1 << 62},
+		"name must be 1 to 128 bytes":               {Name: strings.Repeat("x", 129)},
+		"SecretFile are mutually exclusive":         {Secret: "a", SecretFile: "b"},
+		"cannot read secret file":                   {SecretFile: "missing"},
+		"go.mod contains no certificate":            {CAFile: "go.mod"},
+		"CertFile and KeyFile must be set together": {CertFile: "go.mod"},
+		"TLS is set, but fairlock:// is plain":      {Servers: "fairlock://a", TLS: &tls.Config{}},
+	} {
+		_, err := fairlock.New(config)
+		wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), want)
+	}
+}
+
+func TestInvalidArguments(t *testing.T) {
+	t.Parallel()
+	client, ctx := fairlocktest.NewClient(t), t.Context()
+	acquire := func(options ...fairlock.Option) error { return client.Do(ctx, "k", nothing, options...) }
+	second := func(_ any, err error) error { return err }
+	third := func(_, _ any, err error) error { return err }
+	for want, err := range map[string]error{
+		"key must be 1 to 512 bytes":          client.Do(ctx, "", nothing),
+		"must have 1 to 1024 keys":            client.DoAll(ctx, nil, nothing),
+		"the function is nil":                 client.Do(ctx, "k", nil),
+		"the lock is nil":                     (*fairlock.Lock)(nil).Release(ctx),
+		"Wait must not be negative, got -1s":  acquire(fairlock.Wait(-time.Second)),
+		"Lease must be between 1 ms":          acquire(fairlock.Lease(0)),
+		"at least 1 s with KeepAlive":         acquire(fairlock.Lease(time.Millisecond), fairlock.KeepAlive()),
+		"Limit is out of range, got -1":       acquire(fairlock.Limit(-1)),
+		"weight requires limit":               acquire(fairlock.Weight(2)),
+		"to a call that does not wait":        third(client.TryAcquire(ctx, "k", fairlock.Wait(1))),
+		"invalid token 0":                     second(client.Attach(ctx, "k", 0)),
+		"value must be at most 512 bytes":     second(client.Election("k").Campaign(ctx, strings.Repeat("x", 513))),
+		"limit must be between 1 and 100000":  third(client.Holders(ctx, "k", 0)),
+		"Lease must not be negative, got -1n": second(client.Renew(ctx, "k", 1, -1)),
+	} {
+		wantText(t, wantError(t, err, fairlock.ErrInvalidArgument), want)
+	}
+	// The options of a failed call do not apply to the next one.
+	wantError(t, acquire(fairlock.Option{}), nil)
+}
+
+func TestZeroClientUsesEnvironment(t *testing.T) {
+	c := newCertificate(t)
+	secret := writeFile(t, c.file+".secret", "a-long-enough-secret")
+	server := fairlocktest.Start(t, "--tls-cert", c.file, "--tls-key", c.keyFile, "--secret-file", secret)
+	t.Setenv("FAIRLOCK_SERVERS", "fairlocks://"+server.Addr)
+	t.Setenv("FAIRLOCK_CA_FILE", c.file)
+	t.Setenv("FAIRLOCK_SERVER_NAME", "localhost")
+	t.Setenv("FAIRLOCK_SECRET_FILE", secret)
+	var client fairlock.Client
+	defer client.Close()
+	wantError(t, client.Do(t.Context(), "k", nothing), nil)
+
+	err := newClient(t, fairlock.Config{Secret: "wrong"}).Connect(t.Context())
+	wantEqual(t, wantError(t, err, fairlock.ErrRefused).Code, "auth")
+}
+
+func TestDialFunctionAndTLSConfig(t *testing.T) {
+	t.Parallel()
+	c, identity, roots := newCertificate(t), newCertificate(t), x509.NewCertPool()
+	roots.AddCert(c.Leaf)
+	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), &tls.Config{
+		Certificates: []tls.Certificate{c.Certificate}, ClientAuth: tls.RequireAnyClientCert,
+	}))
+	config := fairlock.Config{
+		Servers: "localhost", TLS: &tls.Config{RootCAs: roots}, RetryFor: -1,
+		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
+			if address != "localhost:7420" {
+				return nil, errors.New(address)
+			}
+			return net.Dial(network, server.addr)
+		},
+	}
+	wantError(t, newClient(t, config).Connect(t.Context()), fairlock.ErrConnectionFailed)
+	config.CertFile, config.KeyFile = identity.file, identity.keyFile
+	wantError(t, newClient(t, config).Connect(t.Context()), nil)
+}
+
+func TestDeadlineTellsContentionFromOutage(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
+	defer runtime.KeepAlive(must(client.Acquire(t.Context(), "k")))
+	acquire := func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		return client.Do(ctx, "k", nothing)
+	}
+
+	err := acquire()
+	wantEqual(t, wantError(t, err, context.DeadlineExceeded, fairlock.ErrWaitTimeout).Key, "k")
+	wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
+	awaitWaiters(t, client, "k", 0)
+
+	server.Kill()
+	err = acquire()
+	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
+	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
+	_, ok := errors.AsType[*net.OpError](err)
+	wantEqual(t, ok, true)
+}
+
+func TestContextBoundsOnlyTheWait(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	lock := must(client.Acquire(ctx, "k", fairlock.Lease(time.Second), fairlock.KeepAlive()))
+	waiter := acquireLater(ctx, client, "k")
+	awaitWaiters(t, client, "k", 1)
+	cancel()
+	wantEqual(t, receive(t, waiter), context.Canceled)
+
+	_, err := client.Acquire(ctx, "free")
+	wantEqual(t, err, context.Canceled)
+	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
+
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(1500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, lock.Release(ctx), nil)
+	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
+}
+
+// A lateContext has ended from its second check on, as if that raced with the grant.
+type lateContext struct {
+	context.Context
+	checks int
+}
+
+func (c *lateContext) Err() error {
+	if c.checks++; c.checks > 1 {
+		return context.Canceled
+	}
+	return nil
+}
+
+func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	_, err := client.Acquire(&lateContext{Context: t.Context()}, "k", fairlock.Lease(time.Hour))
+	wantEqual(t, err, context.Canceled)
+	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
+}
+
+func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	var workers sync.WaitGroup
+	var lastToken uint64
+	for worker := range 16 {
+		workers.Go(func() {
+			for range 30 {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Microsecond<<(worker+4))
+				err := client.Do(ctx, "k", func(_ context.Context, lock *fairlock.Lock) error {
+					previous := lastToken
+					runtime.Gosched()
+					if lastToken != previous || lock.Token() <= previous {
+						t.Errorf("token %d overlaps or follows %d", lock.Token(), lastToken)
+					}
+					lastToken = lock.Token()
+					return nil
+				})
+				cancel()
+				if err != nil && !errors.Is(err, context.DeadlineExceeded) {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(timeout)), nil)
+	wantEqual(t, client.Tracked(), 0)
+}
+
+func TestWaitersNeedNoThreads(t *testing.T) {
+	client := fairlocktest.NewClient(t)
+	lock := must(client.Acquire(t.Context(), "k"))
+	ctx, cancel := context.WithCancel(t.Context())
+	var waiters sync.WaitGroup
+	threadsWith := func(from, to int) int {
+		for range to - from {
+			waiters.Go(func() { client.Do(ctx, "k", nothing) })
+		}
+		awaitWaiters(t, client, "k", to)
+		return pprof.Lookup("threadcreate").Count()
+	}
+	few, many := threadsWith(0, 10), threadsWith(10, 10_000)
+	t.Logf("threads: %d with 10 waiters, %d with 10,000", few, many)
+	// The runtime starts threads for idle processors and system calls as it sees fit.
+	if many > few+runtime.GOMAXPROCS(0)+2 {
+		t.Fail()
+	}
+	cancel()
+	waiters.Wait()
+	wantError(t, lock.Release(t.Context()), nil)
+}
+
+func TestMemoryIsReused(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	size := func() int {
+		for i := range 500 {
+			must(0, client.Do(t.Context(), fmt.Sprint(strings.Repeat("k", 500), i), nothing))
+		}
+		return client.MemoryBytes()
+	}
+	if first, second := size(), size(); second > first+1<<16 {
+		t.Fatalf("memory grew from %d to %d bytes", first, second)
+	}
+}
+
+func TestPanicInSession(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder, 100)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelError)})
+	var waiter <-chan error
+	err := client.Do(t.Context(), "k", func(ctx context.Context, lock *fairlock.Lock) error {
+		waiter = acquireLater(t.Context(), client, "k")
+		awaitWaiters(t, client, "k", 1)
+		// The panic happens on the timer's goroutine.
+		client.Corrupt()
+		receive(t, ctx.Done())
+		wantError(t, lock.Renew(t.Context()), fairlock.ErrLockLost)
+		return nil
+	})
+	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostUnconfirmed)
+	wantError(t, receive(t, waiter), fairlock.ErrConnectionFailed)
+	logs.await(t, "session_failed")
+	wantError(t, client.Do(t.Context(), "other", nothing), nil)
+
+	wantText(t, client.Panic(), "index out of bounds")
+	client.Close()
+	wantError(t, client.Do(t.Context(), "other", nothing), fairlock.ErrClosed)
+}
+
+func TestLogRecords(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder, 100)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+	lock := must(client.Acquire(t.Context(), "k"))
+	wantText(t, logs.await(t, "acquire"), fmt.Sprintf("key=k token=%d outcome=granted duration=", lock.Token()))
+	must(client.ForceRelease(t.Context(), "k"))
+	wantText(t, logs.await(t, "lock_lost"), "level=WARN")
+	wantError(t, lock.Release(t.Context()), fairlock.ErrLockLost)
+}
+
+func TestBlockedLoggerDelaysNothing(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second), fairlock.KeepAlive()))
+	for range 300 {
+		must(0, client.Do(t.Context(), "other", nothing))
+	}
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(1500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, lock.Err(), nil)
+	must(client.ForceRelease(t.Context(), "k"))
+	wantError(t, receive(t, background(client.Close)), nil)
+	logs.await(t, "lock_lost")
+	logs.await(t, "log_dropped")
+}
+
+func TestQueries(t *testing.T) {
+	t.Parallel()
+	server, ctx := fairlocktest.Start(t), t.Context()
+	client := newClient(t, fairlock.Config{Servers: server.Addr, Name: "worker", Namespace: "app:"})
+	lock := must(client.Acquire(ctx, "gpu", fairlock.Limit(5), fairlock.Weight(3), fairlock.Lease(time.Hour)))
+	acquireLater(ctx, client, "gpu", fairlock.Limit(6), fairlock.Weight(4))
+	awaitWaiters(t, client, "gpu", 1)
+
+	holders, count, err := client.Holders(ctx, "gpu", 10)
+	wantError(t, err, nil)
+	wantEqual(t, count, 1)
+	holder := holders[0]
+	wantEqual(t, holder.Age < time.Minute && holder.Remaining > 59*time.Minute, true)
+	wantText(t, holder.Address, "127.0.0.1:")
+	holder.Age, holder.Remaining, holder.Address = 0, 0, ""
+	wantEqual(t, holder, fairlock.Holder{
+		Key: "gpu", Token: lock.Token(), Mode: fairlock.ModePermit, Limit: 5, Weight: 3, State: "held",
+		Holders: 1, HeldWeight: 3, Waiters: 1, Name: "worker",
+	})
+
+	waiters, count, err := client.Waiters(ctx, "gpu", 10)
+	wantError(t, err, nil)
+	wantEqual(t, count, 1)
+	waiter := waiters[0]
+	wantText(t, waiter.Address, "127.0.0.1:")
+	waiter.Waited, waiter.Address = 0, ""
+	wantEqual(t, waiter, fairlock.Waiter{Position: 1, Mode: fairlock.ModePermit, Limit: 6, Weight: 4, Name: "worker"})
+
+	status := must(client.Status(ctx))
+	wantEqual(t, status.Role+" "+status.Node, "active "+server.Addr)
+	wantEqual(t, [...]int{status.Held, status.Waiting, len(status.Standbys)}, [...]int{1, 1, 0})
+	wantEqual(t, uint64(status.Term), lock.Token()>>32)
+
+	token := lock.Detach()
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
+	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
+	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), false)
+}
+
+func TestLocksPages(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	var want, got []string
+	for i := range 1010 {
+		want = append(want, fmt.Sprintf("order:%04d", i))
+	}
+	must(client.Acquire(t.Context(), "other")).Detach()
+	must(client.AcquireAll(t.Context(), want)).Detach()
+	for holder, err := range client.Locks(t.Context(), "order:") {
+		got = append(got, must(holder, err).Key)
+	}
+	slices.Sort(got)
+	wantEqual(t, slices.Equal(got, want), true)
+}
+
+func TestFence(t *testing.T) {
+	var fence fairlock.Fence
+	wantError(t, errors.Join(fence.Check("k", 1), fence.CheckShared("k", 3), fence.CheckShared("k", 2)), nil)
+	wantEqual(t, fence.Highest("k"), 3)
+	wantEqual(t, wantError(t, fence.Check("k", 2), fairlock.ErrStaleToken).Key, "k")
+	wantError(t, errors.Join(fence.CheckShared("k", 1), fence.Check("k", 4)), nil)
+	wantError(t, fence.CheckShared("k", 3), fairlock.ErrStaleToken)
+	fence.Forget("k")
+	wantError(t, fence.Check("k", 1), nil)
+	wantError(t, fence.Check("", 1), fairlock.ErrInvalidArgument)
+	wantError(t, fence.Check("k", 0), fairlock.ErrInvalidArgument)
+}

@@ -1,0 +1,39 @@
+package fairlock_test
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+)
+
+func TestLeaseClockIsUptime(t *testing.T) {
+	before := fairlock.LeaseClock()
+	var uptime float64
+	must(fmt.Sscan(string(must(os.ReadFile("/proc/uptime"))), &uptime))
+	if after := fairlock.LeaseClock(); uptime < before.Seconds()-1 || uptime > after.Seconds()+1 {
+		t.Fatalf("the clock reads %v after an uptime of %v s", after, uptime)
+	}
+}
+
+func TestConnectsWhileSecretFileHangs(t *testing.T) {
+	t.Parallel()
+	server, logs := newMock(t), make(recorder, 100)
+	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old")
+	newClient(t, fairlock.Config{
+		Servers: server.addr, SecretFile: path, ConnectTimeout: time.Second, Logger: logs.logger(slog.LevelWarn),
+	})
+	eventually(t, func() bool { return len(server.hellos) == 2 })
+	// Opening a pipe blocks until it has a writer.
+	must(0, os.Remove(path))
+	must(0, syscall.Mkfifo(path, 0o600))
+	defer writeFile(t, path, "")
+	server.reconnect(t)
+	wantText(t, receive(t, server.hellos).fields, "auth=old")
+	wantText(t, logs.await(t, "reload_failed"), "timed out")
+}

@@ -1,0 +1,193 @@
+package fairlock_test
+
+// One test for each duty under "The driver's contract" in docs/architecture.md.
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+)
+
+func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
+	t.Parallel()
+	server := newMock(t)
+	client := newClient(t, fairlock.Config{Servers: server.addr})
+	must(0, client.Connect(t.Context()))
+	acquired := background(func() error {
+		_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
+		return err
+	})
+	request := receive(t, server.requests)
+	client.Pause(func() {
+		// The timer gets in line for the session before the reader does.
+		time.Sleep(1500 * time.Millisecond)
+		request.reply("100")
+		time.Sleep(50 * time.Millisecond)
+	})
+	wantError(t, receive(t, acquired), nil)
+}
+
+func TestLeaseEndsDuringSuspend(t *testing.T) {
+	t.Parallel()
+	server := newMock(t)
+	client := newClient(t, fairlock.Config{Servers: server.addr, ConnectTimeout: time.Hour})
+	go func() { receive(t, server.requests).reply("100") }()
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+	// Let the timers of the call expire. The next one is for a ping, 5 s after the grant.
+	time.Sleep(1200 * time.Millisecond)
+	client.Suspend(time.Hour)
+	select {
+	case <-lock.Context().Done():
+		wantEqual(t, wantError(t, lock.Err(), fairlock.ErrLockLost).Reason, fairlock.LostExpired)
+	case <-time.After(3 * time.Second):
+		t.Fatal("the session slept through the end of the lease")
+	}
+}
+
+func TestSuspendClock(t *testing.T) {
+	var clock fairlock.SuspendClock
+	const s = time.Second
+	for _, reading := range []struct{ monotonic, wall, want time.Duration }{
+		{1 * s, 1*s + time.Millisecond, 1 * s},
+		{2 * s, 62*s + time.Millisecond, 62 * s}, // suspended for a minute
+		{3 * s, -100 * s, 63 * s},                // the wall clock was set back
+		{4 * s, -89 * s, 74 * s},                 // suspended again
+	} {
+		wantEqual(t, clock.Read(reading.monotonic, reading.wall), reading.want)
+	}
+}
+
+func addresses(texts ...string) (ips []netip.Addr) {
+	for _, text := range texts {
+		ips = append(ips, netip.MustParseAddr(text))
+	}
+	return ips
+}
+
+func TestRotatesPastPausedServer(t *testing.T) {
+	server := newMock(t)
+	_, port, _ := net.SplitHostPort(server.addr)
+	// The kernel completes connections that nobody accepts.
+	listen(t, "127.0.0.2:"+port)
+	fairlock.SetLookup(t, func(context.Context, string) ([]netip.Addr, error) {
+		return addresses("127.0.0.2", "127.0.0.1", "::1"), nil
+	})
+	client := newClient(t, fairlock.Config{
+		Servers: "locks.test:" + port, ConnectTimeout: 300 * time.Millisecond, RetryFor: timeout,
+	})
+	wantError(t, client.Connect(t.Context()), nil)
+}
+
+func TestUsesLastLookup(t *testing.T) {
+	for name, outage := range map[string]func(context.Context){
+		"fails": func(context.Context) {},
+		"hangs": func(ctx context.Context) { <-ctx.Done() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := newMock(t)
+			_, port, _ := net.SplitHostPort(server.addr)
+			var isDown, wasAsked atomic.Bool
+			fairlock.SetLookup(t, func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				if !isDown.Load() {
+					// The first address refuses the connection.
+					return addresses("::1", "127.0.0.1"), nil
+				}
+				wasAsked.Store(true)
+				outage(ctx)
+				return nil, errors.New("no name server")
+			})
+			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port, ConnectTimeout: time.Second})
+			must(0, client.Connect(t.Context()))
+			eventually(t, func() bool { return len(server.hellos) == 2 })
+			isDown.Store(true)
+			server.reconnect(t)
+			receive(t, server.hellos)
+			wantEqual(t, wasAsked.Load(), true)
+		})
+	}
+}
+
+func TestReloadsSecretFile(t *testing.T) {
+	t.Parallel()
+	server, logs := newMock(t), make(recorder, 100)
+	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\nolder\n")
+	newClient(t, fairlock.Config{Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn)})
+	for _, step := range []struct{ want, next string }{
+		{"auth=old", "new\n"}, {"auth=new", "# invalid\n"}, {"auth=new", ""},
+	} {
+		eventually(t, func() bool { return len(server.hellos) == 2 })
+		writeFile(t, path, step.next)
+		wantText(t, server.reconnect(t), step.want)
+	}
+	wantText(t, logs.await(t, "reload_failed"), "comments are not supported")
+}
+
+func TestReloadsTLSFiles(t *testing.T) {
+	t.Parallel()
+	old, current := newCertificate(t), newCertificate(t)
+	config := &tls.Config{Certificates: []tls.Certificate{current.Certificate}}
+	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config))
+	client := newClient(t, fairlock.Config{
+		Servers: server.addr, CAFile: old.file, TLS: &tls.Config{ServerName: "localhost"}, RetryFor: -1,
+	})
+	_, ok := errors.AsType[*tls.CertificateVerificationError](client.Connect(t.Context()))
+	wantEqual(t, ok, true)
+
+	writeFile(t, old.file, current.pem)
+	eventually(t, func() bool { return len(server.hellos) == 2 })
+	writeFile(t, old.file, "half a file")
+	server.reconnect(t)
+	receive(t, server.hellos)
+}
+
+func TestResetsSilentConnection(t *testing.T) {
+	t.Parallel()
+	listener := listen(t, "127.0.0.1:0")
+	newClient(t, fairlock.Config{Servers: listener.Addr().String(), ConnectTimeout: 500 * time.Millisecond})
+	_, err := io.ReadAll(must(listener.Accept()))
+	wantError(t, err, syscall.ECONNRESET)
+}
+
+func TestClientIDsDiffer(t *testing.T) {
+	t.Parallel()
+	id := func() string {
+		server := newMock(t)
+		newClient(t, fairlock.Config{Servers: server.addr})
+		return receive(t, server.hellos).fields[2]
+	}
+	if first := id(); !strings.HasPrefix(first, "id=") || first == id() {
+		t.Fatalf("two clients have the ID %q", first)
+	}
+}
+
+func TestIdleClientReseedsTags(t *testing.T) {
+	t.Parallel()
+	server := newMock(t)
+	client := newClient(t, fairlock.Config{Servers: server.addr})
+	tag := func() int64 {
+		done := background(func() error {
+			_, err := client.Release(t.Context(), "k", 1)
+			return err
+		})
+		request := receive(t, server.requests)
+		request.reply("ok")
+		wantError(t, receive(t, done), nil)
+		return must(strconv.ParseInt(request.tag()[1:], 10, 64))
+	}
+	if step := -tag() + tag(); step > 0 && step < 100 {
+		t.Fatalf("the tag advanced by %d", step)
+	}
+}

@@ -1,0 +1,59 @@
+package fairlock
+
+import (
+	"context"
+	"net/netip"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock/internal/core"
+)
+
+type SuspendClock = suspendClock
+
+func (c *SuspendClock) Read(monotonic, wall time.Duration) time.Duration {
+	return c.read(monotonic, wall)
+}
+
+var LeaseClock = leaseClock
+
+// SetLookup replaces name resolution until the test ends.
+func SetLookup(t *testing.T, lookup func(context.Context, string) ([]netip.Addr, error)) {
+	original := lookupIP
+	lookupIP = lookup
+	t.Cleanup(func() { lookupIP = original })
+}
+
+// Pause keeps the session from running until f returns.
+func (c *Client) Pause(f func()) {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	f()
+}
+
+// Suspend advances the session's clock, but not Go's timers.
+func (c *Client) Suspend(d time.Duration) {
+	c.Pause(func() { c.session.clock = func() time.Duration { return leaseClock() + d } })
+}
+
+// Corrupt makes the session panic when it next runs.
+func (c *Client) Corrupt() {
+	c.Pause(func() { *c.session.core.Xmemory().Slice() = nil })
+}
+
+// Panic causes a panic in Rust, with a campaign that has no key.
+func (c *Client) Panic() error {
+	return c.call(context.Background(), (*core.Module).Xcampaign).err
+}
+
+// Tracked returns the number of locks and calls that the session refers to.
+func (c *Client) Tracked() (n int) {
+	c.Pause(func() { n = len(c.session.grants) + len(c.session.calls) })
+	return n
+}
+
+// MemoryBytes returns the size of the core's memory, which never shrinks.
+func (c *Client) MemoryBytes() (n int) {
+	c.Pause(func() { n = len(*c.session.core.Xmemory().Slice()) })
+	return n
+}

@@ -1,0 +1,33 @@
+package fairlocktest
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+// fatalTB records the message that ends a test.
+type fatalTB struct {
+	testing.TB
+	message chan string
+}
+
+func (tb fatalTB) Fatalf(format string, args ...any) {
+	tb.message <- fmt.Sprintf(format, args...)
+	runtime.Goexit()
+}
+
+func TestExplainsFailures(t *testing.T) {
+	check := func(want string, args ...string) {
+		tb := fatalTB{t, make(chan string, 1)}
+		go func() { tb.message <- Start(tb, args...).Addr }()
+		if got := <-tb.message; !strings.Contains(got, want) {
+			t.Errorf("got %q, want it to contain %q", got, want)
+		}
+	}
+	check("did not start", "--no-such-flag")
+	t.Setenv("FAIRLOCK_BIN", "")
+	t.Setenv("PATH", "")
+	check("cargo install")
+}

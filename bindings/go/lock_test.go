@@ -1,0 +1,140 @@
+package fairlock_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+func TestReleaseEndsLock(t *testing.T) {
+	t.Parallel()
+	client, ctx := fairlocktest.NewClient(t), t.Context()
+	lock := must(client.Acquire(ctx, "k"))
+	for range 2 {
+		wantError(t, lock.Release(ctx), nil)
+	}
+	for _, err := range []error{context.Cause(lock.Context()), lock.Err(), lock.Renew(ctx), lock.Do(ctx, nothing)} {
+		wantError(t, err, fairlock.ErrReleased)
+	}
+	wantEqual(t, lock.Remaining(), 0)
+}
+
+func TestLossEndsScopeAndJoinsItsError(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	err := client.DoAll(t.Context(), []string{"b", "a"}, func(ctx context.Context, lock *fairlock.Lock) error {
+		wantEqual(t, slices.Equal(lock.Keys(), []string{"a", "b"}), true)
+		must(client.ForceRelease(t.Context(), "b"))
+		receive(t, ctx.Done())
+		wantError(t, context.Cause(ctx), fairlock.ErrLockLost)
+		wantError(t, context.Cause(lock.Context()), fairlock.ErrLockLost)
+		return ctx.Err()
+	})
+	loss := wantError(t, err, context.Canceled, fairlock.ErrLockLost)
+	wantEqual(t, loss.Key+" "+string(loss.Reason), "b taken")
+	eventually(t, func() bool { return !must(client.Locked(t.Context(), "a")) })
+}
+
+func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
+	t.Parallel()
+	server := fairlocktest.Start(t)
+	client, other := server.NewClient(t), server.NewClient(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	failure := errors.New("failure")
+	err := client.Do(ctx, "k", func(ctx context.Context, lock *fairlock.Lock) error {
+		cancel()
+		receive(t, ctx.Done())
+		client.Close()
+		wantError(t, lock.Do(t.Context(), nothing), fairlock.ErrInvalidArgument)
+		wantError(t, lock.Renew(t.Context()), nil)
+		wantEqual(t, must(other.Locked(t.Context(), "k")), true)
+		return failure
+	})
+	wantEqual(t, err, failure)
+	wantEqual(t, must(other.Locked(t.Context(), "k")), false)
+}
+
+func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	for want, exit := range map[any]func(){"boom": func() { panic("boom") }, nil: runtime.Goexit} {
+		recovered := make(chan any)
+		go func() {
+			defer func() { recovered <- recover() }()
+			client.Do(t.Context(), "k", func(context.Context, *fairlock.Lock) error {
+				exit()
+				return nil
+			})
+		}()
+		wantEqual(t, receive(t, recovered), want)
+		wantEqual(t, must(client.Locked(t.Context(), "k")), false)
+	}
+}
+
+func TestScopeDoesNotStartAfterLoss(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	lock := must(client.Acquire(t.Context(), "k"))
+	client.Suspend(time.Minute)
+	err := lock.Do(t.Context(), func(context.Context, *fairlock.Lock) error { panic("the body ran") })
+	wantError(t, err, fairlock.ErrLockLost)
+}
+
+func TestCollectedLock(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder, 100)
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelWarn)})
+	for want, options := range map[string][]fairlock.Option{
+		"it is not being renewed": nil,
+		"still being renewed":     {fairlock.KeepAlive()},
+	} {
+		ctx := must(client.Acquire(t.Context(), "k", options...)).Context()
+		eventually(t, func() bool {
+			runtime.GC()
+			return len(logs) > 0
+		})
+		wantText(t, logs.await(t, "lock_discarded"), want)
+		wantEqual(t, must(client.ForceRelease(t.Context(), "k")), true)
+		receive(t, ctx.Done())
+		logs.await(t, "lock_lost")
+		eventually(t, func() bool { return client.Tracked() == 0 })
+	}
+}
+
+func TestElection(t *testing.T) {
+	t.Parallel()
+	server, ctx := fairlocktest.Start(t), t.Context()
+	client, observer := newClient(t, fairlock.Config{Servers: server.Addr, Name: "alpha"}), server.NewClient(t)
+	next, stop := iter.Pull2(observer.Election("e").Observe(ctx))
+	defer stop()
+	observe := func() *fairlock.Leader {
+		leader, err, _ := next()
+		return must(leader, err)
+	}
+	wantEqual(t, observe(), nil)
+
+	err := client.Election("e").Lead(ctx, "10.0.0.5:80", func(ctx context.Context, lock *fairlock.Lock) error {
+		want := fairlock.Leader{Value: "10.0.0.5:80", Token: lock.Token(), Name: "alpha"}
+		wantEqual(t, *observe(), want)
+		client.Close()
+		receive(t, ctx.Done())
+		wantEqual(t, *must(observer.Election("e").Leader(t.Context())), want)
+		return nil
+	})
+	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
+	wantEqual(t, observe(), nil)
+
+	observer.Close()
+	_, err, _ = next()
+	wantError(t, err, fairlock.ErrClosed)
+	_, _, more := next()
+	wantEqual(t, more, false)
+}

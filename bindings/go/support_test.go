@@ -1,0 +1,234 @@
+package fairlock_test
+
+import (
+	"bufio"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+const timeout = 20 * time.Second
+
+// TestMain starts the server of the examples.
+func TestMain(m *testing.M) {
+	slog.SetDefault(slog.New(slog.DiscardHandler))
+	var tb mainTB
+	os.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(&tb).Addr)
+	defer tb.cleanup()
+	m.Run()
+}
+
+// mainTB has the methods of a test that fairlocktest.Start calls.
+type mainTB struct {
+	testing.TB
+	cleanup func()
+}
+
+func (*mainTB) Helper()                           {}
+func (*mainTB) Failed() bool                      { return false }
+func (*mainTB) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
+func (tb *mainTB) Cleanup(f func())               { tb.cleanup = f }
+
+// must returns v, or ends the tests.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func wantError(t *testing.T, err error, targets ...error) *fairlock.Error {
+	t.Helper()
+	for _, target := range targets {
+		if !errors.Is(err, target) {
+			t.Fatalf("got error %v, want %v", err, target)
+		}
+	}
+	details, _ := errors.AsType[*fairlock.Error](err)
+	return details
+}
+
+func wantEqual[T comparable](t *testing.T, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %+v, want %+v", got, want)
+	}
+}
+
+func wantText(t *testing.T, got any, want string) {
+	t.Helper()
+	if !strings.Contains(fmt.Sprint(got), want) {
+		t.Fatalf("got %q, want it to contain %q", got, want)
+	}
+}
+
+func receive[T any](t *testing.T, values <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-values:
+	case <-time.After(timeout):
+		t.Fatal("timed out")
+	}
+	return value
+}
+
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	for start := time.Now(); !condition(); time.Sleep(5 * time.Millisecond) {
+		if time.Since(start) > timeout {
+			t.Fatal("timed out")
+		}
+	}
+}
+
+func background(f func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- f() }()
+	return result
+}
+
+func acquireLater(ctx context.Context, c *fairlock.Client, key string, options ...fairlock.Option) <-chan error {
+	return background(func() error { return c.Do(ctx, key, nothing, options...) })
+}
+
+func nothing(context.Context, *fairlock.Lock) error { return nil }
+
+func newClient(t *testing.T, config fairlock.Config) *fairlock.Client {
+	client := must(fairlock.New(config))
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+func awaitWaiters(t *testing.T, c *fairlock.Client, key string, count int) {
+	t.Helper()
+	eventually(t, func() bool { return must(c.Inspect(t.Context(), key)).Waiters == count })
+}
+
+func writeFile(t *testing.T, path, contents string) string {
+	if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// A recorder is a log handler that blocks once its channel is full.
+type recorder chan string
+
+func (r recorder) Write(line []byte) (int, error) {
+	r <- string(line)
+	return len(line), nil
+}
+
+func (r recorder) logger(level slog.Level) *slog.Logger {
+	return slog.New(slog.NewTextHandler(r, &slog.HandlerOptions{Level: level}))
+}
+
+func (r recorder) await(t *testing.T, event string) string {
+	t.Helper()
+	for {
+		if line := receive(t, r); strings.Contains(line, "event="+event) {
+			return line
+		}
+	}
+}
+
+// A mock is a server that answers handshakes and pings, and leaves other requests to the test.
+type mock struct {
+	addr     string
+	hellos   chan request
+	requests chan request
+}
+
+type request struct {
+	net.Conn
+	fields []string
+}
+
+func (r request) tag() string { return r.fields[len(r.fields)-1] }
+
+func (r request) reply(text string) { fmt.Fprintln(r, r.fields[0], r.fields[1], text, r.tag()) }
+
+func listen(t *testing.T, address string) net.Listener {
+	listener := must(net.Listen("tcp", address))
+	t.Cleanup(func() { listener.Close() })
+	return listener
+}
+
+func newMock(t *testing.T) *mock { return serveMock(listen(t, "127.0.0.1:0")) }
+
+func serveMock(listener net.Listener) *mock {
+	m := &mock{listener.Addr().String(), make(chan request, 100), make(chan request, 100)}
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go m.serve(conn)
+		}
+	}()
+	return m
+}
+
+func (m *mock) serve(conn net.Conn) {
+	defer conn.Close()
+	for lines := bufio.NewScanner(conn); lines.Scan(); {
+		switch r := (request{conn, strings.Fields(lines.Text())}); r.fields[0] {
+		case "H":
+			fmt.Fprintf(conn, "H 1 role=active node=%s active=%[1]s peers=%[1]s server=test\n", m.addr)
+			m.hellos <- r
+		case "P":
+			fmt.Fprintln(conn, lines.Text())
+		default:
+			m.requests <- r
+		}
+	}
+}
+
+// reconnect waits for both connections of a client, closes them, and returns one of the hellos.
+func (m *mock) reconnect(t *testing.T) string {
+	t.Helper()
+	first, second := receive(t, m.hellos), receive(t, m.hellos)
+	first.Close()
+	second.Close()
+	return strings.Join(second.fields, " ")
+}
+
+// A certificate is self-signed, so its file is also its CA file.
+type certificate struct {
+	tls.Certificate
+	pem, file, keyFile string
+}
+
+func newCertificate(t *testing.T) certificate {
+	public, private, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "test"}, DNSNames: []string{"localhost"},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+	}
+	encode := func(kind string, der []byte) string {
+		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+	}
+	dir := t.TempDir()
+	c := certificate{pem: encode("CERTIFICATE", must(x509.CreateCertificate(rand.Reader, template, template, public, private)))}
+	c.file = writeFile(t, filepath.Join(dir, "cert.pem"), c.pem)
+	c.keyFile = writeFile(t, filepath.Join(dir, "key.pem"), encode("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(private))))
+	c.Certificate = must(tls.LoadX509KeyPair(c.file, c.keyFile))
+	return c
+}

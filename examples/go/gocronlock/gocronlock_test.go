@@ -1,0 +1,72 @@
+package gocronlock
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock/fairlocktest"
+	"github.com/go-co-op/gocron/v2"
+)
+
+// schedule runs a job every 10 ms, which sends name to runs if the test is receiving.
+func schedule(t *testing.T, name string, runs chan<- string, option gocron.SchedulerOption) {
+	scheduler, err := gocron.NewScheduler(option)
+	if err != nil {
+		t.Fatal(err)
+	}
+	task := gocron.NewTask(func() {
+		select {
+		case runs <- name:
+		default:
+		}
+	})
+	if _, err = scheduler.NewJob(gocron.DurationJob(10*time.Millisecond), task, gocron.WithName("job")); err != nil {
+		t.Fatal(err)
+	}
+	scheduler.Start()
+	t.Cleanup(func() { scheduler.Shutdown() })
+}
+
+func TestLockerRunsJobOnce(t *testing.T) {
+	server, runs := fairlocktest.Start(t), make(chan string, 10)
+	for _, name := range []string{"a", "b"} {
+		schedule(t, name, runs, gocron.WithDistributedLocker(Locker{server.NewClient(t), time.Hour}))
+	}
+	<-runs
+	select {
+	case name := <-runs:
+		t.Fatalf("%s ran the job again", name)
+	case <-time.After(300 * time.Millisecond):
+	}
+}
+
+func TestElectorFollowsLeadership(t *testing.T) {
+	server, runs := fairlocktest.Start(t), make(chan string)
+	for _, name := range []string{"a", "b"} {
+		var elector Elector
+		election := server.NewClient(t).Election("cron")
+		go elector.Run(t.Context(), election, name)
+		schedule(t, name, runs, gocron.WithDistributedElector(&elector))
+	}
+	admin, ctx := server.NewClient(t), context.Background()
+	leader := <-runs
+	// The second change shows that a deposed leader campaigns again.
+	for range 2 {
+		for range 10 {
+			if name := <-runs; name != leader {
+				t.Fatalf("%s ran a job while %s was the leader", name, leader)
+			}
+		}
+		if _, err := admin.ForceRelease(ctx, "cron"); err != nil {
+			t.Fatal(err)
+		}
+		for <-runs == leader {
+		}
+		// The old leader may start a job before it learns of the loss.
+		for range 10 {
+			<-runs
+		}
+		leader = map[string]string{"a": "b", "b": "a"}[leader]
+	}
+}
