@@ -3,12 +3,14 @@
 //! Clients send JSON lines on stdout and read the replies on stdin, so partitions never separate
 //! them from the counter.
 
-use crate::workload::{WORKERS, Workload};
+use crate::workload::reporting_workers;
 use fairlock_processes::history::{Attempt, Timestamp};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -20,8 +22,10 @@ pub(crate) const CLIENTS: usize = 3;
 pub(crate) enum Message {
     /// Adds a call to the history.
     Record(Box<Attempt>),
-    /// Reports when the worker's last successful round started. The reply is `None` to stop it.
-    Progress { worker: usize, started: Timestamp },
+    /// Asks whether to start another round. The reply is `None` to stop the worker.
+    Continue,
+    /// Reports when the worker's last successful round started.
+    Progress { worker: String, started: Timestamp },
     /// Records the token at the counter, and returns the value unless the token is stale.
     Read { token: u64 },
     /// Sets the counter, and returns the value unless the token is stale.
@@ -31,22 +35,23 @@ pub(crate) enum Message {
 struct State {
     history: Vec<Attempt>,
     file: File,
-    progress: [[Timestamp; WORKERS.len()]; CLIENTS],
+    progress: BTreeMap<String, Timestamp>,
     counter: u64,
     highest_token: u64,
     stopping: bool,
 }
 
 impl State {
-    fn handle(&mut self, client: usize, message: Message) -> Option<u64> {
+    fn handle(&mut self, message: Message) -> Option<u64> {
         match message {
             Message::Record(attempt) => {
                 self.record(*attempt);
                 None
             }
+            Message::Continue => (!self.stopping).then_some(0),
             Message::Progress { worker, started } => {
-                self.progress[client][worker] = started;
-                (!self.stopping).then_some(0)
+                self.progress.insert(worker, started);
+                None
             }
             Message::Read { token } => (token >= self.highest_token).then(|| {
                 self.highest_token = token;
@@ -72,6 +77,7 @@ pub(crate) fn write_json(output: &mut impl Write, value: &impl Serialize) {
 
 pub(crate) struct Clients {
     processes: Vec<Child>,
+    reporting_workers: usize,
     state: Arc<Mutex<State>>,
 }
 
@@ -80,6 +86,7 @@ impl Clients {
     pub(crate) fn start(
         servers: &str,
         seed: u64,
+        guests: &[(String, String)],
         prefix: impl Fn(usize) -> Vec<String>,
     ) -> Clients {
         let create =
@@ -87,7 +94,7 @@ impl Clients {
         let state = Arc::new(Mutex::new(State {
             history: Vec::new(),
             file: create("history.jsonl"),
-            progress: Default::default(),
+            progress: BTreeMap::new(),
             counter: 0,
             highest_token: 0,
             stopping: false,
@@ -98,7 +105,14 @@ impl Clients {
                 .args(&prefix[1..])
                 .arg(std::env::current_exe().expect("executable path"))
                 .args([format!("--client={index}"), format!("--seed={seed}")])
+                .args(
+                    guests
+                        .iter()
+                        .map(|(name, command)| format!("--guest={name}={command}")),
+                )
                 .env("FAIRLOCK_SERVERS", servers)
+                // Signals also reach the client's guests.
+                .process_group(0)
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .stderr(create(&format!("client-{index}.log")))
@@ -110,10 +124,7 @@ impl Clients {
             std::thread::spawn(move || {
                 for line in requests.lines().map_while(Result::ok) {
                     let message = serde_json::from_str(&line).expect("a message");
-                    let reply = state
-                        .lock()
-                        .expect("mutex is not poisoned")
-                        .handle(index, message);
+                    let reply = state.lock().expect("mutex is not poisoned").handle(message);
                     write_json(&mut replies, &reply);
                 }
             });
@@ -121,6 +132,7 @@ impl Clients {
         };
         Clients {
             processes: (0..CLIENTS).map(spawn).collect(),
+            reporting_workers: reporting_workers(guests.len()),
             state,
         }
     }
@@ -130,7 +142,8 @@ impl Clients {
     }
 
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
-        kill_process(Pid::from_child(&self.processes[index]), signal).expect("process is running");
+        kill_process_group(Pid::from_child(&self.processes[index]), signal)
+            .expect("process is running");
     }
 
     pub(crate) fn record(&self, attempt: Attempt) {
@@ -143,14 +156,17 @@ impl Clients {
 
     /// Fails unless every worker with short holds has started and completed a round after `since`.
     pub(crate) fn check_progress(&self, since: Timestamp) -> Result<(), String> {
-        for (client, progress) in self.state().progress.iter().enumerate() {
-            for (workload, started) in WORKERS.iter().zip(progress) {
-                if *workload != Workload::LongHold && *started < since {
-                    return Err(format!("no progress: {workload:?} on client {client}"));
-                }
-            }
+        let progress = &self.state().progress;
+        if progress.len() < self.reporting_workers {
+            return Err(format!(
+                "no progress: only {:?} have started",
+                progress.keys()
+            ));
         }
-        Ok(())
+        match progress.iter().find(|(_, started)| **started < since) {
+            Some((worker, _)) => Err(format!("no progress: {worker}")),
+            None => Ok(()),
+        }
     }
 
     /// Lets the workers finish their rounds. Fails until all clients have exited.

@@ -5,6 +5,7 @@
 //! keeps their files. See `tests/processes/README.md`.
 
 mod clients;
+mod guest;
 mod nemesis;
 mod workload;
 
@@ -39,6 +40,9 @@ struct Options {
     /// Inject only these faults, separated by commas
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// Add a client in another language, given the command of its conformance driver
+    #[arg(long = "guest", value_name = "NAME=COMMAND", value_parser = parse_guest)]
+    guests: Vec<(String, String)>,
     /// Run as the client with this index
     #[arg(long, hide = true)]
     client: Option<u64>,
@@ -58,6 +62,11 @@ fn parse_duration(text: &str) -> Result<Duration, std::num::ParseIntError> {
     Ok(Duration::from_secs(unit) * number.parse::<u32>()?)
 }
 
+fn parse_guest(text: &str) -> Result<(String, String), &'static str> {
+    let (name, command) = text.split_once('=').ok_or("expected NAME=COMMAND")?;
+    Ok((name.to_owned(), command.to_owned()))
+}
+
 fn main() {
     let options = Options::parse();
     std::panic::set_hook(Box::new(|panic| {
@@ -65,7 +74,7 @@ fn main() {
         exit(101);
     }));
     if let Some(index) = options.client {
-        return workload::run(index, options.seed);
+        return workload::run(index, options.seed, &options.guests);
     }
     assert_eq!(
         std::process::id(),

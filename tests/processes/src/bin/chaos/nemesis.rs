@@ -104,7 +104,9 @@ impl Nemesis {
         );
         let prefix = network.prefix();
         Nemesis {
-            clients: Clients::start(&cluster.list(), options.seed, |index| prefix(size + index)),
+            clients: Clients::start(&cluster.list(), options.seed, &options.guests, |index| {
+                prefix(size + index)
+            }),
             cluster,
             network,
             mode: options.mode,

@@ -2,19 +2,20 @@
 //!
 //! Most requests wait without limit, so a deadlock or a forgotten waiter stops a worker's progress.
 
-use crate::clients::{Message, write_json};
+use crate::clients::{CLIENTS, Message, write_json};
+use crate::guest::Guest;
 use fairlock::__internal::Block;
 use fairlock::LostReason::{Expired, Unconfirmed};
 use fairlock::{Acquire, Client, Lock};
 use fairlock_processes::history::{Attempt, Lease, Mode, Outcome, SECOND, now};
 use fairlock_processes::load::{outcome, release};
 use fastrand::Rng;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::sleep;
 use std::time::Duration;
 
 /// Expires during the longer faults.
-const SHORT_LEASE: Duration = Duration::from_secs(2);
+pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
 /// Outlasts most faults.
 const LONG_LEASE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Workload {
+enum Workload {
     Counter,
     ReadWrite,
     Semaphore,
@@ -32,7 +33,7 @@ pub(crate) enum Workload {
 }
 
 /// The workload of each thread.
-pub(crate) const WORKERS: [Workload; 7] = [
+const WORKERS: [Workload; 7] = [
     Workload::Counter,
     Workload::ReadWrite,
     Workload::Semaphore,
@@ -42,8 +43,25 @@ pub(crate) const WORKERS: [Workload; 7] = [
     Workload::LongHold,
 ];
 
-/// Runs the workers until the parent process stops them.
-pub(crate) fn run(id: u64, seed: u64) {
+/// The workloads of a guest, which use every lock mode on the same keys as the other clients.
+const GUEST_WORKERS: [Workload; 4] = [
+    Workload::Counter,
+    Workload::ReadWrite,
+    Workload::Semaphore,
+    Workload::Set,
+];
+
+/// Its UTF-8 has four bytes for the last character, which JNI's own encoding would change.
+const COUNTER_KEY: &str = "counter-\u{1f512}";
+
+/// Returns the number of workers that report progress. Long holds do not, as they may time out.
+pub(crate) fn reporting_workers(guests: usize) -> usize {
+    let own = WORKERS.iter().filter(|each| **each != Workload::LongHold);
+    CLIENTS * own.count() + guests * GUEST_WORKERS.len()
+}
+
+/// Runs the workers until the parent process stops them. The clients share out the guests.
+pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
     let client = Client::builder()
         .name(format!("client-{id}"))
         .retry_for(Duration::from_secs(2 * id))
@@ -52,13 +70,24 @@ pub(crate) fn run(id: u64, seed: u64) {
         .expect("valid addresses");
     let mut rng = Rng::with_seed(seed ^ ((id + 1) << 32));
     std::thread::scope(|scope| {
-        for index in 0..WORKERS.len() {
-            let worker = Worker {
-                client: client.clone(),
-                id,
-                rng: rng.fork(),
-            };
-            scope.spawn(move || worker.run(index));
+        let mut start = |name: &str, id, guest: Option<Arc<Guest>>, workloads: &[Workload]| {
+            for (index, &workload) in workloads.iter().enumerate() {
+                let worker = Worker {
+                    client: client.clone(),
+                    guest: guest.clone(),
+                    id,
+                    index,
+                    rng: rng.fork(),
+                };
+                let name = format!("{workload:?} on {name}");
+                scope.spawn(move || worker.run(name, workload));
+            }
+        };
+        start(&format!("client {id}"), id, None, &WORKERS);
+        // The ID after those of the clients belongs to the canaries.
+        let guests = (CLIENTS as u64 + 1..).zip(guests);
+        for (id, (name, command)) in guests.skip(id as usize).step_by(CLIENTS) {
+            start(name, id, Some(Guest::start(name, command)), &GUEST_WORKERS);
         }
     });
 }
@@ -75,18 +104,21 @@ fn call(message: &Message) -> Option<u64> {
 
 struct Worker {
     client: Client,
+    /// Replaces `client`.
+    guest: Option<Arc<Guest>>,
     id: u64,
+    index: usize,
     rng: Rng,
 }
 
 impl Worker {
-    fn run(mut self, worker: usize) {
-        let mut started = 0;
-        while call(&Message::Progress { worker, started }).is_some() {
+    fn run(mut self, name: String, workload: Workload) {
+        while call(&Message::Continue).is_some() {
             sleep(self.delay());
-            let start = now();
-            if self.round(WORKERS[worker]).is_some() {
-                started = start;
+            let started = now();
+            if self.round(workload).is_some() && workload != Workload::LongHold {
+                let worker = name.clone();
+                call(&Message::Progress { worker, started });
             }
         }
     }
@@ -99,8 +131,8 @@ impl Worker {
     fn round(&mut self, workload: Workload) -> Option<()> {
         match workload {
             Workload::Counter => {
-                let mut hold = self.acquire(&["counter"], Mode::Exclusive)?;
-                let token = hold.lock.token().get();
+                let mut hold = self.acquire(&[COUNTER_KEY], Mode::Exclusive)?;
+                let token = hold.attempt.token()?;
                 let value = call(&Message::Read { token });
                 hold.hold_for(self.delay());
                 // Write even if the lock is lost, so that only fencing protects the counter.
@@ -205,25 +237,73 @@ impl Worker {
 
     fn acquire(&self, keys: &[&str], mode: Mode) -> Option<Hold> {
         let (attempt, request) = self.request(keys, mode);
-        Hold::new(attempt, request.block())
+        match &self.guest {
+            Some(guest) => Hold::of(attempt, guest.acquire(self.index, keys, mode)),
+            None => Hold::new(attempt, request.block()),
+        }
+    }
+}
+
+/// A lock of this process or of a guest.
+pub(crate) trait Held {
+    fn tokens(&self) -> Vec<(String, u64)>;
+    fn lease(&self) -> Duration;
+    fn remaining(&self) -> Duration;
+    /// Releases the lock, and records the result.
+    fn release(&self, attempt: &mut Attempt);
+
+    /// Returns whether the lock is known to be lost for lack of a confirmation.
+    fn ran_out(&self) -> bool {
+        false
+    }
+}
+
+impl Held for Lock {
+    fn tokens(&self) -> Vec<(String, u64)> {
+        let text = |key| String::from_utf8_lossy(key).into_owned();
+        (self.tokens().map(|(key, token)| (text(key), token.get()))).collect()
+    }
+
+    fn lease(&self) -> Duration {
+        self.lease()
+    }
+
+    fn remaining(&self) -> Duration {
+        self.remaining()
+    }
+
+    fn release(&self, attempt: &mut Attempt) {
+        release(self, attempt);
+    }
+
+    fn ran_out(&self) -> bool {
+        matches!(self.lost_reason(), Some(Expired | Unconfirmed))
     }
 }
 
 /// A lock that is released and added to the history on drop.
 struct Hold {
-    lock: Lock,
+    lock: Box<dyn Held>,
     attempt: Attempt,
 }
 
 impl Hold {
+    fn new(attempt: Attempt, result: Result<Lock, fairlock::Error>) -> Option<Hold> {
+        let result = result.map(|lock| Box::new(lock) as Box<dyn Held>);
+        Hold::of(attempt, result.map_err(|error| outcome(&Err(error))))
+    }
+
     /// Completes an attempt. One that was not granted is added to the history at once.
-    fn new(mut attempt: Attempt, result: Result<Lock, fairlock::Error>) -> Option<Hold> {
-        let result = result.map(Some);
-        attempt.complete(outcome(&result));
-        let Ok(Some(lock)) = result else {
-            call(&Message::Record(Box::new(attempt)));
-            return None;
+    fn of(mut attempt: Attempt, result: Result<Box<dyn Held>, Outcome>) -> Option<Hold> {
+        let lock = match result {
+            Ok(lock) => lock,
+            Err(outcome) => {
+                attempt.complete(outcome);
+                call(&Message::Record(Box::new(attempt)));
+                return None;
+            }
         };
+        attempt.complete(Outcome::Granted(lock.tokens()[0].1));
         attempt.lease = Some(Lease {
             duration: lock.lease().as_nanos() as u64,
             valid_until: attempt.returned,
@@ -239,8 +319,7 @@ impl Hold {
             lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
         }
         // The last eighth of a long lease begins before that of `release_after_disconnect`.
-        let ran_out = matches!(self.lock.lost_reason(), Some(Expired | Unconfirmed));
-        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| ran_out) {
+        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| self.lock.ran_out()) {
             lease.valid_until = lease.valid_until.min(now());
         }
         remaining > 0
@@ -258,11 +337,11 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         self.record_lease();
-        release(&self.lock, &mut self.attempt);
+        self.lock.release(&mut self.attempt);
         for (key, token) in self.lock.tokens() {
             call(&Message::Record(Box::new(Attempt {
-                key: String::from_utf8_lossy(key).into_owned(),
-                outcome: Outcome::Granted(token.get()),
+                key,
+                outcome: Outcome::Granted(token),
                 ..self.attempt.clone()
             })));
         }
