@@ -39,7 +39,7 @@ jobs:
         with:
           name: ${{ matrix.target }}
           path: dist/*fairlock*
-      - run: packaging/build universal
+      - run: packaging/build go universal
       # The runners cannot load musl libraries, but they can run the static server.
       - run: tests/release/run artifacts -k "$TESTS"
         env:
@@ -61,10 +61,21 @@ jobs:
           path: dist
           merge-multiple: true
       - run: packaging/build-docs target/book && tar -czf dist/fairlock-book.tar.gz -C target book
-      - run: packaging/build universal
+      - run: packaging/build go universal
       - if: github.ref_type == 'tag'
         run: |
           test -e "dist/fairlock-${GITHUB_REF_NAME#v}.crate"
           gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}
+      # `go get` runs no build step, so the module's tag is on a commit that adds the generated code.
+      - if: github.ref_type == 'tag'
+        run: |
+          cp -R target/go/module/. bindings/go
+          git add --force bindings/go
+          git -c user.name=fairlock -c user.email=release@fairlock.example \
+            commit --message "go: add the generated code of $GITHUB_REF_NAME"
+          gh auth setup-git
+          git push origin "HEAD:refs/tags/bindings/go/$GITHUB_REF_NAME"
         env:
           GH_TOKEN: ${{ github.token }}

@@ -52,7 +52,8 @@ def members(archive):
 def dist(tmp_path_factory):
     if directory := os.environ.get("FAIRLOCK_DIST"):
         return Path(directory).absolute()
-    return build(tmp_path_factory.mktemp("dist"), "server", "c", "npm", "wheel", "universal")
+    artifacts = ["server", "c", "npm", "wheel", "go", "universal"]
+    return build(tmp_path_factory.mktemp("dist"), *artifacts)
 
 
 @pytest.fixture(autouse=True)
@@ -192,6 +193,56 @@ class TestNode:
         assert 'mark "fairlock" as external' in run("node", "dist/main.js", code=1)
         run(program, "./main.cjs", *options, external)
         assert run("node", "dist/main.js") == "loaded\n"
+
+
+@linux
+class TestGo:
+    @pytest.fixture(autouse=True)
+    def module(self, dist, empty_directory, tmp_path, monkeypatch):
+        """Follow the README in a new module."""
+        monkeypatch.setenv("GOMODCACHE", str(tmp_path / "modules"))
+        monkeypatch.setenv("GOFLAGS", "-modcacherw -trimpath")
+        monkeypatch.setenv("CGO_ENABLED", "0")
+        Path("app").mkdir()
+        monkeypatch.chdir("app")
+        shutil.copy(dist / f"fairlock-go-{VERSION}.tar.gz", ".")
+        readme = (ROOT / "bindings/go/README.md").read_text()
+        install, program = (
+            re.search(f"```{kind}\n(.*?)```", readme, re.S)[1] for kind in ("sh", "go")
+        )
+        Path("main.go").write_text(program)
+        run("sh", "-ec", "go mod init app\n" + install)
+
+    def test_first_lock_in_empty_root(self, dist, tmp_path):
+        assert run("go", "list", "-m", "all").split()[1:] == [
+            "fairlock.example/fairlock",
+            f"v{VERSION}",
+        ]
+        assert list(tmp_path.glob("modules/fairlock.example/*/docs/semantics.md"))
+        run("go", "mod", "vendor")
+        shutil.rmtree(tmp_path / "modules")
+        run("go", "build", "-o", "root/app")
+        server = unpack(only(dist, ARCHIVE), tmp_path / "server") / "fairlock"
+        serve = [server, "serve", "--ephemeral", "--listen=127.0.0.1:0"]
+        with subprocess.Popen(serve, stdout=subprocess.PIPE, text=True) as server:
+            try:
+                servers = "FAIRLOCK_SERVERS=" + server.stdout.readline().split()[2]
+                isolate = ["unshare", "--root=root"] + ["--map-root-user"] * (os.geteuid() != 0)
+                assert "released order:42" in run("env", servers, *isolate, "/app")
+            finally:
+                server.terminate()
+
+    @pytest.mark.parametrize("target", ["darwin/arm64", "windows/386"])
+    def test_cross_compiles(self, target):
+        system, architecture = target.split("/")
+        run(
+            "env",
+            f"GOOS={system}",
+            f"GOARCH={architecture}",
+            "go",
+            "build",
+            "fairlock.example/fairlock/...",
+        )
 
 
 class TestC:

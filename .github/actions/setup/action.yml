@@ -10,7 +10,8 @@ runs:
   steps:
     - shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --no-self-update
+        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt \
+          --target wasm32-unknown-unknown --no-self-update
         rustup default 1.95.0
         echo "CARGO_TARGET_DIR=$GITHUB_WORKSPACE/target" >>"$GITHUB_ENV"
     - uses: actions/setup-python@v5
@@ -22,6 +23,10 @@ runs:
     - uses: actions/setup-node@v4
       with:
         node-version: 20
+    - uses: actions/setup-go@v5
+      with:
+        go-version-file: bindings/go/go.mod
+        cache: false
     - if: inputs.cache-key
       uses: Swatinem/rust-cache@v2
       with:
