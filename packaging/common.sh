@@ -73,7 +73,7 @@ conda_tool() { # program, version, package (default: the program)
 # Fails if the optional toolchain of a language is missing, and lists the tests as skipped.
 has_toolchain() { # language, name of the tests
     local program
-    case $1 in go) program=go ;; *) return 0 ;; esac
+    case $1 in go) program=go ;; java*) program=mvn ;; *) return 0 ;; esac
     command -v $program >/dev/null && return
     echo "$2: $1 needs $program" | tee -a "${FAIRLOCK_SKIPPED:-/dev/null}" >&2
     return 1
@@ -84,6 +84,21 @@ go_tool() { # package, version
     local directory=$CACHE/tools/${1##*/}-$2
     [ -x "$directory/${1##*/}" ] || (cd / && GOBIN=$directory GOOS='' GOARCH='' go install "$1@$2") || return
     export PATH="$directory:$PATH"
+}
+
+# Prints the file name of the JNI library.
+jni_library() { # target
+    case $1 in
+    *-windows-*) echo fairlock_java.dll ;;
+    *-darwin) echo libfairlock_java.dylib ;;
+    *) echo libfairlock_java.so ;;
+    esac
+}
+
+# Runs Maven on the Java modules. Its runs are too short to gain from the optimizing compiler.
+maven() { # argument…
+    MAVEN_OPTS="${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}" \
+        mvn --batch-mode --no-transfer-progress --file "$ROOT/bindings/java/pom.xml" "$@"
 }
 
 use_mdbook() {

@@ -1,0 +1,61 @@
+package io.fairlock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.util.Arrays;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * An immutable sequence of bytes, for keys and values that need not be text. A string and its UTF-8
+ * encoding are the same key.
+ */
+public final class Bytes {
+  final byte[] array;
+
+  Bytes(byte[] array) {
+    this.array = array;
+  }
+
+  /** Returns a copy of {@code bytes}. */
+  public static Bytes of(byte[] bytes) {
+    return new Bytes(bytes.clone());
+  }
+
+  /**
+   * Returns the UTF-8 encoding of {@code text}.
+   *
+   * @throws IllegalArgumentException if it has an unpaired surrogate
+   */
+  public static Bytes of(String text) {
+    // `getBytes` would replace it with `?`, and so give different strings the same lock.
+    for (int i = 0; i < text.length(); ) {
+      int codePoint = text.codePointAt(i);
+      if (codePoint >= Character.MIN_SURROGATE && codePoint <= Character.MAX_SURROGATE) {
+        throw new IllegalArgumentException("string has an unpaired surrogate at index " + i);
+      }
+      i += Character.charCount(codePoint);
+    }
+    return new Bytes(text.getBytes(UTF_8));
+  }
+
+  /** Returns a copy of the bytes. */
+  public byte[] toByteArray() {
+    return array.clone();
+  }
+
+  /** Decodes the bytes as UTF-8, with U+FFFD in place of invalid sequences. */
+  @Override
+  public String toString() {
+    return new String(array, UTF_8);
+  }
+
+  @Override
+  public boolean equals(@Nullable Object other) {
+    return other instanceof Bytes bytes && Arrays.equals(array, bytes.array);
+  }
+
+  @Override
+  public int hashCode() {
+    return Arrays.hashCode(array);
+  }
+}

@@ -1,0 +1,57 @@
+package io.fairlock;
+
+import java.util.List;
+import java.util.function.Consumer;
+
+/** Passes the log records of one client to {@link System.Logger} and to its listener. */
+final class ClientLog {
+  private static final System.Logger LOGGER = System.getLogger("io.fairlock");
+
+  private final long number;
+  private final Consumer<LogRecord> listener;
+  private final boolean logLocks;
+
+  ClientLog(long number, Consumer<LogRecord> listener, boolean logLocks) {
+    this.number = number;
+    this.listener = listener;
+    this.logLocks = logLocks;
+  }
+
+  boolean logsLocks() {
+    return logLocks || LOGGER.isLoggable(System.Logger.Level.DEBUG);
+  }
+
+  /**
+   * Fetches one batch at a time, so a slow logger fills the bounded native buffer, not the heap.
+   */
+  void follow() {
+    Poller.submit(new Request("log.next").add(number))
+        .reply()
+        .thenAcceptAsync(
+            reply -> {
+              List<LogRecord> records = reply.list(LogRecord::read);
+              try {
+                records.forEach(this::publish);
+              } finally {
+                boolean ended = reply.flag();
+                if (!ended) {
+                  follow();
+                }
+              }
+            },
+            Threads.LOGS);
+  }
+
+  void publishLater(LogRecord record) {
+    Threads.LOGS.execute(() -> publish(record));
+  }
+
+  private void publish(LogRecord record) {
+    LOGGER.log(record.level(), record.message());
+    try {
+      listener.accept(record);
+    } catch (RuntimeException e) {
+      LOGGER.log(System.Logger.Level.ERROR, "log listener failed", e);
+    }
+  }
+}

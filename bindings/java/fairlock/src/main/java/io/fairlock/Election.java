@@ -1,0 +1,127 @@
+package io.fairlock;
+
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A leader election. The leader holds an exclusive lock, and the other candidates wait in its
+ * queue. Calls fail like those of {@link FairlockClient}. See "Elections" in docs/semantics.md.
+ *
+ * <pre>{@code
+ * try (LockHandle leadership = client.election("scheduler").campaign("10.0.0.5:80")) {
+ *   while (leadership.isHeld()) {
+ *     scheduleJobs(leadership.token());
+ *   }
+ * }
+ * }</pre>
+ */
+public final class Election {
+  private final Calls client;
+  private final Bytes key;
+
+  Election(Calls client, Bytes key) {
+    this.client = client;
+    this.key = Objects.requireNonNull(key);
+  }
+
+  /**
+   * Waits to become the leader, and then publishes {@code value}, of up to 512 bytes. Without a
+   * wait limit, the campaign outlasts any outage. The leadership is always renewed.
+   *
+   * <p>Closing the client reports the leadership as lost, so that the leader's loop ends. The key
+   * stays held until the handle is closed.
+   *
+   * @throws InterruptedException if the thread is interrupted, which withdraws the candidacy
+   */
+  public LockHandle campaign(String value) throws InterruptedException {
+    return campaign(value, LockOptions.defaults());
+  }
+
+  /** Like {@link #campaign(String)}. The lease bounds how long a crashed leader goes unreplaced. */
+  public LockHandle campaign(String value, LockOptions options) throws InterruptedException {
+    return campaign(Bytes.of(value), options);
+  }
+
+  /** Like {@link #campaign(String, LockOptions)}, for a binary value. */
+  public LockHandle campaign(Bytes value, LockOptions options) throws InterruptedException {
+    return client.campaign(key, value, options).await();
+  }
+
+  /** The asynchronous form of {@link #campaign(String)}. See {@link AsyncClient}. */
+  public CompletableFuture<LockHandle> campaignAsync(String value) {
+    return campaignAsync(value, LockOptions.defaults());
+  }
+
+  /** The asynchronous form of {@link #campaign(String, LockOptions)}. */
+  public CompletableFuture<LockHandle> campaignAsync(String value, LockOptions options) {
+    return campaignAsync(Bytes.of(value), options);
+  }
+
+  /** The asynchronous form of {@link #campaign(Bytes, LockOptions)}. */
+  public CompletableFuture<LockHandle> campaignAsync(Bytes value, LockOptions options) {
+    return client.campaign(key, value, options).start(client.executor);
+  }
+
+  /** Returns the current leader, if any. */
+  public Optional<Leader> leader() {
+    return client.leader(key).join();
+  }
+
+  /** The asynchronous form of {@link #leader}. */
+  public CompletableFuture<Optional<Leader>> leaderAsync() {
+    return client.leader(key).start(client.executor);
+  }
+
+  /** Returns an observer of the leader, without contacting a server. */
+  public Observer observe() {
+    return new Observer();
+  }
+
+  /**
+   * Follows the leader. It holds no resources between calls, which must not overlap.
+   *
+   * <pre>{@code
+   * Election.Observer observer = election.observe();
+   * while (true) {
+   *   observer.next().ifPresent(leader -> routeTo(leader.value()));
+   * }
+   * }</pre>
+   */
+  public final class Observer {
+    /** The last result, once there is one. */
+    private volatile @Nullable Optional<Leader> known;
+
+    private Observer() {}
+
+    /**
+     * Returns the current leader, if any, on the first call. Later calls wait for a change, through
+     * failovers and outages. Leaders that come and go between two calls are skipped.
+     *
+     * @throws InterruptedException if the thread is interrupted; the observer remains usable
+     */
+    public Optional<Leader> next() throws InterruptedException {
+      Optional<Leader> leader = call().await();
+      known = leader;
+      return leader;
+    }
+
+    /** The asynchronous form of {@link #next}. */
+    public CompletableFuture<Optional<Leader>> nextAsync() {
+      Optional<Leader> before = known;
+      Call<Optional<Leader>> call = call();
+      return new Call<>(
+              call.request(),
+              call.read().andThen(leader -> known = leader),
+              call.discardReply(),
+              undelivered -> known = before)
+          .start(client.executor);
+    }
+
+    private Call<Optional<Leader>> call() {
+      Optional<Leader> last = known;
+      return last == null ? client.leader(key) : client.leaderChanged(key, last);
+    }
+  }
+}

@@ -1,0 +1,557 @@
+package io.fairlock;
+
+import io.fairlock.Calls.Scope;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.Executor;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A client of a fairlock server or cluster. It connects and reconnects in the background, and all
+ * threads can share it. See "Clients" in docs/semantics.md.
+ *
+ * <pre>{@code
+ * try (var client = FairlockClient.builder().servers("lock-a", "lock-b").build();
+ *     var lock = client.lock("order:42")) {
+ *   orders.update(42, lock.token());
+ * }
+ * }</pre>
+ *
+ * <p>A key has 1 to 512 bytes. Any call can throw {@link IllegalArgumentException}, {@link
+ * ConnectionFailedException}, {@link RefusedException} or {@link ClientClosedException}.
+ *
+ * <p>Calls that wait in a queue respond to an interrupt. The others complete, and leave the
+ * thread's flag set. No call pins a virtual thread. {@link #async} has the same calls with futures.
+ */
+public final class FairlockClient implements AutoCloseable {
+  private final Calls calls;
+  private final AsyncClient async;
+  private final List<String> servers;
+
+  private FairlockClient(Calls calls, List<String> servers) {
+    this.calls = calls;
+    this.servers = servers;
+    async = new AsyncClient(calls);
+  }
+
+  /** Returns a builder for configuring a client. */
+  public static Builder builder() {
+    return new Builder();
+  }
+
+  /** Returns the asynchronous form of this client. */
+  public AsyncClient async() {
+    return async;
+  }
+
+  /** Returns the configured addresses, as {@code host:port}. */
+  public List<String> servers() {
+    return servers;
+  }
+
+  /**
+   * Returns a {@link java.util.concurrent.locks.Lock} for {@code key}, without contacting a server.
+   */
+  public FencedLock reentrantLock(String key) {
+    return reentrantLock(key, LockOptions.defaults());
+  }
+
+  /** Like {@link #reentrantLock(String)}, with options, which must not limit the wait. */
+  public FencedLock reentrantLock(String key, LockOptions options) {
+    return reentrantLock(Bytes.of(key), options);
+  }
+
+  /** Like {@link #reentrantLock(String, LockOptions)}, for a binary key. */
+  public FencedLock reentrantLock(Bytes key, LockOptions options) {
+    return new FencedLock(calls, key, options);
+  }
+
+  /** Returns the leader election on {@code key}, without contacting a server. */
+  public Election election(String key) {
+    return election(Bytes.of(key));
+  }
+
+  /** Like {@link #election(String)}, for a binary key. */
+  public Election election(Bytes key) {
+    return new Election(calls, key);
+  }
+
+  /**
+   * Waits for {@code key} in FIFO order, and returns its lock for a try-with-resources statement.
+   * The lock is renewed until it is closed, even if the client closes first. It is not reentrant.
+   * See "Scopes" in docs/semantics.md.
+   *
+   * <pre>{@code
+   * try (LockHandle lock = client.lock("order:42")) {
+   *   orders.update(42, lock.token());
+   * }
+   * }</pre>
+   *
+   * @throws InterruptedException if the thread is interrupted, which removes the request from the
+   *     queue and releases a grant that is in flight
+   */
+  public LockHandle lock(String key) throws InterruptedException {
+    return lock(key, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #lock(String)}, with options.
+   *
+   * @throws WaitTimeoutException if the wait limit or deadline passes first
+   */
+  public LockHandle lock(String key, LockOptions options) throws InterruptedException {
+    return lock(Bytes.of(key), options);
+  }
+
+  /** Like {@link #lock(String, LockOptions)}, for a binary key. */
+  public LockHandle lock(Bytes key, LockOptions options) throws InterruptedException {
+    return calls.acquire(key, options, Scope.ENTER).await();
+  }
+
+  /**
+   * Like {@link #lock(String)}, but returns nothing instead of waiting in the queue. A wait limit
+   * in the options is an error.
+   *
+   * <pre>{@code
+   * client.tryLock("report").ifPresent(lock -> {
+   *   try (lock) {
+   *     buildReport();
+   *   }
+   * });
+   * }</pre>
+   */
+  public Optional<LockHandle> tryLock(String key) {
+    return tryLock(key, LockOptions.defaults());
+  }
+
+  /** Like {@link #tryLock(String)}, with options. */
+  public Optional<LockHandle> tryLock(String key, LockOptions options) {
+    return tryLock(Bytes.of(key), options);
+  }
+
+  /** Like {@link #tryLock(String, LockOptions)}, for a binary key. */
+  public Optional<LockHandle> tryLock(Bytes key, LockOptions options) {
+    return calls.tryAcquire(key, options, Scope.ENTER).join();
+  }
+
+  /**
+   * Like {@link #lock(String)}, for a set of 1 to 1,024 keys. They are acquired in sorted order
+   * within one wait, so sets cannot deadlock with each other. Losing one key loses the set. See
+   * "Lock sets" in docs/semantics.md.
+   */
+  public LockHandle lockAll(Collection<String> keys) throws InterruptedException {
+    return lockAll(keys, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #lockAll(Collection)}, with options.
+   *
+   * @throws WaitTimeoutException if the wait limit or deadline passes first
+   */
+  public LockHandle lockAll(Collection<String> keys, LockOptions options)
+      throws InterruptedException {
+    return lockAll(Calls.keys(keys), options);
+  }
+
+  /** Like {@link #lockAll(Collection, LockOptions)}, for binary keys. */
+  public LockHandle lockAll(Bytes[] keys, LockOptions options) throws InterruptedException {
+    return calls.acquireAll(keys, options, Scope.ENTER).await();
+  }
+
+  /**
+   * Like {@link #lock(String)}, for a lock that no block of code owns: {@link #close} releases it.
+   */
+  public LockHandle acquire(String key) throws InterruptedException {
+    return acquire(key, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #acquire(String)}, with options.
+   *
+   * @throws WaitTimeoutException if the wait limit or deadline passes first
+   */
+  public LockHandle acquire(String key, LockOptions options) throws InterruptedException {
+    return acquire(Bytes.of(key), options);
+  }
+
+  /** Like {@link #acquire(String, LockOptions)}, for a binary key. */
+  public LockHandle acquire(Bytes key, LockOptions options) throws InterruptedException {
+    return calls.acquire(key, options, Scope.NONE).await();
+  }
+
+  /** Like {@link #acquire(String)}, but returns nothing instead of waiting in the queue. */
+  public Optional<LockHandle> tryAcquire(String key) {
+    return tryAcquire(key, LockOptions.defaults());
+  }
+
+  /** Like {@link #tryAcquire(String)}, with options. */
+  public Optional<LockHandle> tryAcquire(String key, LockOptions options) {
+    return tryAcquire(Bytes.of(key), options);
+  }
+
+  /** Like {@link #tryAcquire(String, LockOptions)}, for a binary key. */
+  public Optional<LockHandle> tryAcquire(Bytes key, LockOptions options) {
+    return calls.tryAcquire(key, options, Scope.NONE).join();
+  }
+
+  /** Like {@link #acquire(String)}, for a set of keys. See {@link #lockAll(Collection)}. */
+  public LockHandle acquireAll(Collection<String> keys) throws InterruptedException {
+    return acquireAll(keys, LockOptions.defaults());
+  }
+
+  /**
+   * Like {@link #acquireAll(Collection)}, with options.
+   *
+   * @throws WaitTimeoutException if the wait limit or deadline passes first
+   */
+  public LockHandle acquireAll(Collection<String> keys, LockOptions options)
+      throws InterruptedException {
+    return acquireAll(Calls.keys(keys), options);
+  }
+
+  /** Like {@link #acquireAll(Collection, LockOptions)}, for binary keys. */
+  public LockHandle acquireAll(Bytes[] keys, LockOptions options) throws InterruptedException {
+    return calls.acquireAll(keys, options, Scope.NONE).await();
+  }
+
+  /** Like {@link #acquireAll(Collection)}, but returns nothing instead of waiting in a queue. */
+  public Optional<LockHandle> tryAcquireAll(Collection<String> keys) {
+    return tryAcquireAll(keys, LockOptions.defaults());
+  }
+
+  /** Like {@link #tryAcquireAll(Collection)}, with options. */
+  public Optional<LockHandle> tryAcquireAll(Collection<String> keys, LockOptions options) {
+    return tryAcquireAll(Calls.keys(keys), options);
+  }
+
+  /** Like {@link #tryAcquireAll(Collection, LockOptions)}, for binary keys. */
+  public Optional<LockHandle> tryAcquireAll(Bytes[] keys, LockOptions options) {
+    return calls.tryAcquireAll(keys, options).join();
+  }
+
+  /**
+   * Takes over a lock that was detached, usually by another process, with a new lease and a new,
+   * higher token. Only one attach of a token succeeds. The result is a scope, as with {@link
+   * #lock(String)}. See "Detach and attach" in docs/semantics.md.
+   *
+   * @throws LockLostException if {@code token} no longer holds {@code key}
+   */
+  public LockHandle attach(String key, long token) {
+    return attach(key, token, LockOptions.defaults());
+  }
+
+  /** Like {@link #attach(String, long)}, with options. */
+  public LockHandle attach(String key, long token, LockOptions options) {
+    return attach(Bytes.of(key), token, options);
+  }
+
+  /** Like {@link #attach(String, long, LockOptions)}, for a binary key. */
+  public LockHandle attach(Bytes key, long token, LockOptions options) {
+    return calls.attach(key, token, options).join();
+  }
+
+  /**
+   * Releases a lock by its token, even if another client acquired it. Returns false if {@code
+   * token} does not hold {@code key}.
+   *
+   * @throws ReleaseUnconfirmedException if no server confirms the release within 5 s
+   */
+  public boolean release(String key, long token) {
+    return release(Bytes.of(key), token);
+  }
+
+  /** Like {@link #release(String, long)}, for a binary key. */
+  public boolean release(Bytes key, long token) {
+    return calls.release(key, token).join();
+  }
+
+  /**
+   * Renews a lock by its token, so that it expires no earlier than {@code lease} from now. Returns
+   * false if {@code token} does not hold {@code key}.
+   */
+  public boolean renew(String key, long token, Duration lease) {
+    return renew(Bytes.of(key), token, lease);
+  }
+
+  /** Like {@link #renew(String, long, Duration)}, for a binary key. */
+  public boolean renew(Bytes key, long token, Duration lease) {
+    return calls.renew(key, token, lease).join();
+  }
+
+  /**
+   * Releases all current grants of {@code key}, ignoring their minimum hold. Returns false if there
+   * are none. The server notifies the holders, but does not wait for them to stop.
+   */
+  public boolean forceRelease(String key) {
+    return forceRelease(Bytes.of(key));
+  }
+
+  /** Like {@link #forceRelease(String)}, for a binary key. */
+  public boolean forceRelease(Bytes key) {
+    return calls.forceRelease(key).join();
+  }
+
+  /**
+   * Returns whether any client holds {@code key}. The answer can be out of date when it arrives.
+   */
+  public boolean locked(String key) {
+    return locked(Bytes.of(key));
+  }
+
+  /** Like {@link #locked(String)}, for a binary key. */
+  public boolean locked(Bytes key) {
+    return calls.locked(key).join();
+  }
+
+  /** Returns the latest holder of {@code key} and the number of waiters. */
+  public KeyState inspect(String key) {
+    return inspect(Bytes.of(key));
+  }
+
+  /** Like {@link #inspect(String)}, for a binary key. */
+  public KeyState inspect(Bytes key) {
+    return calls.inspect(key).join();
+  }
+
+  /** Returns the first 1,000 holders of {@code key}, and the number of all. */
+  public Holders holders(String key) {
+    return holders(Bytes.of(key), Calls.DEFAULT_ROWS);
+  }
+
+  /** Like {@link #holders(String)}, for the first {@code limit} holders. */
+  public Holders holders(Bytes key, int limit) {
+    return calls.holders(key, limit).join();
+  }
+
+  /** Returns the first 1,000 waiters for {@code key}, and the length of the queue. */
+  public Waiters waiters(String key) {
+    return waiters(Bytes.of(key), Calls.DEFAULT_ROWS);
+  }
+
+  /** Like {@link #waiters(String)}, for the first {@code limit} waiters. */
+  public Waiters waiters(Bytes key, int limit) {
+    return calls.waiters(key, limit).join();
+  }
+
+  /** Lists the first 1,000 held locks whose keys start with {@code prefix}. */
+  public LockPage locks(String prefix) {
+    return locks(Bytes.of(prefix), null, Calls.DEFAULT_ROWS);
+  }
+
+  /**
+   * Lists up to {@code limit} held locks whose keys start with {@code prefix}.
+   *
+   * @param after the {@link LockPage#next} of the previous page, or null for the first page
+   */
+  public LockPage locks(Bytes prefix, @Nullable Bytes after, int limit) {
+    return calls.locks(prefix, after, limit).join();
+  }
+
+  /** Returns the status of the node that serves this client. */
+  public Status status() {
+    return calls.status().join();
+  }
+
+  /**
+   * Waits for the first connection, so that a wrong address or secret is found at startup. Other
+   * calls do not need this.
+   */
+  public void connected() {
+    calls.connected().join();
+  }
+
+  /**
+   * Closes the client. Pending and later calls fail with {@link ClientClosedException}. The locks
+   * from {@code acquire} and its variants are reported as lost and released, which takes at most a
+   * second. All other locks are scopes, which stay held and usable until they are closed. This is
+   * idempotent. See "Scopes" in docs/semantics.md.
+   */
+  @Override
+  public void close() {
+    calls.close().join();
+  }
+
+  @Override
+  public String toString() {
+    return "FairlockClient[servers=" + servers + "]";
+  }
+
+  /** Which redirects a client follows. */
+  public enum Redirect {
+    /** Redirects to any address. */
+    ANY,
+    /** Only redirects to the configured servers. */
+    LISTED
+  }
+
+  /** Configures a {@link FairlockClient}. See "Configuration and logging" in docs/semantics.md. */
+  public static final class Builder {
+    private final Map<String, Object> options = new HashMap<>();
+    private Executor executor = Runnable::run;
+    private Consumer<LogRecord> onLog = record -> {};
+    private boolean logLocks;
+
+    private Builder() {}
+
+    /**
+     * Sets the servers as {@code host[:port]}, in any order. The port defaults to 7420.
+     * Alternatively, give one URL: {@code fairlock://[user:password@]a:7420,b:7420}, or {@code
+     * fairlocks://} for TLS. Default: {@code FAIRLOCK_SERVERS}, or 127.0.0.1:7420.
+     */
+    public Builder servers(String... servers) {
+      return servers(List.of(servers));
+    }
+
+    /** See {@link #servers(String...)}. */
+    public Builder servers(List<String> servers) {
+      return set("servers", Bytes.of(String.join(",", servers)));
+    }
+
+    /**
+     * Identifies this client in lock listings, in 1 to 128 bytes. Default: the host name and
+     * process ID.
+     */
+    public Builder name(String name) {
+      return set("name", Bytes.of(name));
+    }
+
+    /** Sets a literal prefix for all keys. Results omit it. Default: {@code FAIRLOCK_NAMESPACE}. */
+    public Builder namespace(String namespace) {
+      return set("namespace", Bytes.of(namespace));
+    }
+
+    /**
+     * Sets the shared secret, or {@code user:password}, for authentication. Default: {@code
+     * FAIRLOCK_SECRET}.
+     */
+    public Builder secret(String secret) {
+      return set("secret", Bytes.of(secret));
+    }
+
+    /**
+     * Sets a file whose first line is the secret. It is read for each new connection. Default:
+     * {@code FAIRLOCK_SECRET_FILE}.
+     */
+    public Builder secretFile(Path file) {
+      return set("secretFile", Bytes.of(file.toString()));
+    }
+
+    /** Sets the timeout of one connection attempt. Default: 3 s. */
+    public Builder connectTimeout(Duration duration) {
+      return set("connectTimeout", Request.nanos("connectTimeout", duration));
+    }
+
+    /**
+     * Sets how long a call retries while it reaches no active node. It always makes one attempt per
+     * connection, which is all that zero allows. Default: 3 s.
+     */
+    public Builder retryFor(Duration duration) {
+      return set("retryFor", Request.nanos("retryFor", duration));
+    }
+
+    /** Sets which redirects to follow. Default: {@link Redirect#ANY}. */
+    public Builder followRedirects(Redirect policy) {
+      return set("followRedirects", Bytes.of(policy.name()));
+    }
+
+    /**
+     * Turns TLS on or off. It uses PEM files or the operating system's trust store, not the JVM's
+     * key stores. Default: {@code FAIRLOCK_TLS}, or on if another TLS option is set.
+     */
+    public Builder tls(boolean enabled) {
+      return set("tls", enabled);
+    }
+
+    /**
+     * Sets a PEM file with the trusted CAs. Default: {@code FAIRLOCK_CA_FILE}, or the operating
+     * system's trust store.
+     */
+    public Builder caFile(Path file) {
+      return set("caFile", Bytes.of(file.toString()));
+    }
+
+    /**
+     * Sets a PEM file with the client certificate for mutual TLS. Changed files are read again for
+     * new connections. Default: {@code FAIRLOCK_CERT_FILE}.
+     */
+    public Builder certFile(Path file) {
+      return set("certFile", Bytes.of(file.toString()));
+    }
+
+    /**
+     * Sets a PEM file with the unencrypted private key of the certificate. Default: {@code
+     * FAIRLOCK_KEY_FILE}.
+     */
+    public Builder keyFile(Path file) {
+      return set("keyFile", Bytes.of(file.toString()));
+    }
+
+    /**
+     * Sets the name to verify in server certificates. Default: {@code FAIRLOCK_SERVER_NAME}, or the
+     * host name.
+     */
+    public Builder serverName(String serverName) {
+      return set("serverName", Bytes.of(serverName));
+    }
+
+    /**
+     * Sets the executor that completes futures, and so runs their dependent stages. If it rejects a
+     * task, the future fails and its lock is released. Default: daemon threads that start as
+     * needed, so a stage may block.
+     */
+    public Builder executor(Executor executor) {
+      this.executor = Objects.requireNonNull(executor);
+      return this;
+    }
+
+    /**
+     * Adds a listener for log records, which also go to the {@link System.Logger} {@code
+     * io.fairlock}. One thread logs for all clients. If it falls behind, records are dropped and
+     * counted in a {@code log_dropped} record.
+     */
+    public Builder onLog(Consumer<LogRecord> listener) {
+      onLog = onLog.andThen(listener);
+      return this;
+    }
+
+    /**
+     * Enables the {@code acquire} and {@code release} records, with their wait and hold times. They
+     * are also enabled while the logger's level is {@code DEBUG}. Default: false.
+     */
+    public Builder logLocks(boolean enabled) {
+      logLocks = enabled;
+      return this;
+    }
+
+    /**
+     * Creates the client, without waiting for a connection.
+     *
+     * <p>The first client loads the native library. It is extracted to the directory in the system
+     * property {@code fairlock.native.dir}, by default the temporary directory, and deleted once it
+     * is loaded. The property {@code fairlock.native.path} names a file to load instead.
+     *
+     * @throws IllegalArgumentException if an option is invalid
+     * @throws FairlockException if the native library cannot be loaded
+     */
+    public FairlockClient build() {
+      NativeLibrary.load();
+      Reply reply = new Request("client.new").addOptions(options).call();
+      long number = reply.number();
+      var log = new ClientLog(reply.number(), onLog, logLocks);
+      log.follow();
+      return new FairlockClient(new Calls(number, log, executor), reply.list(Reply::text));
+    }
+
+    private Builder set(String name, Object value) {
+      options.put(name, value);
+      return this;
+    }
+  }
+}

@@ -1,0 +1,81 @@
+package io.fairlock;
+
+import java.time.Duration;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A grant, as the server reports it.
+ *
+ * @param keyBytes the key, without the client's namespace
+ * @param token the fencing token
+ * @param state whether the grant has ended
+ * @param mode how the key is held
+ * @param limit the limit with which permits were requested, or null for a lock
+ * @param weight the number of permits, or 1 for a lock
+ * @param age the time since the grant
+ * @param remaining the time until the lease expires, or until the minimum hold of an ended grant
+ *     has passed
+ * @param holders the number of holders of the key
+ * @param heldWeight the sum of the weights of those holders
+ * @param waiters the length of the queue
+ * @param valueBytes the value that a leader published
+ * @param user the holder's authenticated user
+ * @param name the holder's client name
+ * @param address the holder's network address
+ */
+public record HeldLock(
+    Bytes keyBytes,
+    long token,
+    State state,
+    Mode mode,
+    @Nullable Long limit,
+    long weight,
+    Duration age,
+    Duration remaining,
+    long holders,
+    long heldWeight,
+    long waiters,
+    @Nullable Bytes valueBytes,
+    @Nullable String user,
+    @Nullable String name,
+    String address) {
+
+  /** Unless it is {@link #HELD}, only the grant's minimum hold keeps the key locked. */
+  public enum State {
+    /** The grant has not ended. */
+    HELD,
+    /** The holder has released the lock. */
+    RELEASED,
+    /** The lease has expired. */
+    EXPIRED
+  }
+
+  /** Returns the key as text. */
+  public String key() {
+    return keyBytes.toString();
+  }
+
+  /** Returns the value as text, or null if there is none. */
+  public @Nullable String value() {
+    return valueBytes == null ? null : valueBytes.toString();
+  }
+
+  static HeldLock read(Reply reply) {
+    return new HeldLock(
+        reply.bytes(),
+        reply.number(),
+        reply.constant(State.class),
+        reply.constant(Mode.class),
+        reply.optional(Reply::number),
+        reply.number(),
+        reply.duration(),
+        reply.duration(),
+        reply.number(),
+        reply.number(),
+        reply.number(),
+        reply.optional(Reply::bytes),
+        reply.optional(Reply::text),
+        reply.optional(Reply::text),
+        reply.text());
+  }
+}

@@ -1,0 +1,20 @@
+package io.fairlock;
+
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The state of a key.
+ *
+ * @param holder its latest holder, or null if it is free
+ * @param waiters the length of its queue
+ */
+public record KeyState(@Nullable HeldLock holder, long waiters) {
+  /** Returns whether the key has a holder. */
+  public boolean isHeld() {
+    return holder != null;
+  }
+
+  static KeyState read(Reply reply) {
+    return new KeyState(reply.optional(HeldLock::read), reply.number());
+  }
+}

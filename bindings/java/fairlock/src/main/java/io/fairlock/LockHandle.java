@@ -1,0 +1,302 @@
+package io.fairlock;
+
+import java.lang.ref.Cleaner;
+import java.lang.ref.Reference;
+import java.time.Duration;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * An acquired lock, permit, lock set or leadership. Any thread may use and release it.
+ *
+ * <pre>{@code
+ * try (LockHandle lock = client.lock("order:42")) {
+ *   orders.update(42, lock.token());
+ * }
+ * }</pre>
+ *
+ * <p>It is held until it is released or lost, or until the JVM exits, after its shutdown hooks.
+ * Garbage collection never releases it, but logs a warning and stops a renewal that was not
+ * requested explicitly.
+ *
+ * <p>After a forced release, lost server state or split brain, another client may hold the lock
+ * before you are notified. Protect the resource with the fencing {@link #token}. See "Leases" in
+ * docs/semantics.md.
+ *
+ * <p>Only {@link #waitLost} responds to an interrupt. The other methods complete, and leave the
+ * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
+ */
+public final class LockHandle implements AutoCloseable {
+  private final Calls client;
+  private final long number;
+  private final List<Grant> grants;
+  private final Cleaner.Cleanable cleanable;
+
+  private record Grant(Bytes key, long token) {}
+
+  LockHandle(Calls client, Reply grant) {
+    this.client = client;
+    number = grant.number();
+    grants = grant.list(reply -> new Grant(reply.bytes(), reply.number()));
+    cleanable = Threads.CLEANER.register(this, free(number, client.log));
+  }
+
+  /** Returns the key, without the client's namespace. For a set, this is the first key. */
+  public String key() {
+    return keyBytes().toString();
+  }
+
+  /** Returns the exact bytes of {@link #key}. */
+  public Bytes keyBytes() {
+    return grants.get(0).key;
+  }
+
+  /** Returns all keys that the lock covers, sorted by their bytes. */
+  public List<String> keys() {
+    return grants.stream().map(grant -> grant.key.toString()).toList();
+  }
+
+  /**
+   * Returns the fencing token of {@link #key}, to pass to the protected resource. See "Fencing
+   * tokens" in docs/semantics.md.
+   */
+  public long token() {
+    return grants.get(0).token;
+  }
+
+  /**
+   * Returns the fencing token of one key of a set.
+   *
+   * @throws IllegalArgumentException if the lock does not cover {@code key}
+   */
+  public long tokenFor(String key) {
+    return tokenFor(Bytes.of(key));
+  }
+
+  /** Like {@link #tokenFor(String)}, for a binary key. */
+  public long tokenFor(Bytes key) {
+    for (Grant grant : grants) {
+      if (grant.key.equals(key)) {
+        return grant.token;
+      }
+    }
+    throw new IllegalArgumentException("the lock does not cover key \"" + key + "\"");
+  }
+
+  /** Returns whether the lock is held, without contacting the server. */
+  public boolean isHeld() {
+    return call("lock.is_held").flag();
+  }
+
+  /** Returns a lower bound on the time until the lease expires, or zero if the lock is not held. */
+  public Duration remaining() {
+    return call("lock.remaining").duration();
+  }
+
+  /**
+   * Throws unless the lock is held. This does not contact the server.
+   *
+   * @throws LockLostException if the lock was lost
+   * @throws IllegalStateException if it was released or detached
+   */
+  public void check() {
+    call("lock.check");
+  }
+
+  /**
+   * Renews the lease for its full length, retrying until that is confirmed or the lock is lost.
+   *
+   * @throws LockLostException if the lock was lost
+   * @throws IllegalStateException if it was released or detached
+   */
+  public void renew() {
+    renewCall(null).join();
+  }
+
+  /** Like {@link #renew()}, so that the lock expires no earlier than {@code lease} from now. */
+  public void renew(Duration lease) {
+    renewCall(Objects.requireNonNull(lease)).join();
+  }
+
+  /** The asynchronous form of {@link #renew()}. A cancelled renewal may still take effect. */
+  public CompletableFuture<@Nullable Void> renewAsync() {
+    return renewCall(null).start(client.executor);
+  }
+
+  /** The asynchronous form of {@link #renew(Duration)}. */
+  public CompletableFuture<@Nullable Void> renewAsync(Duration lease) {
+    return renewCall(Objects.requireNonNull(lease)).start(client.executor);
+  }
+
+  /**
+   * Releases the lock, and returns false if it had been lost. Releasing again returns the same.
+   *
+   * @throws ReleaseUnconfirmedException if no server confirms the release within 5 s
+   */
+  public boolean release() {
+    return releaseCall().join();
+  }
+
+  /** The asynchronous form of {@link #release}. Cancelling the future does not stop the release. */
+  public CompletableFuture<Boolean> releaseAsync() {
+    return releaseCall().start(client.executor);
+  }
+
+  /** Gives up the leadership of an {@link Election}. This is the same as {@link #release}. */
+  public boolean resign() {
+    return release();
+  }
+
+  /**
+   * Ends a critical section: releases the lock, and throws if it was not held throughout. A release
+   * that is not confirmed is only logged. This does nothing after {@link #release} or {@link
+   * #detach}. See "Scopes" in docs/semantics.md.
+   *
+   * @throws LockLostException if the lock was lost
+   */
+  @Override
+  public void close() {
+    closeCall().join();
+  }
+
+  /** The asynchronous form of {@link #close}. Cancelling the future does not stop the release. */
+  public CompletableFuture<@Nullable Void> closeAsync() {
+    return closeCall().start(client.executor);
+  }
+
+  /**
+   * Stops renewing the lock and returns its token for {@link FairlockClient#attach(String, long)}.
+   * The key stays locked until the lease expires, even if this JVM exits. See "Detach and attach"
+   * in docs/semantics.md.
+   */
+  public long detach() {
+    call("lock.detach");
+    return token();
+  }
+
+  /**
+   * Waits until the lock is no longer held. Returns the reason of a loss, or nothing after a
+   * release or detach.
+   *
+   * @throws InterruptedException if the thread is interrupted, which does not affect the lock
+   */
+  public Optional<LostReason> waitLost() throws InterruptedException {
+    return waitLostCall().await();
+  }
+
+  /** The asynchronous form of {@link #waitLost}. */
+  public CompletableFuture<Optional<LostReason>> waitLostAsync() {
+    return waitLostCall().start(client.executor);
+  }
+
+  @Override
+  public String toString() {
+    return "LockHandle[key=" + key() + ", token=" + token() + "]";
+  }
+
+  /** Protects the lock from {@link FairlockClient#close}, or throws if it is no longer held. */
+  void enterScope() {
+    try {
+      call("lock.enter_scope");
+    } catch (RuntimeException e) {
+      discard();
+      throw e;
+    }
+  }
+
+  /** The listener does not refer to this handle, so a forgotten lock can still be collected. */
+  void onLost(Consumer<LostReason> listener) {
+    Poller.submit(request("lock.wait_lost"))
+        .reply()
+        .thenAccept(
+            reply ->
+                readLoss(reply.orThrow())
+                    .ifPresent(reason -> Threads.LOSSES.execute(() -> listener.accept(reason))));
+  }
+
+  /** Undoes the acquire or attach of a lock that the application never received. */
+  void discard() {
+    call("lock.discard");
+  }
+
+  /** Like {@link #discard}, for a reply that has not become a handle. */
+  static void discardGrant(Reply reply) {
+    if (reply.flag()) {
+      new Request("lock.discard").add(reply.number()).call();
+    }
+  }
+
+  private Call<@Nullable Void> renewCall(@Nullable Duration lease) {
+    Request request = request("lock.renew").add(lease != null);
+    if (lease != null) {
+      request.add(Request.nanos("lease", lease));
+    }
+    return new Call<>(
+        request,
+        reply -> {
+          Reference.reachabilityFence(this);
+          return null;
+        });
+  }
+
+  private Call<Boolean> releaseCall() {
+    return new Call<>(request("lock.release"), this::readRelease);
+  }
+
+  private Call<@Nullable Void> closeCall() {
+    return new Call<>(
+        request("lock.finish"),
+        reply -> {
+          readRelease(reply);
+          return null;
+        });
+  }
+
+  private Call<Optional<LostReason>> waitLostCall() {
+    return new Call<>(
+        request("lock.wait_lost"),
+        reply -> {
+          // A leader may do nothing with its lock but wait here.
+          Reference.reachabilityFence(this);
+          return readLoss(reply);
+        });
+  }
+
+  private boolean readRelease(Reply reply) {
+    boolean freed = reply.flag();
+    if (freed) {
+      cleanable.clean();
+    }
+    Reference.reachabilityFence(this);
+    return reply.flag();
+  }
+
+  private static Optional<LostReason> readLoss(Reply reply) {
+    return Optional.ofNullable(reply.optional(reason -> reason.constant(LostReason.class)));
+  }
+
+  private Request request(String operation) {
+    return new Request(operation).add(number);
+  }
+
+  private Reply call(String operation) {
+    try {
+      return request(operation).call();
+    } finally {
+      Reference.reachabilityFence(this);
+    }
+  }
+
+  private static Runnable free(long number, ClientLog log) {
+    return () -> {
+      LogRecord warning = new Request("lock.free").add(number).call().optional(LogRecord::read);
+      if (warning != null) {
+        log.publishLater(warning);
+      }
+    };
+  }
+}

@@ -1,0 +1,18 @@
+package io.fairlock;
+
+/** The lock was lost before it was released. See "Leases" in docs/semantics.md. */
+public final class LockLostException extends FairlockException {
+  private static final long serialVersionUID = 1;
+
+  private final LostReason reason;
+
+  LockLostException(Details details, LostReason reason) {
+    super(details);
+    this.reason = reason;
+  }
+
+  /** Returns why the lock was lost. */
+  public LostReason reason() {
+    return reason;
+  }
+}

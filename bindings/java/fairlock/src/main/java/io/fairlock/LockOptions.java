@@ -1,0 +1,160 @@
+package io.fairlock;
+
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The immutable options of an acquire. Each method returns a modified copy.
+ *
+ * <pre>{@code
+ * var options = LockOptions.defaults().maxWait(Duration.ofSeconds(5));
+ * }</pre>
+ *
+ * <p>A negative duration throws {@link IllegalArgumentException} at once. Other values that are out
+ * of range, or do not apply to a call, make that call fail with it.
+ */
+public final class LockOptions {
+  private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
+
+  private final Map<String, Object> values;
+  private final @Nullable Long deadline;
+  private final @Nullable Consumer<LostReason> onLost;
+
+  private LockOptions(
+      Map<String, Object> values, @Nullable Long deadline, @Nullable Consumer<LostReason> onLost) {
+    this.values = values;
+    this.deadline = deadline;
+    this.onLost = onLost;
+  }
+
+  /** Returns the options of an exclusive lock that waits without limit and is renewed. */
+  public static LockOptions defaults() {
+    return DEFAULTS;
+  }
+
+  /**
+   * Sets how long to wait for the lock, including reconnects and retries, in place of a {@link
+   * #deadline}. <b>Zero, the default, waits without limit</b>, as in {@link Object#wait(long)}.
+   */
+  public LockOptions maxWait(Duration maxWait) {
+    return new LockOptions(with("maxWait", maxWait).values, null, onLost);
+  }
+
+  /**
+   * Sets when to stop waiting, as a value of {@link System#nanoTime}, in place of {@link #maxWait}.
+   * If it has passed, the call makes one attempt. It can be at most a year ahead.
+   */
+  public LockOptions deadline(long nanoTime) {
+    return new LockOptions(values, nanoTime, onLost);
+  }
+
+  /**
+   * Sets how long the lock lasts, from 1 ms to the server's {@code max_lease}. <b>Setting a lease
+   * turns automatic renewal off</b>, unless {@link #keepAlive} is set. By default, the lease is 30
+   * s and is renewed. See "Leases" in docs/semantics.md.
+   */
+  public LockOptions lease(Duration lease) {
+    return with("lease", lease);
+  }
+
+  /**
+   * Turns renewal on or off, whether or not a lease is set. A native thread renews the lock every
+   * third of its lease, even during a garbage collection. The lease must be at least 1 s.
+   */
+  public LockOptions keepAlive(boolean keepAlive) {
+    return with("keepAlive", keepAlive);
+  }
+
+  /**
+   * Keeps the key locked for at least this long after the grant, even if the lock is released or
+   * expires sooner. Releasing does not wait. The default is zero.
+   */
+  public LockOptions minHold(Duration minHold) {
+    return with("minHold", minHold);
+  }
+
+  /**
+   * Stops renewing this long after the grant, so that a hung thread or JVM loses the lock. With a
+   * {@link #lease}, this requires {@link #keepAlive}. By default there is no limit.
+   */
+  public LockOptions maxHold(Duration maxHold) {
+    return with("maxHold", maxHold);
+  }
+
+  /**
+   * Lets the server end the grant once this client has been disconnected for {@code delay}, so that
+   * a killed process does not block its key for a whole lease. Choose more than a failover takes.
+   * It is off by default. See "Disconnected holders" in docs/semantics.md.
+   */
+  public LockOptions releaseAfterDisconnect(Duration delay) {
+    return with("releaseAfterDisconnect", delay);
+  }
+
+  /**
+   * Requests a shared (read) lock, which can be held together with other shared locks. A reader
+   * never overtakes a waiting writer, and a shared lock cannot be upgraded.
+   */
+  public LockOptions shared() {
+    return with("shared", true);
+  }
+
+  /**
+   * Requests a permit of a semaphore that has {@code limit} of them. See "Shared locks and
+   * semaphores" in docs/semantics.md.
+   */
+  public LockOptions limit(int limit) {
+    return with("limit", (long) limit);
+  }
+
+  /** Takes {@code weight} permits in one grant, from 1, the default, to the {@link #limit}. */
+  public LockOptions weight(int weight) {
+    return with("weight", (long) weight);
+  }
+
+  /**
+   * Calls {@code listener} once if the lock is lost. All loss listeners run on one thread, so one
+   * that blocks delays the others, but nothing else. An exception goes to that thread's uncaught
+   * exception handler.
+   */
+  public LockOptions onLost(Consumer<LostReason> listener) {
+    return new LockOptions(values, deadline, Objects.requireNonNull(listener));
+  }
+
+  Optional<Consumer<LostReason>> lossListener() {
+    return Optional.ofNullable(onLost);
+  }
+
+  boolean limitsWait() {
+    return deadline != null || values.containsKey("maxWait");
+  }
+
+  /** Returns a value that is equal for options that request the same kind of grant. */
+  Object mode() {
+    return Arrays.asList(values.get("shared"), values.get("limit"), values.get("weight"));
+  }
+
+  Request addTo(Request request) {
+    request.addOptions(values);
+    // It comes last, and so replaces `maxWait`.
+    if (deadline != null) {
+      request.add("deadline").add(Math.max(0, deadline - System.nanoTime()));
+    }
+    return request;
+  }
+
+  private LockOptions with(String name, Duration duration) {
+    return with(name, Request.nanos(name, duration));
+  }
+
+  private LockOptions with(String name, Object value) {
+    var copy = new HashMap<>(values);
+    copy.put(name, value);
+    return new LockOptions(copy, deadline, onLost);
+  }
+}

@@ -1,0 +1,47 @@
+package io.fairlock;
+
+import java.time.Duration;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * An event in a client. See "Configuration and logging" in docs/semantics.md.
+ *
+ * @param level {@code DEBUG}, {@code INFO} or {@code WARNING}
+ * @param event the kind of event, such as {@code acquire}, {@code release}, {@code failover},
+ *     {@code lock_lost} or {@code log_dropped}
+ * @param message a description, which never contains a secret
+ * @param keyBytes the key concerned, without the client's namespace
+ * @param server the server concerned, as {@code host:port}
+ * @param token the token of the grant, for {@code release} and a successful {@code acquire}
+ * @param duration the wait of an {@code acquire}, or the hold time of a {@code release}
+ * @param outcome for an {@code acquire}: {@code granted}, {@code not_acquired}, {@code timeout},
+ *     {@code cancelled} or {@code failed}; for a {@code release}: {@code released}, {@code
+ *     detached}, or a {@link LostReason} in lower case
+ */
+public record LogRecord(
+    System.Logger.Level level,
+    String event,
+    String message,
+    @Nullable Bytes keyBytes,
+    @Nullable String server,
+    @Nullable Long token,
+    @Nullable Duration duration,
+    @Nullable String outcome) {
+
+  /** Returns the key as text, or null if there is none. */
+  public @Nullable String key() {
+    return keyBytes == null ? null : keyBytes.toString();
+  }
+
+  static LogRecord read(Reply reply) {
+    return new LogRecord(
+        reply.constant(System.Logger.Level.class),
+        reply.text(),
+        reply.text(),
+        reply.optional(Reply::bytes),
+        reply.optional(Reply::text),
+        reply.optional(Reply::number),
+        reply.optional(Reply::duration),
+        reply.optional(Reply::text));
+  }
+}

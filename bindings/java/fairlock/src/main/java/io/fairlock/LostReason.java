@@ -1,0 +1,13 @@
+package io.fairlock;
+
+/** Why a lock was lost. See "Leases" in docs/semantics.md. */
+public enum LostReason {
+  /** The lease was not renewed, and at most an eighth of it remains. */
+  EXPIRED,
+  /** No server confirmed a renewal in time. */
+  UNCONFIRMED,
+  /** The server no longer has the grant, for example after a forced release. */
+  TAKEN,
+  /** The client was closed. */
+  CLOSED
+}

@@ -1,0 +1,142 @@
+package io.fairlock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.DirectoryStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Locale;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
+
+/** Loads the native library. Each class loader gets its own copy. */
+final class NativeLibrary {
+  private static final String VERSION = "0.1.0";
+  private static final String PATH_PROPERTY = "fairlock.native.path";
+  private static final String DIRECTORY_PROPERTY = "fairlock.native.dir";
+  private static final String FILE_NAME = System.mapLibraryName("fairlock_java");
+  private static final String COPY_PREFIX = "fairlock-jni-";
+
+  private static final Lock LOADING = new ReentrantLock();
+  private static boolean loaded;
+
+  private NativeLibrary() {}
+
+  /** Unlike a static initializer, this reports the cause of a failure every time. */
+  static void load() {
+    LOADING.lock();
+    try {
+      if (!loaded) {
+        String path = System.getProperty(PATH_PROPERTY);
+        if (path == null) {
+          loadFromJar(target());
+        } else {
+          loadFrom(Path.of(path).toAbsolutePath());
+        }
+        loaded = true;
+      }
+      checkVersion();
+    } finally {
+      LOADING.unlock();
+    }
+  }
+
+  private static void loadFrom(Path path) {
+    try {
+      System.load(path.toString());
+    } catch (UnsatisfiedLinkError e) {
+      throw failure(target(), path, e);
+    }
+  }
+
+  private static void loadFromJar(String target) {
+    String temporary = System.getProperty("java.io.tmpdir");
+    Path parent = Path.of(System.getProperty(DIRECTORY_PROPERTY, temporary)).toAbsolutePath();
+    String resource = "native/" + target + "/" + FILE_NAME;
+    try (InputStream library = NativeLibrary.class.getResourceAsStream(resource)) {
+      if (library == null) {
+        throw new UnsatisfiedLinkError(
+            "the jar has no library for this platform; build one with `mvn install` in"
+                + " bindings/java of the fairlock sources");
+      }
+      if (target.contains("windows")) {
+        deleteStaleCopies(parent);
+      }
+      // Only this user can write to the new directory, and so replace the library.
+      Path directory = Files.createTempDirectory(parent, COPY_PREFIX);
+      try {
+        Files.copy(library, directory.resolve(FILE_NAME));
+        System.load(directory.resolve(FILE_NAME).toString());
+      } finally {
+        deleteCopy(directory);
+      }
+    } catch (IOException | UnsatisfiedLinkError e) {
+      throw failure(target, parent, e);
+    }
+  }
+
+  /** Windows cannot delete a library that is in use, so a later process does. */
+  private static void deleteStaleCopies(Path parent) throws IOException {
+    // Another process may be about to load a recent copy.
+    long cutoff = Instant.now().minus(Duration.ofHours(1)).toEpochMilli();
+    try (DirectoryStream<Path> copies = Files.newDirectoryStream(parent, COPY_PREFIX + "*")) {
+      for (Path directory : copies) {
+        if (directory.toFile().lastModified() < cutoff) {
+          deleteCopy(directory);
+        }
+      }
+    }
+  }
+
+  private static void deleteCopy(Path directory) {
+    directory.resolve(FILE_NAME).toFile().delete();
+    directory.toFile().delete();
+  }
+
+  private static void checkVersion() {
+    String version = new Request("library.version").call().text();
+    if (!version.equals(VERSION)) {
+      throw new FairlockException(
+          "the native library has version %s, but the jar has %s; check -D%s"
+              .formatted(version, VERSION, PATH_PROPERTY));
+    }
+  }
+
+  /** Returns the Rust target of this JVM. */
+  private static String target() {
+    String system = System.getProperty("os.name").toLowerCase(Locale.ROOT);
+    String cpu = System.getProperty("os.arch").replace("amd64", "x86_64");
+    if (system.startsWith("windows")) {
+      return cpu + "-pc-windows-msvc";
+    } else if (system.startsWith("mac")) {
+      return cpu + "-apple-darwin";
+    } else if (system.equals("linux")) {
+      return cpu + "-unknown-linux-" + (usesMusl() ? "musl" : "gnu");
+    }
+    return cpu + "-unknown-" + system;
+  }
+
+  /** Examines this process, because a system can have both C libraries. */
+  private static boolean usesMusl() {
+    try {
+      byte[] maps = Files.readAllBytes(Path.of("/proc/self/maps"));
+      return new String(maps, UTF_8).contains("/ld-musl-");
+    } catch (IOException e) {
+      return false;
+    }
+  }
+
+  private static FairlockException failure(String target, Path path, Throwable cause) {
+    var failure =
+        new FairlockException(
+            ("cannot load the native library for %s from %s: %s. Set -D%s to a writable directory"
+                    + " that is not mounted noexec, or -D%s to a copy of %s")
+                .formatted(target, path, cause, DIRECTORY_PROPERTY, PATH_PROPERTY, FILE_NAME));
+    failure.initCause(cause);
+    return failure;
+  }
+}

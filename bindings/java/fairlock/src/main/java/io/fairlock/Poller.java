@@ -1,0 +1,70 @@
+package io.fairlock;
+
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
+
+/**
+ * Delivers replies from the native completion queue. Its thread is the only one that blocks in
+ * native code. It runs while a request is pending, and never runs application code.
+ */
+final class Poller {
+  private static final Map<Long, Pending> PENDING = new ConcurrentHashMap<>();
+  private static final AtomicLong LAST_ID = new AtomicLong();
+  private static final AtomicBoolean RUNNING = new AtomicBoolean();
+
+  private Poller() {}
+
+  /** A request in flight. Its reply always completes normally, on the poller's thread. */
+  record Pending(long id, CompletableFuture<Reply> reply) {}
+
+  static Pending submit(Request request) {
+    var pending = new Pending(LAST_ID.incrementAndGet(), new CompletableFuture<>());
+    PENDING.put(pending.id, pending);
+    try {
+      startIfNeeded();
+      Native.submit(pending.id, request.toByteArray());
+    } catch (RuntimeException | Error e) {
+      PENDING.remove(pending.id);
+      throw e;
+    }
+    return pending;
+  }
+
+  private static void startIfNeeded() {
+    if (!RUNNING.get() && !PENDING.isEmpty() && RUNNING.compareAndSet(false, true)) {
+      try {
+        Threads.create("fairlock-poller", Poller::run).start();
+      } catch (OutOfMemoryError e) {
+        RUNNING.set(false);
+        throw e;
+      }
+    }
+  }
+
+  private static void run() {
+    try {
+      while (deliverBatch() || !PENDING.isEmpty()) {}
+    } finally {
+      RUNNING.set(false);
+      // A request may have seen this thread as running after its last check.
+      startIfNeeded();
+    }
+  }
+
+  /** Returns false if there was no reply for a second. */
+  private static boolean deliverBatch() {
+    var batch = new Reply(Native.poll());
+    long count = batch.number();
+    for (long i = 0; i < count; i++) {
+      Pending pending = PENDING.remove(batch.number());
+      var reply = new Reply(batch.array());
+      if (pending != null) {
+        pending.reply.complete(reply);
+      }
+    }
+    return count > 0;
+  }
+}

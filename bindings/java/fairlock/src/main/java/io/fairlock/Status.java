@@ -1,0 +1,54 @@
+package io.fairlock;
+
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The status of one node. See "Clustering" in docs/semantics.md.
+ *
+ * @param role {@code starting}, {@code standby}, {@code active} or {@code leaving}
+ * @param node the address of this node
+ * @param active the address of the active node, if known
+ * @param term the node's term, which increases with each failover
+ * @param held the number of held locks
+ * @param waiting the number of waiters across all keys
+ * @param connections the number of connections
+ * @param standbys the standbys that replicate this node's state
+ * @param peers all nodes of the cluster, highest priority first
+ * @param voters the number of voting members in Raft mode, or null in priority mode
+ * @param configError the misconfiguration that keeps this node from serving, if any
+ * @param clusterId the ID of the cluster, or null until the node has formed or joined one
+ * @param version the node's software version
+ */
+public record Status(
+    String role,
+    String node,
+    @Nullable String active,
+    long term,
+    long held,
+    long waiting,
+    long connections,
+    List<String> standbys,
+    List<String> peers,
+    @Nullable Long voters,
+    @Nullable String configError,
+    @Nullable String clusterId,
+    String version) {
+
+  static Status read(Reply reply) {
+    return new Status(
+        reply.text(),
+        reply.text(),
+        reply.optional(Reply::text),
+        reply.number(),
+        reply.number(),
+        reply.number(),
+        reply.number(),
+        reply.list(Reply::text),
+        reply.list(Reply::text),
+        reply.optional(Reply::number),
+        reply.optional(Reply::text),
+        reply.optional(Reply::text),
+        reply.text());
+  }
+}

@@ -1,0 +1,15 @@
+package io.fairlock;
+
+import java.util.List;
+
+/**
+ * The queue of a key.
+ *
+ * @param count its length
+ * @param first its head, in order
+ */
+public record Waiters(long count, List<Waiter> first) {
+  static Waiters read(Reply reply) {
+    return new Waiters(reply.number(), reply.list(Waiter::read));
+  }
+}

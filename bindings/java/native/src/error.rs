@@ -1,0 +1,120 @@
+//! Maps Rust errors to the kinds from which `Reply.java` selects an exception class.
+
+use crate::wire::{Encode, encode_as};
+use fairlock::{Error, ErrorKind, ServerError};
+
+pub(crate) type Result<T> = std::result::Result<T, Failure>;
+
+pub(crate) struct Failure {
+    kind: &'static str,
+    message: String,
+    /// Has the fields of the exception.
+    details: Option<Error>,
+}
+
+impl Failure {
+    fn new(kind: &'static str, message: String) -> Self {
+        Self {
+            kind,
+            message,
+            details: None,
+        }
+    }
+
+    pub(crate) fn argument(message: String) -> Self {
+        Self::new("argument", message)
+    }
+
+    /// The lock is neither held nor lost.
+    pub(crate) fn released() -> Self {
+        Self::new("state", "lock was released or detached".to_owned())
+    }
+
+    pub(crate) fn server(message: String) -> Self {
+        Self::new("server", message)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::WaitTimeout => "wait_timeout",
+            ErrorKind::ConnectionFailed => "connection_failed",
+            ErrorKind::InvalidArgument => "argument",
+            ErrorKind::Refused { .. } => "refused",
+            ErrorKind::LockLost { .. } => "lock_lost",
+            ErrorKind::ReleaseUnconfirmed => "release_unconfirmed",
+            ErrorKind::StaleToken => "stale_token",
+            ErrorKind::Closed => "closed",
+            // Callers never see the rest: a JVM does not fork, and nobody waits for the result of
+            // a cancelled call.
+            _ => "state",
+        };
+        let message = match error.as_invalid_duration() {
+            Some(invalid) => invalid.message(
+                option_name(invalid.option),
+                format_args!("{:?}", invalid.value),
+            ),
+            None => error.to_string(),
+        };
+        Self {
+            kind,
+            message,
+            details: Some(error),
+        }
+    }
+}
+
+impl From<ServerError> for Failure {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::Setting(_) => Self::argument(error.to_string()),
+            _ => Self::server(error.to_string()),
+        }
+    }
+}
+
+encode_as!(
+    Failure,
+    |Failure {
+         kind,
+         message,
+         details,
+     }| kind,
+    message,
+    details.as_ref().and_then(Error::key_bytes),
+    details.as_ref().is_some_and(Error::is_retryable),
+    details,
+);
+
+/// The fields that only one exception class has.
+impl Encode for Error {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self.kind() {
+            ErrorKind::WaitTimeout => (self.holder(), self.position()).encode(out),
+            ErrorKind::Refused { .. } => self.code().unwrap_or_default().encode(out),
+            ErrorKind::LockLost { reason } => reason.as_str().encode(out),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the Java name of an option. Server settings keep theirs, because they are set by name.
+pub(crate) fn option_name(name: &str) -> String {
+    let java = match name {
+        "wait" => "maxWait",
+        "keep_alive" => "keepAlive",
+        "min_hold" => "minHold",
+        "max_hold" => "maxHold",
+        "release_after_disconnect" => "releaseAfterDisconnect",
+        "connect_timeout" => "connectTimeout",
+        "retry_for" => "retryFor",
+        "follow_redirects" => "followRedirects",
+        "ca_file" => "caFile",
+        "cert_file" => "certFile",
+        "key_file" => "keyFile",
+        "server_name" => "serverName",
+        other => other,
+    };
+    java.to_owned()
+}

@@ -1,0 +1,81 @@
+//! The log records of one client, which `ClientLog.java` fetches in batches.
+
+use crate::queue::{Outcome, QUEUE};
+use crate::table::{Table, access};
+use fairlock::__internal::queue::{Completer, CompletionId, LogBuffer};
+use fairlock::LogRecord;
+use std::iter;
+use std::sync::{Arc, Mutex};
+
+const MAX_QUEUED_RECORDS: usize = 1024;
+
+static LOGS: Table<Arc<Mutex<Log>>> = Table::new();
+
+struct Log {
+    records: LogBuffer,
+    reader: Option<Completer<Outcome>>,
+    ended: bool,
+}
+
+impl Log {
+    /// Sends a waiting reader the records, and whether they are the last.
+    fn flush(&mut self, number: u64) {
+        let has_news = self.ended || !self.records.is_empty();
+        if let Some(reader) = self.reader.take_if(|_| has_news) {
+            let records: Vec<_> = iter::from_fn(|| self.records.pop()).collect();
+            reader.complete(Outcome::of((records, self.ended)));
+            if self.ended {
+                LOGS.remove(number);
+            }
+        }
+    }
+}
+
+/// Dropping it ends the log. The core does so once the client and all its locks are gone.
+pub(crate) struct LogWriter {
+    number: u64,
+    log: Arc<Mutex<Log>>,
+}
+
+impl LogWriter {
+    pub(crate) fn new() -> Self {
+        let log = Arc::new(Mutex::new(Log {
+            records: LogBuffer::new(MAX_QUEUED_RECORDS),
+            reader: None,
+            ended: false,
+        }));
+        let number = LOGS.insert(log.clone());
+        Self { number, log }
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub(crate) fn write(&self, record: &LogRecord) {
+        let mut log = access(&self.log);
+        log.records.push(record);
+        log.flush(self.number);
+    }
+}
+
+impl Drop for LogWriter {
+    fn drop(&mut self) {
+        let mut log = access(&self.log);
+        log.ended = true;
+        log.flush(self.number);
+    }
+}
+
+/// Completes with the next batch of records.
+pub(crate) fn next(id: CompletionId, number: u64) {
+    let log = LOGS.get(number).expect("the log has ended");
+    let mut log = access(&log);
+    log.reader = Some(QUEUE.register(id));
+    log.flush(number);
+}
+
+/// Frees a log that will have no reader.
+pub(crate) fn free(number: u64) {
+    LOGS.remove(number);
+}
