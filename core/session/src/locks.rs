@@ -79,6 +79,9 @@ pub(crate) struct TrackedLock {
     pub(crate) verification: Option<OperationId>,
     /// Whether the application still has a handle to the lock.
     pub(crate) has_handle: bool,
+    pub(crate) has_min_hold: bool,
+    /// Whether the application never received the lock.
+    pub(crate) discarded: bool,
     /// Whether the application has asked to release the lock.
     pub(crate) release_called: bool,
     /// Whether the acquire was logged, and the end of the hold has not been.
@@ -119,6 +122,8 @@ impl TrackedLock {
             renewals: BTreeSet::new(),
             verification: None,
             has_handle: true,
+            has_min_hold: options.min_hold.is_some(),
+            discarded: false,
             release_called: false,
             logs_release: false,
             waits: Vec::new(),
@@ -201,6 +206,11 @@ impl TrackedLock {
     pub(crate) fn on_release_failed(&mut self, state: LockState, maybe_released: bool) {
         self.state = state;
         self.maybe_released |= maybe_released;
+    }
+
+    /// Returns whether a release must end the minimum hold, because no work was done under it.
+    pub(crate) fn needs_force(&self) -> bool {
+        self.has_min_hold && self.discarded
     }
 
     /// Returns whether the current lease is renewed automatically.

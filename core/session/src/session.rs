@@ -188,12 +188,17 @@ impl Session {
         self.finish_if_done();
     }
 
-    /// Disposes of a lock that the caller never received. It is released unless it was attached:
-    /// as with any abandoned attach, that grant is left to expire.
+    /// Disposes of a lock that the caller never received. It is released like a cancelled acquire,
+    /// unless it was attached: as with any abandoned attach, that grant is left to expire.
     pub fn discard_lock(&mut self, lock: LockId, now: Timestamp) {
         match self.cx.locks.get(lock) {
             Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),
-            _ => self.drop_lock(lock, now),
+            _ => {
+                for lock in self.cx.locks.members(lock) {
+                    self.cx.locks.update(lock, |lock| lock.discarded = true);
+                }
+                self.drop_lock(lock, now);
+            }
         }
     }
 

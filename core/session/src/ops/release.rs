@@ -145,6 +145,7 @@ impl ReleaseOp {
                         Some(LostReason::Closed) => ReleaseCause::Close,
                         _ => ReleaseCause::Token,
                     },
+                    force: lock.needs_force(),
                     ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
                 }
                 .spawn(None, cx);
@@ -171,6 +172,7 @@ impl ReleaseOp {
                 cancel_tag: lock
                     .cancel_tag
                     .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
+                force: lock.needs_force(),
                 ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
             }
         });

@@ -453,3 +453,27 @@ fn errors_have_transport_source() {
         assert_eq!(source.to_string(), "connection refused");
     }
 }
+
+#[test]
+fn discarded_grant_ends_its_minimum_hold() {
+    for discard in [false, true] {
+        let mut h = Harness::connected(&["a:1"]);
+        let options = AcquireOptions {
+            min_hold: Duration::from_secs(60),
+            ..AcquireOptions::default()
+        };
+        let key = Key::encode(b"k").unwrap();
+        let call = h.submit(options.command(Target::Key(key)).unwrap());
+        let (slot, request) = h.all_lines().remove(0);
+        h.reply(slot, &format!("A k 100 {}", tag(&request)));
+        let lock = h.grant(call).lock;
+        if discard {
+            h.session.discard_lock(lock, h.now);
+        } else {
+            h.session.drop_lock(lock, h.now);
+        }
+        h.pump();
+        let (_, release) = h.all_lines().remove(0);
+        assert_eq!(release.starts_with("R k 100 force=1 "), discard);
+    }
+}
