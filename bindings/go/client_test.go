@@ -126,6 +126,15 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	wantEqual(t, ok, true)
 }
 
+func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
+	t.Parallel()
+	silent := "fairlocks://" + listen(t, "127.0.0.1:0").Addr().String()
+	client := newClient(t, fairlock.Config{Servers: silent, ConnectTimeout: 500 * time.Millisecond, RetryFor: -1})
+	err := client.Connect(t.Context())
+	wantError(t, err, fairlock.ErrConnectionFailed)
+	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
+}
+
 func TestContextBoundsOnlyTheWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
@@ -161,7 +170,7 @@ func (c *lateContext) Err() error {
 func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
-	_, err := client.Acquire(&lateContext{Context: t.Context()}, "k", fairlock.Lease(time.Hour))
+	_, err := client.Acquire(&lateContext{Context: t.Context()}, "k", fairlock.MinHold(time.Hour))
 	wantEqual(t, err, context.Canceled)
 	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 
 	"fairlock.example/fairlock/internal/core"
@@ -61,7 +62,7 @@ func (c *conn) serve(rotation uint32) {
 		return
 	}
 	s.tasks.Go(func() { c.fail(c.read(socket)) })
-	s.tasks.Go(func() { c.fail(c.write(socket)) })
+	s.tasks.Go(func() { c.write(socket) })
 	<-c.ctx.Done()
 	if context.Cause(c.ctx) == errReset {
 		reset(socket)
@@ -91,13 +92,14 @@ func (c *conn) send(requests []byte) {
 	}
 }
 
-func (c *conn) write(socket net.Conn) error {
+// write leaves a failure to the reader, which first receives any explanation from the server.
+func (c *conn) write(socket net.Conn) {
 	var batch []byte
 	for {
 		select {
 		case <-c.hasUnsent:
 		case <-c.ctx.Done():
-			return c.ctx.Err()
+			return
 		}
 		c.session.mu.Lock()
 		batch, c.unsent = c.unsent, batch[:0]
@@ -106,7 +108,7 @@ func (c *conn) write(socket net.Conn) error {
 			continue
 		}
 		if _, err := socket.Write(batch); err != nil {
-			return err
+			return
 		}
 	}
 }
@@ -114,6 +116,10 @@ func (c *conn) write(socket net.Conn) error {
 // fail reports an error to the core, unless that has already closed the connection.
 func (c *conn) fail(err error) {
 	layer, message := describe(err)
+	if errors.Is(err, context.DeadlineExceeded) {
+		// Callers must not take the attempt's deadline for their own.
+		err = os.ErrDeadlineExceeded
+	}
 	c.session.run(func(m *core.Module) {
 		if c.ctx.Err() == nil {
 			c.session.lastConnErr = err

@@ -1,6 +1,7 @@
 package fairlock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -178,14 +179,14 @@ func (l *Lock) Detach() uint64 {
 }
 
 // Do calls fn, and releases the lock once fn has returned or panicked. If the lock is no longer
-// held or ctx has ended, Do returns that error without calling fn.
+// held, Do returns the error of [Lock.Err] without calling fn.
 //
 // The context of fn ends with ctx, and when the lock is lost, with [ErrLockLost] as its cause. The
 // lock is renewed until fn returns, even after ctx has ended or the client has closed.
 //
-// Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. A release
-// that fails is only logged. After [Lock.Release] or [Lock.Detach] in fn, Do does nothing more. See
-// "Scopes" in docs/semantics.md.
+// Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. It waits for
+// the release for at most 5 s, and only logs a failure. After [Lock.Release] or [Lock.Detach] in fn,
+// Do does nothing more. See "Scopes" in docs/semantics.md.
 func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
 	if l == nil || fn == nil {
 		return invalidArgument("the lock or the function is nil")
@@ -193,7 +194,7 @@ func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 	scope, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if !l.enterScope(cancel) {
-		return invalidArgument("Do was already called for lock %q", l.Key())
+		return cmp.Or(l.Err(), error(invalidArgument("Do is already running for lock %q", l.Key())))
 	}
 	defer func() {
 		switch loss := l.exitScope(); {
@@ -204,9 +205,6 @@ func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 		}
 	}()
 	if err := l.Err(); err != nil {
-		return err
-	}
-	if err := ctx.Err(); err != nil {
 		return err
 	}
 	return fn(scope, l)
@@ -242,7 +240,7 @@ func (l *Lock) exitScope() error {
 	if g.loss == nil && errors.Is(r.err, ErrLockLost) {
 		g.loss = r.err
 	}
-	g.forgetLocked((*core.Module).Xdrop_lock, g.loss)
+	g.forgetLocked((*core.Module).Xdrop_lock, cmp.Or(g.loss, ErrReleased))
 	return g.loss
 }
 

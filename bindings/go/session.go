@@ -251,7 +251,7 @@ func (s *session) call(ctx context.Context, submit func(*core.Module) int64) res
 	if !ok || cancelled.kind != errCancelled {
 		return r
 	}
-	if outage, ok := errors.AsType[*Error](outage); ok {
+	if outage, ok := errors.AsType[*Error](outage); ok && ctx.Err() == context.DeadlineExceeded {
 		err := *outage
 		err.Key, err.cause = cancelled.Key, errors.Join(ctx.Err(), err.cause)
 		err.message = fmt.Sprintf("%v: %s", ctx.Err(), err.message)
