@@ -28,8 +28,8 @@ func (c *Client) DoAll(
 // release the lock. Prefer [Client.Do], which does so.
 //
 // The context bounds only the wait. If it ends, the request leaves the queue, and a grant that was
-// on its way is released. The error then matches the context's error, and after a deadline also
-// [ErrWaitTimeout], or [ErrConnectionFailed] if no server was reachable.
+// on its way is released. The error then matches the context's error. If a deadline passes during
+// the wait, it also matches [ErrWaitTimeout], or [ErrConnectionFailed] if no server is reachable.
 //
 // See "Locks" in docs/semantics.md.
 func (c *Client) Acquire(ctx context.Context, key string, options ...Option) (*Lock, error) {
@@ -83,6 +83,8 @@ func (c *Client) Attach(
 type request struct {
 	submit func(*core.Module) int64
 	queues bool
+	// scoped keeps Close from releasing the lock between its grant and the start of its scope.
+	scoped bool
 }
 
 var waitForKeys = request{
@@ -105,6 +107,9 @@ func (c *Client) acquire(
 		}
 		if logged {
 			m.Xset_log()
+		}
+		if request.scoped {
+			m.Xset_scoped()
 		}
 		return request.submit(m)
 	})
@@ -129,6 +134,7 @@ func (c *Client) do(
 	if fn == nil {
 		return invalidArgument("the function is nil")
 	}
+	request.scoped = true
 	g, err := c.acquire(ctx, keys, options, request)
 	if err != nil {
 		return err

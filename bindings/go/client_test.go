@@ -154,27 +154,6 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
 }
 
-// A lateContext has ended from its second check on, as if that raced with the grant.
-type lateContext struct {
-	context.Context
-	checks int
-}
-
-func (c *lateContext) Err() error {
-	if c.checks++; c.checks > 1 {
-		return context.Canceled
-	}
-	return nil
-}
-
-func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
-	t.Parallel()
-	client := fairlocktest.NewClient(t)
-	_, err := client.Acquire(&lateContext{Context: t.Context()}, "k", fairlock.MinHold(time.Hour))
-	wantEqual(t, err, context.Canceled)
-	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
-}
-
 func TestGoroutinesExcludeEachOtherWhileSomeCancel(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)

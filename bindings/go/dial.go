@@ -262,6 +262,9 @@ func (d *dialer) connect(ctx context.Context, address, host string) (net.Conn, e
 		dial = new(net.Dialer).DialContext
 	}
 	socket, err := dial(ctx, "tcp", address)
+	if socket == nil && err == nil {
+		err = errors.New("DialContext returned neither a connection nor an error")
+	}
 	if err != nil || d.tls == nil {
 		return socket, err
 	}

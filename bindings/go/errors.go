@@ -7,8 +7,8 @@ import (
 
 // The kinds of errors. Test for them with [errors.Is].
 var (
-	// ErrWaitTimeout means that others held the key until the wait ended. The request has left the
-	// queue.
+	// ErrWaitTimeout means that the wait ended without a grant, and the request has left the queue.
+	// Others hold the key, unless the server has just stalled, which can take 10 s to detect.
 	ErrWaitTimeout = errors.New("fairlock: wait timed out")
 	// ErrConnectionFailed means that no active server was reachable.
 	ErrConnectionFailed = errors.New("fairlock: connection failed")

@@ -16,7 +16,7 @@ import (
 // goroutine may release it.
 //
 // The garbage collector never releases a lock. If a held Lock becomes unreachable, the client logs
-// a warning and lets it expire, unless it has [KeepAlive].
+// a warning and lets it expire, unless it has [KeepAlive] or is a leadership.
 type Lock struct {
 	grant   *grant
 	cleanup runtime.Cleanup
@@ -182,7 +182,9 @@ func (l *Lock) Detach() uint64 {
 // held, Do returns the error of [Lock.Err] without calling fn.
 //
 // The context of fn ends with ctx, and when the lock is lost, with [ErrLockLost] as its cause. The
-// lock is renewed until fn returns, even after ctx has ended or the client has closed.
+// lock is renewed until fn returns, even after ctx has ended or the client has closed. Work that
+// can take effect after it was cancelled, such as a database commit, must use [Lock.Context]
+// instead, or it could overlap with the next holder's.
 //
 // Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. It waits for
 // the release for at most 5 s, and only logs a failure. After [Lock.Release] or [Lock.Detach] in fn,

@@ -62,6 +62,36 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 	wantEqual(t, must(other.Locked(t.Context(), "k")), false)
 }
 
+// A hookContext calls a function when it is checked for the second time, which is after the grant.
+type hookContext struct {
+	context.Context
+	checks int
+	hook   func()
+}
+
+func (c *hookContext) Err() error {
+	if c.checks++; c.checks == 2 {
+		c.hook()
+	}
+	return c.Context.Err()
+}
+
+func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	err := client.Do(&hookContext{Context: ctx, hook: cancel}, "k", nothing, fairlock.MinHold(time.Hour))
+	wantEqual(t, err, context.Canceled)
+	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
+}
+
+func TestGrantThatRacesWithCloseRunsItsScope(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	ctx := &hookContext{Context: t.Context(), hook: func() { client.Close() }}
+	wantError(t, client.Do(ctx, "k", nothing), nil)
+}
+
 func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)

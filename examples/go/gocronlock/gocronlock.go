@@ -14,12 +14,15 @@ import (
 // A Locker lets one process run each occurrence of a job. Pass it to gocron.WithDistributedLocker.
 type Locker struct {
 	Client *fairlock.Client
-	// MinHold keeps a process whose clock is behind from running a short job again. Choose more
-	// than the clocks differ, and less than the interval of the jobs.
+	// MinHold keeps a process whose clock is behind from running a short job again. It is
+	// required. Choose more than twice what the clocks differ, and less than the jobs' interval.
 	MinHold time.Duration
 }
 
 func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
+	// After an outage, a late attempt could get the lock once the first run's MinHold has ended.
+	ctx, cancel := context.WithTimeout(ctx, l.MinHold/2)
+	defer cancel()
 	lock, ok, err := l.Client.TryAcquire(ctx, "cron:"+job, fairlock.MinHold(l.MinHold))
 	if err == nil && !ok {
 		err = errors.New("another process has this job")

@@ -2,6 +2,7 @@ package gocronlock
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -38,6 +39,15 @@ func TestLockerRunsJobOnce(t *testing.T) {
 	case name := <-runs:
 		t.Fatalf("%s ran the job again", name)
 	case <-time.After(300 * time.Millisecond):
+	}
+}
+
+func TestLockerGivesUpWithinMinHold(t *testing.T) {
+	server := fairlocktest.Start(t)
+	server.Kill()
+	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "job")
+	if !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("got %v, want an error at the deadline", err)
 	}
 }
 

@@ -35,7 +35,7 @@ fn submit_draft(
     target: impl FnOnce(&Namespace, &[Vec<u8>]) -> Result<Target, Error>,
 ) -> u64 {
     let mut draft = options::take();
-    submit(|namespace| {
+    let call = submit(|namespace| {
         draft.error.map_or(Ok(()), Err)?;
         if !waits {
             if !matches!(draft.options.wait, WaitLimit::Wait(Duration::ZERO)) {
@@ -45,7 +45,11 @@ fn submit_draft(
             draft.options.wait = WaitLimit::Remaining(Duration::ZERO);
         }
         draft.options.command(target(namespace, &draft.keys)?)
-    })
+    });
+    if draft.scoped && call != 0 {
+        driver::with(|driver, _| driver.scoped.insert(call.into()));
+    }
+    call
 }
 
 fn to_token(token: u64) -> Result<Token, Error> {

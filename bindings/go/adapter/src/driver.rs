@@ -9,17 +9,19 @@ use fairlock_session::config::{
 };
 use fairlock_session::option_name::spell_options_with;
 use fairlock_session::{
-    ClientEvent, ConnectionError, Error, FollowRedirects, Namespace, PoolConnectionId, Session,
-    Timestamp,
+    CallId, CallOutcome, ClientEvent, ConnectionError, Error, FollowRedirects, Namespace,
+    PoolConnectionId, Session, Timestamp,
 };
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
 pub(crate) struct Driver {
     pub(crate) session: Session,
     pub(crate) namespace: Namespace,
+    /// The pending calls whose locks are in a scope from the moment of the grant.
+    pub(crate) scoped: BTreeSet<CallId>,
     /// The open connections, by the numbers that Go knows them by.
     connections: BTreeMap<u32, PoolConnectionId>,
     last_connection: u32,
@@ -114,6 +116,7 @@ extern "C" fn open(
     DRIVER.set(Some(Driver {
         session: Session::new(config.session(id, seed, name, secret), NOW.get()),
         namespace: config.namespace,
+        scoped: BTreeSet::new(),
         connections: BTreeMap::new(),
         last_connection: 0,
     }));
@@ -242,6 +245,11 @@ impl Driver {
                 });
             }
             ClientEvent::Completed { call, result } => {
+                if self.scoped.remove(&call)
+                    && let Ok(CallOutcome::Acquired { lock, .. }) = result
+                {
+                    self.session.enter_scope(lock);
+                }
                 match result {
                     Ok(outcome) => report::outcome(&outcome),
                     Err(error) => report::error(&error),

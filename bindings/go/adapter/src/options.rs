@@ -9,6 +9,7 @@ use std::time::Duration;
 pub(crate) struct Draft {
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) options: AcquireOptions,
+    pub(crate) scoped: bool,
     /// Set if a value does not fit its type in `options`. The session validates the rest.
     pub(crate) error: Option<Error>,
 }
@@ -127,4 +128,9 @@ extern "C" fn set_release_after_disconnect(nanos: i64) {
 #[unsafe(no_mangle)]
 extern "C" fn set_log() {
     DRAFT.with_borrow_mut(|draft| draft.options.log = true);
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn set_scoped() {
+    DRAFT.with_borrow_mut(|draft| draft.scoped = true);
 }
