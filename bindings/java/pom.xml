@@ -17,9 +17,12 @@
 
   <modules>
     <module>fairlock</module>
+    <module>fairlock-shedlock</module>
+    <module>fairlock-spring-boot-starter</module>
   </modules>
 
   <properties>
+    <spring-boot.version>4.2.0</spring-boot.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Makes the jars reproducible. -->
@@ -139,4 +142,18 @@
       </plugins>
     </pluginManagement>
   </build>
+
+  <profiles>
+    <!-- These modules only test the documentation, and are not published. -->
+    <profile>
+      <id>documentation-tests</id>
+      <activation>
+        <property><name>!skipTests</name></property>
+      </activation>
+      <modules>
+        <module>examples-test</module>
+        <module>boot3-test</module>
+      </modules>
+    </profile>
+  </profiles>
 </project>

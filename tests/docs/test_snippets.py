@@ -44,6 +44,7 @@ EXAMPLES = {
     "cron": "examples/recipes/crontab",
     "go": "examples/go/*/*.go",
     "haproxy": "examples/recipes/*.cfg",
+    "java": "examples/**/*.java",
     "js": "examples/*/*.mjs",
     "python": "examples/*/*.py",
     "rust": "examples/rust/src/bin/*.rs",

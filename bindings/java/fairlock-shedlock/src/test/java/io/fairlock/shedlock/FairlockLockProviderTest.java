@@ -1,0 +1,130 @@
+package io.fairlock.shedlock;
+
+import static java.time.Duration.ZERO;
+import static java.time.Duration.ofHours;
+import static java.time.Duration.ofMillis;
+import static java.time.Duration.ofMinutes;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.ClientClosedException;
+import io.fairlock.FairlockClient;
+import io.fairlock.Server;
+import java.time.Duration;
+import java.time.Instant;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.LockException;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+
+@Timeout(30)
+class FairlockLockProviderTest {
+  @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
+  final FairlockClient client = connect();
+  final FairlockClient other = connect();
+  final FairlockLockProvider provider = new FairlockLockProvider(client);
+
+  @AfterEach
+  void closeClients() {
+    client.close();
+    other.close();
+  }
+
+  @Test
+  void taskExcludesOthersUntilItEnds() throws Throwable {
+    var job = job(ofHours(1), ZERO);
+    var result =
+        new DefaultLockingTaskExecutor(provider)
+            .executeWithLock(() -> new FairlockLockProvider(other).lock(job).isEmpty(), job);
+    assertEquals(true, result.getResult());
+    assertFalse(other.locked("job"));
+  }
+
+  @Test
+  void unlockKeepsTheKeyForLockAtLeastFor() {
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10));
+    assertMinutesLeft(60);
+    lock.unlock();
+    assertMinutesLeft(10);
+  }
+
+  @Test
+  void extendReplacesBothDurations() {
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10)).extend(ofHours(2), ofMinutes(5)).get();
+    assertMinutesLeft(120);
+    lock.unlock();
+    assertMinutesLeft(5);
+  }
+
+  @Test
+  void extendNeverShortensTheLease() {
+    lock(ofHours(1), ZERO).extend(ofMinutes(1), ZERO).orElseThrow();
+    assertMinutesLeft(60);
+  }
+
+  @Test
+  void lockExpiresAfterLockAtMostForAndCannotBeExtended() throws Exception {
+    SimpleLock lock = lock(ofMillis(1000), ZERO);
+    try (var next = other.lock("job")) {
+      assertTrue(lock.extend(ofHours(1), ZERO).isEmpty());
+    }
+  }
+
+  @Test
+  void unlockOfAnEndedLockLeavesTheNextHolder() throws Exception {
+    for (Duration atLeast : new Duration[] {ZERO, ofMinutes(10)}) {
+      SimpleLock lock = lock(ofHours(1), atLeast);
+      other.forceRelease("job");
+      try (var next = other.lock("job")) {
+        lock.unlock();
+        next.renew();
+      }
+    }
+  }
+
+  @Test
+  void unlockWorksOnAnInterruptedThread() {
+    SimpleLock lock = lock(ofHours(1), ZERO);
+    Thread.currentThread().interrupt();
+    lock.unlock();
+    assertTrue(Thread.interrupted());
+    assertFalse(other.locked("job"));
+  }
+
+  @Test
+  void closingTheClientDoesNotFreeARunningTask() {
+    SimpleLock lock = lock(ofHours(1), ZERO);
+    client.close();
+    assertMinutesLeft(60);
+    var failure = assertThrows(LockException.class, lock::unlock);
+    assertInstanceOf(ClientClosedException.class, failure.getCause());
+  }
+
+  @Test
+  void lockAtMostForAboveMaxLeaseIsRejected() {
+    assertThrows(IllegalArgumentException.class, () -> lock(ofHours(25), ZERO));
+  }
+
+  FairlockClient connect() {
+    return FairlockClient.builder().servers(server.address()).build();
+  }
+
+  SimpleLock lock(Duration atMost, Duration atLeast) {
+    return provider.lock(job(atMost, atLeast)).orElseThrow();
+  }
+
+  static LockConfiguration job(Duration atMost, Duration atLeast) {
+    return new LockConfiguration(Instant.now(), "job", atMost, atLeast);
+  }
+
+  void assertMinutesLeft(long minutes) {
+    assertEquals(minutes, other.inspect("job").holder().remaining().plusSeconds(30).toMinutes());
+  }
+}

@@ -1,0 +1,103 @@
+package io.fairlock.spring;
+
+import static io.fairlock.spring.Applications.application;
+import static io.fairlock.spring.Applications.await;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.Server;
+import java.util.List;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.integration.leader.event.OnGrantedEvent;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+import org.springframework.integration.support.locks.LockRegistry;
+
+/** Runs Spring Integration's leader election on the starter's {@link LockRegistry}. */
+@Timeout(60)
+class LeaderInitiatorTest {
+  final List<String> peers = List.of(Server.freeAddress(), Server.freeAddress());
+  @AutoClose final Server primary = start(0);
+  @AutoClose final Server standby = start(1);
+  @AutoClose final FairlockClient admin = FairlockClient.builder().servers(peers).build();
+
+  @Test
+  void forcedReleaseRevokesTheLeaderWhichCampaignsAgain() throws Exception {
+    try (var alpha = new Candidate();
+        var beta = new Candidate()) {
+      // A follower leaves the queue at every heartbeat, which could let alpha win again.
+      beta.initiator.setHeartBeatMillis(60_000);
+      elect(alpha, beta);
+
+      admin.forceRelease("leader");
+      assertEquals("granted", beta.events.take());
+      assertEquals("revoked", alpha.events.take());
+      assertFalse(alpha.isLeader());
+
+      beta.initiator.stop();
+      assertEquals("granted", alpha.events.take());
+    }
+  }
+
+  @Test
+  void leaderOutlastsAFailoverAndThenHandsOver() throws Exception {
+    await(() -> admin.status().standbys().equals(List.of(peers.get(1))));
+    try (var alpha = new Candidate();
+        var beta = new Candidate()) {
+      elect(alpha, beta);
+      long token = admin.inspect("leader").holder().token();
+
+      primary.kill();
+      await(() -> admin.inspect("leader").waiters() == 1);
+      assertEquals(token, admin.inspect("leader").holder().token());
+      assertTrue(alpha.isLeader());
+      assertNull(alpha.events.peek());
+      assertNull(beta.events.peek());
+
+      alpha.initiator.stop();
+      assertEquals("revoked", alpha.events.take());
+      assertEquals("granted", beta.events.take());
+    }
+  }
+
+  Server start(int node) {
+    // A grant must reach the standby before the test kills the primary.
+    return Server.builder().cluster(peers, peers.get(node)).set("sync_standbys", "1").start();
+  }
+
+  void elect(Candidate leader, Candidate follower) throws InterruptedException {
+    leader.initiator.start();
+    assertEquals("granted", leader.events.take());
+    follower.initiator.start();
+    await(() -> admin.inspect("leader").waiters() == 1);
+  }
+
+  final class Candidate implements AutoCloseable {
+    final BlockingQueue<String> events = new LinkedBlockingQueue<>();
+    final ConfigurableApplicationContext context = application(String.join(",", peers)).run();
+    final LockRegistryLeaderInitiator initiator =
+        new LockRegistryLeaderInitiator(context.getBean(LockRegistry.class));
+
+    Candidate() {
+      initiator.setApplicationEventPublisher(
+          event -> events.add(event instanceof OnGrantedEvent ? "granted" : "revoked"));
+    }
+
+    boolean isLeader() {
+      return initiator.getContext().isLeader();
+    }
+
+    @Override
+    public void close() {
+      initiator.destroy();
+      context.close();
+    }
+  }
+}

@@ -1,0 +1,13 @@
+package bank;
+
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.SpringBootApplication;
+
+@SpringBootApplication
+class Bank {
+  public static void main(String[] args) throws InterruptedException {
+    try (var context = SpringApplication.run(Bank.class, args)) {
+      System.out.println("balance: " + context.getBean(Deposits.class).deposit(1, 10));
+    }
+  }
+}

@@ -1,0 +1,39 @@
+package bank;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.LockLostException;
+import io.fairlock.LockOptions;
+import java.time.Duration;
+import org.springframework.stereotype.Service;
+import org.springframework.transaction.annotation.Propagation;
+import org.springframework.transaction.annotation.Transactional;
+
+@Service
+class Deposits {
+  private static final LockOptions WAIT = LockOptions.defaults().maxWait(Duration.ofSeconds(5));
+
+  private final FairlockClient client;
+  private final Accounts accounts;
+
+  Deposits(FairlockClient client, Accounts accounts) {
+    this.client = client;
+    this.accounts = accounts;
+  }
+
+  // A caller's transaction would commit after the release, so refuse to run in one.
+  @Transactional(propagation = Propagation.NEVER)
+  long deposit(long id, long amount) throws InterruptedException {
+    Long committed = null;
+    try (var lock = client.lock("account:" + id, WAIT)) {
+      long balance = accounts.readBalance(id, lock.token()) + amount;
+      accounts.recordDeposit(id, lock.token(), amount, balance);
+      committed = balance;
+    } catch (LockLostException e) {
+      // Ignore a loss that follows the commit, or a retry would deposit twice.
+      if (committed == null) {
+        throw e;
+      }
+    }
+    return committed;
+  }
+}
