@@ -90,8 +90,11 @@ public final class Election {
    * }</pre>
    */
   public final class Observer {
-    /** The last result, once there is one. */
+    /** The last result that the application received, once there is one. */
     private volatile @Nullable Optional<Leader> known;
+
+    /** The last asynchronous call. Its result counts only if it was not cancelled. */
+    private volatile @Nullable CompletableFuture<Optional<Leader>> last;
 
     private Observer() {}
 
@@ -109,19 +112,19 @@ public final class Election {
 
     /** The asynchronous form of {@link #next}. */
     public CompletableFuture<Optional<Leader>> nextAsync() {
-      Optional<Leader> before = known;
-      Call<Optional<Leader>> call = call();
-      return new Call<>(
-              call.request(),
-              call.read().andThen(leader -> known = leader),
-              call.discardReply(),
-              undelivered -> known = before)
-          .start(client.executor);
+      CompletableFuture<Optional<Leader>> next = call().start(client.executor);
+      last = next;
+      return next;
     }
 
     private Call<Optional<Leader>> call() {
-      Optional<Leader> last = known;
-      return last == null ? client.leader(key) : client.leaderChanged(key, last);
+      CompletableFuture<Optional<Leader>> previous = last;
+      last = null;
+      if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
+        known = previous.join();
+      }
+      Optional<Leader> leader = known;
+      return leader == null ? client.leader(key) : client.leaderChanged(key, leader);
     }
   }
 }

@@ -107,7 +107,7 @@ final class NativeLibrary {
   }
 
   /** Returns the Rust target of this JVM. */
-  private static String target() {
+  static String target() {
     String system = System.getProperty("os.name").toLowerCase(Locale.ROOT);
     String cpu = System.getProperty("os.arch").replace("amd64", "x86_64");
     if (system.startsWith("windows")) {

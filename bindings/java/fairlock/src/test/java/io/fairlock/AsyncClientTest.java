@@ -1,0 +1,152 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.RejectedExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.LockSupport;
+import org.junit.jupiter.api.Test;
+
+class AsyncClientTest extends Fixture {
+  @Test
+  void orTimeoutLeavesTheQueue() throws Exception {
+    try (var held = other.lock("k")) {
+      CompletableFuture<LockHandle> waiting = client.async().lock("k");
+      awaitWaiters("k", 1);
+      assertFails(TimeoutException.class, waiting.orTimeout(1, TimeUnit.MILLISECONDS));
+      awaitWaiters("k", 0);
+    }
+  }
+
+  @Test
+  void grantThatWaitsForTheExecutorIsReleasedAfterACancel() throws Exception {
+    var tasks = new LinkedBlockingQueue<Runnable>();
+    try (var stalled = builder().executor(tasks::add).build()) {
+      CompletableFuture<Optional<LockHandle>> future = stalled.async().tryLock("k");
+      Runnable completion = tasks.take();
+      assertTrue(future.cancel(false));
+      completion.run();
+      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+    }
+  }
+
+  @Test
+  void rejectedCompletionFailsTheFutureAndReleasesTheGrant() throws Exception {
+    ExecutorService executor = Executors.newSingleThreadExecutor();
+    executor.shutdown();
+    try (var rejecting = builder().executor(executor).build()) {
+      assertFails(RejectedExecutionException.class, rejecting.async().lock("k"));
+      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+    }
+  }
+
+  @Test
+  void cancelThatRacesWithTheGrantLeaksNothing() throws Exception {
+    for (int i = 0; i < 1000; i++) {
+      CompletableFuture<LockHandle> future = client.async().lock("k");
+      LockSupport.parkNanos(i * 1000L);
+      if (!future.cancel(false)) {
+        future.get().close();
+      }
+    }
+    other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+  }
+
+  @Test
+  void stageMayMakeBlockingCalls() throws Exception {
+    CompletableFuture<Boolean> released;
+    try (var held = other.lock("k")) {
+      released =
+          client
+              .async()
+              .lock("k")
+              .thenApply(lock -> lock.releaseAsync().join() && !client.locked("k"));
+    }
+    assertTrue(released.get());
+  }
+
+  @Test
+  void withLockHoldsUntilTheStageCompletesEvenIfCancelled() throws Exception {
+    var started = new CompletableFuture<LockHandle>();
+    var work = new CompletableFuture<String>();
+    CompletableFuture<String> result =
+        client
+            .async()
+            .withLock(
+                "k",
+                lock -> {
+                  started.complete(lock);
+                  return work;
+                });
+    LockHandle lock = started.get();
+    result.cancel(false);
+    lock.renew();
+    work.complete("done");
+    assertEquals(Optional.empty(), lock.waitLost());
+  }
+
+  @Test
+  void cancellingWithLockLeavesTheQueue() throws Exception {
+    try (var held = other.lock("k")) {
+      CompletableFuture<Object> result = client.async().withLock("k", lock -> fail("the body ran"));
+      awaitWaiters("k", 1);
+      result.cancel(false);
+      awaitWaiters("k", 0);
+    }
+  }
+
+  @Test
+  void withLockAllReleasesBeforeItReturnsTheResult() throws Exception {
+    CompletableFuture<List<String>> keys =
+        client
+            .async()
+            .withLockAll(
+                List.of("b", "a"),
+                DEFAULTS,
+                lock -> CompletableFuture.completedFuture(lock.keys()));
+    assertEquals(List.of("a", "b"), keys.get());
+    assertEquals(0, other.status().held());
+  }
+
+  @Test
+  void failureOfTheBodyTakesPrecedenceOverALoss() {
+    assertFails(
+        LockLostException.class,
+        client.async().withLock("k", lock -> other.async().forceRelease("k")));
+    assertFails(
+        ArithmeticException.class,
+        client
+            .async()
+            .withLock(
+                "k",
+                lock -> {
+                  other.forceRelease("k");
+                  throw new ArithmeticException();
+                }));
+  }
+
+  @Test
+  void observerRepeatsAChangeThatWasNotDelivered() throws Exception {
+    var tasks = new LinkedBlockingQueue<Runnable>();
+    try (var stalled = builder().executor(tasks::add).build();
+        var leadership = other.election("k").campaign("me")) {
+      Election.Observer observer = stalled.election("k").observe();
+      CompletableFuture<Optional<Leader>> future = observer.nextAsync();
+      Runnable completion = tasks.take();
+      future.cancel(false);
+      assertEquals(
+          Optional.of(new Leader(Bytes.of("me"), leadership.token(), "other")), observer.next());
+      completion.run();
+    }
+  }
+}

@@ -1,0 +1,332 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.lang.ref.WeakReference;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.OptionalLong;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Consumer;
+import org.junit.jupiter.api.Test;
+
+/** Tests what the conformance scenarios cannot: Java's types, threads and garbage collector. */
+class ClientTest extends Fixture {
+  @Test
+  void queriesDescribeHoldersAndWaiters() throws Exception {
+    LockHandle lock = client.acquire("gpu", DEFAULTS.limit(5).weight(4));
+    other.async().acquire("gpu", DEFAULTS.limit(5).weight(2));
+    awaitWaiters("gpu", 1);
+
+    KeyState state = client.inspect("gpu");
+    HeldLock held = state.holder();
+    assertEquals(
+        new HeldLock(
+            Bytes.of("gpu"),
+            lock.token(),
+            HeldLock.State.HELD,
+            Mode.PERMIT,
+            5L,
+            4,
+            held.age(),
+            held.remaining(),
+            1,
+            4,
+            1,
+            null,
+            null,
+            "first",
+            held.address()),
+        held);
+    assertTrue(held.age().compareTo(held.remaining()) < 0);
+    assertEquals(1, state.waiters());
+    assertEquals(lock.token(), client.holders("gpu").first().get(0).token());
+    Waiter waiter = client.waiters("gpu").first().get(0);
+    assertEquals(
+        new Waiter(1, waiter.waited(), Mode.PERMIT, 5L, 2, null, "other", waiter.address()),
+        waiter);
+    assertEquals(new KeyState(null, 0), client.inspect("free"));
+
+    Status status = client.status();
+    assertEquals(
+        List.of("active", 1L, 1L), List.of(status.role(), status.held(), status.waiting()));
+    assertEquals(server.address(), status.active());
+    assertNull(status.voters());
+  }
+
+  @Test
+  void listingHasPagesAndBinaryKeys() throws Exception {
+    Bytes binary = Bytes.of(new byte[] {'a', (byte) 0xff});
+    LockHandle set = client.acquireAll(new Bytes[] {Bytes.of("b"), binary}, DEFAULTS);
+    assertEquals(List.of("a\uFFFD", "b"), set.keys());
+
+    LockPage page = client.locks(Bytes.of(""), null, 1);
+    HeldLock first = page.locks().get(0);
+    HeldLock second = client.locks(Bytes.of(""), page.next(), 1).locks().get(0);
+    assertEquals(
+        Map.of(binary, set.tokenFor(binary), Bytes.of("b"), set.tokenFor("b")),
+        Map.of(first.keyBytes(), first.token(), second.keyBytes(), second.token()));
+    assertEquals(Optional.empty(), other.tryAcquireAll(List.of("b", "c")));
+  }
+
+  @Test
+  void tokenRenewsAndReleasesADetachedLock() throws Exception {
+    long token = client.lock("job").detach();
+    assertTrue(other.renew("job", token, Duration.ofHours(1)));
+    assertTrue(other.inspect("job").holder().remaining().toMinutes() >= 59);
+    assertTrue(other.release("job", token));
+    assertFalse(other.release("job", token));
+  }
+
+  @Test
+  void invalidArgumentsNameTheJavaOption() {
+    Map<String, Callable<?>> calls =
+        Map.of(
+            "unpaired surrogate", () -> client.tryLock("a\ud83d"),
+            "lease must not be negative", () -> DEFAULTS.lease(Duration.ofSeconds(-1)),
+            "maxHold requires keepAlive",
+                () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(Duration.ofSeconds(1))),
+            "maxWait does not apply",
+                () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
+            "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
+            "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
+            "token must be positive", () -> client.release("k", -1),
+            "certFile", () -> builder().certFile(Path.of("client.pem")).build(),
+            "no_such_setting", () -> Server.builder().set("no_such_setting", "1").start());
+    calls.forEach(
+        (expected, call) -> {
+          String message = assertThrows(IllegalArgumentException.class, call::call).getMessage();
+          assertTrue(message.contains(expected), message);
+        });
+  }
+
+  @Test
+  void foreverIsAValidWait() throws Exception {
+    assertTrue(client.lock("k", DEFAULTS.maxWait(ChronoUnit.FOREVER.getDuration())).release());
+  }
+
+  @Test
+  void exceptionHasItsKeyAndTheStackOfTheCaller() throws Exception {
+    try (var held = other.lock("k")) {
+      var timeout =
+          assertThrows(
+              WaitTimeoutException.class,
+              () -> client.lock("k", DEFAULTS.maxWait(Duration.ofMillis(1))));
+      assertEquals(Optional.of("k"), timeout.key());
+      assertTrue(timeout.isRetryable());
+      assertTrue(Arrays.toString(timeout.getStackTrace()).contains("ClientTest"));
+    }
+  }
+
+  @Test
+  void releasedLockKeepsAnswering() throws Exception {
+    LockHandle lock = client.lock("k");
+    lock.close();
+    assertTrue(lock.release());
+    assertFalse(lock.isHeld());
+    assertEquals(Duration.ZERO, lock.remaining());
+    assertEquals(Optional.empty(), lock.waitLost());
+    assertThrows(IllegalStateException.class, lock::check);
+    assertThrows(IllegalStateException.class, lock::renew);
+  }
+
+  @Test
+  void interruptedThreadReleasesButDoesNotAcquire() throws Exception {
+    LockHandle lock = client.lock("k");
+    Thread.currentThread().interrupt();
+    lock.close();
+    assertThrows(InterruptedException.class, () -> client.lock("k"));
+    assertFalse(other.locked("k"));
+  }
+
+  @Test
+  void interruptThatRacesWithTheGrantLeaksNothing() throws Exception {
+    for (int i = 0; i < 200; i++) {
+      var task =
+          new Task<>(
+              () -> {
+                while (true) {
+                  client.lock("k").close();
+                }
+              });
+      client.locked("k");
+      task.thread.interrupt();
+      assertFails(InterruptedException.class, task);
+    }
+    other.lock("k").close();
+  }
+
+  @Test
+  void closeLeavesScopesHeld() throws Exception {
+    LockHandle acquired = client.acquire("acquired");
+    LockHandle leadership = client.election("leader").campaign("me");
+    List<LockHandle> scopes =
+        List.of(
+            client.tryLock("try").orElseThrow(),
+            client.lockAll(List.of("set")),
+            client.attach("attached", other.lock("attached").detach()));
+    client.close();
+
+    assertEquals(Optional.of(LostReason.CLOSED), acquired.waitLost());
+    assertEquals(Optional.of(LostReason.CLOSED), leadership.waitLost());
+    assertEquals(4, other.status().held());
+    assertThrows(LockLostException.class, leadership::close);
+    scopes.forEach(LockHandle::close);
+    await(() -> other.status().held() == 0);
+  }
+
+  @Test
+  void callsThatRaceWithCloseFailCleanly() throws Exception {
+    for (int round = 0; round < 30; round++) {
+      FairlockClient closing = builder().build();
+      var running = new CountDownLatch(4);
+      var tasks = new ArrayList<Task<?>>();
+      for (int i = 0; i < 4; i++) {
+        tasks.add(
+            new Task<>(
+                () -> {
+                  while (true) {
+                    try (var lock = closing.lock("k")) {
+                      running.countDown();
+                      lock.remaining();
+                      lock.releaseAsync();
+                    } catch (LockLostException e) {
+                      // The client closed between the grant and the start of the scope.
+                      assertEquals(LostReason.CLOSED, e.reason());
+                    }
+                  }
+                }));
+      }
+      running.await();
+      closing.async().close();
+      closing.close();
+      tasks.forEach(task -> assertFails(ClientClosedException.class, task));
+    }
+  }
+
+  @Test
+  void collectedLockStaysHeldWithAWarning() throws Exception {
+    var warning = new CompletableFuture<LogRecord>();
+    Consumer<LogRecord> listener =
+        record -> {
+          if (record.event().equals("lock_discarded")) {
+            warning.complete(record);
+          }
+        };
+    try (var forgetful = builder().onLog(listener).build()) {
+      awaitCollection(new WeakReference<>(forgetful.lock("k", DEFAULTS.onLost(reason -> {}))));
+      assertEquals("k", warning.get().key());
+      assertTrue(warning.get().message().contains("not being renewed"));
+      assertTrue(other.locked("k"));
+    }
+  }
+
+  @Test
+  void lockOutlivesItsCollectedClient() throws Exception {
+    FairlockClient temporary = builder().build();
+    LockHandle lock = temporary.acquire("k");
+    var reference = new WeakReference<>(temporary);
+    temporary = null;
+    awaitCollection(reference);
+    assertTrue(lock.release());
+  }
+
+  @Test
+  void logReportsWaitAndHoldTimes() throws Exception {
+    var records = new LinkedBlockingQueue<LogRecord>();
+    Consumer<LogRecord> listener =
+        record -> {
+          if (record.outcome() != null) {
+            records.add(record);
+          }
+        };
+    FairlockClient logging = builder().logLocks(true).onLog(listener).build();
+    try (var lock = logging.lock("k")) {
+      LogRecord acquire = records.take();
+      assertEquals(
+          List.of("acquire", "granted", lock.token()),
+          List.of(acquire.event(), acquire.outcome(), acquire.token()));
+      logging.close();
+    }
+    LogRecord release = records.take();
+    assertEquals(
+        List.of("release", "released", "k"),
+        List.of(release.event(), release.outcome(), release.key()));
+    assertEquals(System.Logger.Level.DEBUG, release.level());
+    assertNotNull(release.duration());
+  }
+
+  @Test
+  void blockedLoggerDelaysNeitherCallsNorLosses() throws Exception {
+    var unblock = new CompletableFuture<Void>();
+    var dropped = new CountDownLatch(1);
+    Consumer<LogRecord> listener =
+        record -> {
+          unblock.join();
+          if (record.event().equals("log_dropped")) {
+            dropped.countDown();
+          }
+        };
+    try (var logging = builder().logLocks(true).onLog(listener).build()) {
+      for (int i = 0; i < 600; i++) {
+        logging.lock("k").close();
+      }
+      var lost = new CompletableFuture<LostReason>();
+      LockHandle lock = logging.lock("k", DEFAULTS.onLost(lost::complete));
+      other.forceRelease("k");
+      assertEquals(LostReason.TAKEN, lost.get());
+      assertFalse(lock.release());
+      unblock.complete(null);
+      dropped.await();
+    } finally {
+      unblock.complete(null);
+    }
+  }
+
+  @Test
+  void fenceForgetsAKey() {
+    var fence = new Fence();
+    fence.check("k", 7);
+    assertEquals(OptionalLong.of(7), fence.highest("k"));
+    fence.forget("k");
+    assertEquals(OptionalLong.empty(), fence.highest("k"));
+  }
+
+  @Test
+  void lockSurvivesTheCrashOfAnEmbeddedNode() throws Exception {
+    List<String> peers = List.of(Server.freeAddress(), Server.freeAddress());
+    try (var first =
+            Server.builder().cluster(peers, peers.get(0)).set("sync_standbys", "1").start();
+        var second = Server.builder().cluster(peers, peers.get(1)).start();
+        var clustered =
+            FairlockClient.builder().servers(peers).retryFor(Duration.ofSeconds(30)).build()) {
+      await(() -> !clustered.status().standbys().isEmpty());
+      try (var lock = clustered.lock("k")) {
+        first.kill();
+        lock.renew();
+        assertEquals(second.address(), clustered.status().node());
+      }
+    }
+  }
+
+  @Test
+  void serverReportsAnAddressInUse() {
+    var failure =
+        assertThrows(ServerException.class, Server.builder().listen(server.address())::start);
+    assertTrue(failure.getMessage().contains("address in use"));
+  }
+}

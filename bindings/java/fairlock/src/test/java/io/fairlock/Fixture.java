@@ -1,0 +1,68 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import java.lang.ref.Reference;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
+import java.util.function.BooleanSupplier;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Timeout;
+
+/** Gives each test an embedded server, a client, and a second client that competes with it. */
+@Timeout(60)
+abstract class Fixture {
+  static final LockOptions DEFAULTS = LockOptions.defaults();
+
+  final Server server = Server.builder().listen("127.0.0.1:0").start();
+  final FairlockClient client = builder().name("first").build();
+  final FairlockClient other = builder().name("other").build();
+
+  @AfterEach
+  void stop() {
+    client.close();
+    other.close();
+    server.close();
+  }
+
+  FairlockClient.Builder builder() {
+    return FairlockClient.builder().servers(server.address());
+  }
+
+  void awaitWaiters(String key, int count) throws InterruptedException {
+    await(() -> other.waiters(key).count() == count);
+  }
+
+  /** Polls until the condition holds. The timeout of the test ends the wait. */
+  static void await(BooleanSupplier condition) throws InterruptedException {
+    while (!condition.getAsBoolean()) {
+      Thread.sleep(5);
+    }
+  }
+
+  static void awaitCollection(Reference<?> reference) throws InterruptedException {
+    await(
+        () -> {
+          System.gc();
+          return reference.refersTo(null);
+        });
+  }
+
+  static <E extends Throwable> E assertFails(Class<E> type, Future<?> future) {
+    return assertInstanceOf(type, assertThrows(ExecutionException.class, future::get).getCause());
+  }
+
+  /** A task on its own thread. */
+  static final class Task<T> extends FutureTask<T> {
+    final Thread thread = new Thread(this);
+
+    Task(Callable<T> body) {
+      super(body);
+      thread.setDaemon(true);
+      thread.start();
+    }
+  }
+}

@@ -1,0 +1,237 @@
+package io.fairlock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.programs.ClassLoaders;
+import io.fairlock.programs.HoldLock;
+import io.fairlock.programs.SafepointPause;
+import io.fairlock.programs.ShutdownHook;
+import io.fairlock.programs.VirtualThreads;
+import java.io.File;
+import java.io.IOException;
+import java.net.URI;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.jar.JarFile;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Assumptions;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/**
+ * Runs the programs in {@code io.fairlock.programs} with the packed jar, each in its own JVM. Any
+ * unexpected output fails a test, including the warnings of {@code -Xcheck:jni}.
+ *
+ * <p>The property {@code fairlock.jar} selects another jar, such as a release.
+ */
+class PackedJarIT extends Fixture {
+  private static final String JAR = System.getProperty("fairlock.jar", location(Server.class));
+  private static final String PROGRAMS = location(HoldLock.class);
+  private static final Path JAVA_HOME = Path.of(System.getProperty("java.home"));
+
+  @TempDir Path directory;
+  private final List<Process> processes = new ArrayList<>();
+
+  /** The command through which processes start. */
+  private List<String> wrapper = List.of();
+
+  @AfterEach
+  void killProcesses() {
+    processes.forEach(Process::destroyForcibly);
+  }
+
+  @Test
+  void libraryIsDeletedOnceItIsLoaded() throws Exception {
+    Process holder = start(HoldLock.class, "-Dfairlock.native.dir=" + directory);
+    assertEquals("held", holder.inputReader().readLine());
+    assertTrue(
+        Files.readString(Path.of("/proc/" + holder.pid() + "/maps"))
+            .contains(directory.toString()));
+    assertEquals(0, directory.toFile().list().length);
+    assertEquals("", finish(holder));
+  }
+
+  @Test
+  void jarIsAModule() throws Exception {
+    Process holder =
+        java(
+            JAVA_HOME,
+            "-p",
+            JAR,
+            "--add-modules=io.fairlock",
+            "--enable-native-access=io.fairlock",
+            "-cp",
+            PROGRAMS,
+            HoldLock.class.getName());
+    assertEquals("held\n", finish(holder));
+  }
+
+  @Test
+  void keyWithAnEmojiExcludesAPythonClient() throws Exception {
+    String python = System.getenv("FAIRLOCK_TEST_PYTHON");
+    Assumptions.assumeTrue(python != null, "needs FAIRLOCK_TEST_PYTHON");
+    String script = "import fairlock; print(fairlock.Client().try_acquire('\\U0001F512'))";
+    Process holder = start(HoldLock.class);
+    assertEquals("held", holder.inputReader().readLine());
+    assertEquals("None\n", finish(run(List.of(python, "-c", script))));
+  }
+
+  @Test
+  void noexecDirectoryIsExplained() throws Exception {
+    Path noexec = Files.createDirectory(directory.resolve("noexec"));
+    String mount = "mount -t tmpfs -o noexec none \"$0\" && exec \"$@\"";
+    wrapper =
+        List.of("unshare", "--map-root-user", "--mount", "sh", "-c", mount, noexec.toString());
+    Assumptions.assumeTrue(run(List.of("true")).waitFor() == 0, "needs mount namespaces");
+
+    String temporary = "-Djava.io.tmpdir=" + noexec;
+    assertLoadFails(start(HoldLock.class, temporary), noexec.toString());
+    assertEquals(
+        "held\n",
+        finish(start(HoldLock.class, temporary, "-Dfairlock.native.path=" + extractLibrary())));
+  }
+
+  @Test
+  void unsupportedPlatformIsExplained() throws Exception {
+    assertLoadFails(start(HoldLock.class, "-Dos.arch=sparc"), "sparc-unknown-linux");
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"return", "exit", "signal"})
+  void locksAreReleasedOnlyAfterShutdownHooks(String how) throws Exception {
+    Process exiting = start(ShutdownHook.class, "-Dhow=" + how);
+    assertEquals("held", exiting.inputReader().readLine());
+    if (how.equals("signal")) {
+      exiting.toHandle().destroy();
+    }
+    assertEquals("locked in the hook", exiting.inputReader().readLine());
+    assertEquals(2, client.status().held());
+    exiting.getOutputStream().close();
+    exiting.waitFor();
+    assertEquals(0, client.status().held());
+  }
+
+  @Test
+  void oneSecondLeaseSurvivesASafepointPause() throws Exception {
+    // Without polls in counted loops, a collection waits for the loop, and all threads wait too.
+    Process paused =
+        start(
+            SafepointPause.class,
+            "-XX:-UseCountedLoopSafepoints",
+            "-XX:-TieredCompilation",
+            "-Xbatch",
+            "-XX:CompileCommand=quiet",
+            "-XX:CompileOnly=" + SafepointPause.class.getName() + "::spin");
+    assertEquals("held after a pause of over 3 s\n", finish(paused));
+  }
+
+  @Test
+  void tenThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
+    Process waiters =
+        java(
+            recentJdk(),
+            "--enable-native-access=ALL-UNNAMED",
+            "-XX:TieredStopAtLevel=1",
+            "-Djdk.virtualThreadScheduler.parallelism=1",
+            "-Djdk.virtualThreadScheduler.maxPoolSize=1",
+            "-cp",
+            JAR + File.pathSeparator + PROGRAMS,
+            VirtualThreads.class.getName());
+    assertEquals("10000\n", finish(waiters));
+  }
+
+  @Test
+  void twoClassLoadersUseTheJarAndOneIsUnloaded() throws Exception {
+    Process host =
+        java(
+            JAVA_HOME,
+            "--enable-native-access=ALL-UNNAMED",
+            "-Djar=" + JAR,
+            "-cp",
+            PROGRAMS,
+            ClassLoaders.class.getName());
+    assertEquals("unloaded\n", finish(host));
+  }
+
+  private Process start(Class<?> program, String... options) throws IOException {
+    var arguments = new ArrayList<>(List.of(options));
+    arguments.addAll(
+        List.of(
+            "--enable-native-access=ALL-UNNAMED",
+            "-cp",
+            JAR + File.pathSeparator + PROGRAMS,
+            program.getName()));
+    return java(JAVA_HOME, arguments.toArray(String[]::new));
+  }
+
+  private Process java(Path home, String... arguments) throws IOException {
+    var command =
+        new ArrayList<>(
+            List.of(home.resolve("bin/java").toString(), "-Xcheck:jni", "-XX:+UseSerialGC"));
+    command.addAll(List.of(arguments));
+    return run(command);
+  }
+
+  private Process run(List<String> command) throws IOException {
+    var builder =
+        new ProcessBuilder(Stream.concat(wrapper.stream(), command.stream()).toList())
+            .redirectErrorStream(true);
+    builder.environment().put("FAIRLOCK_SERVERS", server.address());
+    // The JVM would print it.
+    builder.environment().remove("JAVA_TOOL_OPTIONS");
+    Process process = builder.start();
+    processes.add(process);
+    return process;
+  }
+
+  /** Closes the input of a process, and returns its remaining output. It must succeed. */
+  private static String finish(Process process) throws Exception {
+    String output = remainingOutput(process);
+    assertEquals(0, process.exitValue(), output);
+    return output;
+  }
+
+  private static String remainingOutput(Process process) throws Exception {
+    process.getOutputStream().close();
+    process.waitFor();
+    var output = new StringBuilder();
+    process.inputReader().lines().forEach(line -> output.append(line).append('\n'));
+    return output.toString();
+  }
+
+  private static void assertLoadFails(Process process, String expected) throws Exception {
+    String output = remainingOutput(process);
+    for (String part :
+        List.of("FairlockException", expected, "fairlock.native.dir", "fairlock.native.path")) {
+      assertTrue(output.contains(part), output);
+    }
+  }
+
+  private Path extractLibrary() throws IOException {
+    Path library = directory.resolve("library.so");
+    String name = "io/fairlock/native/" + NativeLibrary.target() + "/libfairlock_java.so";
+    try (var jar = new JarFile(JAR)) {
+      Files.copy(jar.getInputStream(jar.getEntry(name)), library);
+    }
+    return library;
+  }
+
+  /** Returns a JDK that has virtual threads. */
+  private static Path recentJdk() {
+    String home = System.getenv("FAIRLOCK_RECENT_JDK");
+    Assumptions.assumeTrue(
+        home != null && !home.isEmpty(), "needs JDK 21 or later in FAIRLOCK_RECENT_JDK");
+    return Path.of(home);
+  }
+
+  private static String location(Class<?> type) {
+    return Path.of(URI.create(type.getProtectionDomain().getCodeSource().getLocation().toString()))
+        .toString();
+  }
+}

@@ -1,0 +1,47 @@
+package io.fairlock.programs;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.LockOptions;
+import java.time.Duration;
+
+/** Holds a lock while a garbage collection stops every Java thread for three leases. */
+public final class SafepointPause {
+  private static volatile long sink;
+
+  public static void main(String[] arguments) throws Exception {
+    for (int i = 0; i < 20_000; i++) {
+      sink = spin(100);
+    }
+    var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).keepAlive(true);
+    try (var client = FairlockClient.builder().build();
+        var lock = client.lock("paused", options)) {
+      // The speed of the loop is unknown, so it grows until the pause is long enough.
+      int rounds = 100_000_000;
+      for (long millis; (millis = pause(rounds)) <= 3000; ) {
+        rounds = Math.toIntExact(rounds * Math.min(4, 3600 / Math.max(1, millis) + 1));
+      }
+      lock.renew();
+      System.out.println("held after a pause of over 3 s");
+    }
+  }
+
+  /** Returns the milliseconds for which the collection waited for its safepoint. */
+  private static long pause(int rounds) throws InterruptedException {
+    var spinner = new Thread(() -> sink = spin(rounds));
+    spinner.start();
+    Thread.sleep(50);
+    long start = System.nanoTime();
+    System.gc();
+    long millis = (System.nanoTime() - start) / 1_000_000;
+    spinner.join();
+    return millis;
+  }
+
+  private static long spin(int rounds) {
+    double value = 2;
+    for (int i = 0; i < rounds; i++) {
+      value = Math.sqrt(value + i);
+    }
+    return (long) value;
+  }
+}

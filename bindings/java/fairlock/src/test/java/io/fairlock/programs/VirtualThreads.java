@@ -1,0 +1,41 @@
+package io.fairlock.programs;
+
+import io.fairlock.FairlockClient;
+import java.util.ArrayList;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+
+/** Queues 10,000 virtual threads for one key, and prints how many got it. */
+public final class VirtualThreads {
+  private static final int COUNT = 10_000;
+  private static volatile int granted;
+
+  public static void main(String[] arguments) throws Exception {
+    // The tests are compiled for Java 17.
+    var threads =
+        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    try (var client = FairlockClient.builder().build()) {
+      var tasks = new ArrayList<Future<?>>();
+      try (var first = client.lock("k")) {
+        for (int i = 0; i < COUNT; i++) {
+          tasks.add(
+              threads.submit(
+                  () -> {
+                    try (var lock = client.lock("k")) {
+                      return ++granted;
+                    }
+                  }));
+        }
+        // A thread that pinned the carrier would keep the others from joining the queue.
+        while (client.inspect("k").waiters() < COUNT) {
+          Thread.sleep(20);
+        }
+      }
+      for (Future<?> task : tasks) {
+        task.get();
+      }
+    }
+    System.out.println(granted);
+  }
+}
