@@ -282,7 +282,10 @@ def contention(bench):
         processes = 1 if language == "java" else CONTENDERS
         with libraries(bench, language, peers, processes=processes) as subjects:
             for workers in subjects.values():
-                workers.contend(0.001 if bench.quick else WARM_UP[language])
+                if language == "java" and not bench.quick:
+                    # A contended key yields too few calls to trigger the optimizing compiler.
+                    workers.pairs(64, WARM_UP[language] * 0.75)
+                workers.contend(seconds / 3)
             results = bench.interleave(
                 f"{heading} contention", subjects, lambda w: w.contend(seconds)
             )
