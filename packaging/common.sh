@@ -101,6 +101,14 @@ maven() { # argument…
         mvn --batch-mode --no-transfer-progress --file "$ROOT/bindings/java/pom.xml" "$@"
 }
 
+# Downloads a jar to the cache, and prints its path.
+maven_jar() { # group:artifact:version[:jar:classifier]
+    local directory=$CACHE/tools/${1//:/-}
+    [ -d "$directory" ] || maven --quiet --non-recursive -Dartifact="$1" -DoutputDirectory="$directory" \
+        org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy >&2 || return
+    echo "$directory"/*.jar
+}
+
 use_mdbook() {
     export PATH="$PATH:$CACHE/tools/mdbook-0.5.2/bin"
     conda_tool mdbook 0.5.2 ||

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds the drivers. Source this file after packaging/common.sh, and call build_workspace first.
 
-LANGUAGES=(rust go python python-asyncio node c)
+# shellcheck disable=SC2034 # Used by ./run.
+LANGUAGES=(rust go java java-async python python-asyncio node c)
 
 # Builds the driver of a language, and prints its command.
 driver_command() { # language
@@ -14,6 +15,16 @@ driver_command() { # language
         "$ROOT/bindings/go/generate.sh" >&2 &&
             go -C "$ROOT/bindings/go" build -o "$out/driver-go" "$sources/driver.go" >&2 &&
             echo "$out/driver-go"
+        ;;
+    java | java-async)
+        local main=$ROOT/bindings/java/fairlock/src/main/java/io annotations
+        [ "$1" = java ] || mode=async
+        # javac is much faster than Maven.
+        annotations=$(maven_jar org.jspecify:jspecify:1.0.1) &&
+            javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -XDstringConcat=inline -d "$out/$1" \
+                -cp "$annotations" "$main"/fairlock/*.java "$sources/Driver.java" >&2 &&
+            echo "java -Xcheck:jni -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED" \
+                "-Dfairlock.native.path=$build/libfairlock_java.so -cp $out/$1 Driver $mode"
         ;;
     python | python-asyncio)
         [ "$1" = python ] || mode=asyncio

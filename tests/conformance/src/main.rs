@@ -23,7 +23,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Every language that has a driver.
-const LANGUAGES: [&str; 6] = ["rust", "go", "python", "python-asyncio", "node", "c"];
+const LANGUAGES: [&str; 8] = [
+    "rust",
+    "go",
+    "java",
+    "java-async",
+    "python",
+    "python-asyncio",
+    "node",
+    "c",
+];
 
 /// Maximum number of serial reruns after an inconclusive failure.
 const MAX_RERUNS: usize = 2;
