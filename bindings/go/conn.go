@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"runtime"
 	"strings"
 
 	"fairlock.example/fairlock/internal/core"
@@ -101,6 +102,9 @@ func (c *conn) write(socket net.Conn) {
 		case <-c.ctx.Done():
 			return
 		}
+		// The scheduler runs this goroutine right after the caller that has woken it. Yielding lets
+		// other callers add their requests to the batch.
+		runtime.Gosched()
 		c.session.mu.Lock()
 		batch, c.unsent = c.unsent, batch[:0]
 		c.session.mu.Unlock()
