@@ -2,6 +2,7 @@
 
 const { AsyncResource } = require('node:async_hooks')
 const { nextTick } = require('node:process')
+const { setTimeout } = require('node:timers')
 const { throwIfAborted } = require('./abort')
 const { fromNative, rangeError, typeError } = require('./errors')
 const native = require('./native')
@@ -16,6 +17,17 @@ const locks = () => (nativeLocks ??= new (native().Locks)(getQueue()))
 
 /** Frees the handles that no release has freed, and warns about the locks that are still held. */
 const unreleased = new FinalizationRegistry((handle) => locks().collect(handle))
+
+/** Registration is expensive and most locks are released soon, so they first wait here. */
+const recent = new Map()
+const REGISTRATION_DELAY_MS = 100
+let registration
+
+function registerRecent() {
+  registration = undefined
+  for (const [handle, lock] of recent) unreleased.register(lock, handle, lock)
+  recent.clear()
+}
 
 /** Protects a lock from `Client.close` until it is released. */
 let enterScope
@@ -45,7 +57,8 @@ class Lock {
     if (acquireSignal?.aborted) locks().discard(this.#handle)
     throwIfAborted(acquireSignal)
     this.#keysAndTokens = grant
-    unreleased.register(this, this.#handle, this)
+    recent.set(this.#handle, this)
+    registration ??= setTimeout(registerRecent, REGISTRATION_DELAY_MS).unref()
     if (onLost === undefined) return
     const signal = this.lostSignal
     // If the lock is already lost, let the caller receive it before `onLost` runs.
@@ -146,7 +159,7 @@ class Lock {
       // The addon has freed the handle, and returned the lease because it cannot be read any more.
       this.#released = true
       this.#leaseMsAtRelease = result
-      unreleased.unregister(this)
+      if (!recent.delete(this.#handle)) unreleased.unregister(this)
       return true
     })
   }

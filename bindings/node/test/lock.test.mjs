@@ -526,7 +526,8 @@ test('GC of a released lock affects no other lock', async (t) => {
   const client = newClient(t, server)
   const use = async () => {
     const lock = await client.acquire(newKey())
-    await sleep(1)
+    // Long enough to be registered for finalization.
+    await sleep(150)
     await lock.release()
   }
   await Promise.all(Array.from({ length: 10 }, use))
