@@ -96,7 +96,14 @@ def test_book_builds(tmp_path):
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
     references = re.findall(r'href="(api/[^"]+)"', (tmp_path / "api.html").read_text())
-    names = ['id="AsyncLock.token"', "Client.html", "func (c *Client) Do(", "FairlockClient.html", "struct.Server.html", "fairlock_acquire"]
+    names = [
+        'id="AsyncLock.token"',
+        "Client.html",
+        "func (c *Client) Do(",
+        "FairlockClient.html",
+        "struct.Server.html",
+        "fairlock_acquire",
+    ]
     for reference, name in zip(references, names, strict=True):
         assert name in (tmp_path / reference).read_text()
     for language in ("python", "node", "rust"):
