@@ -39,8 +39,10 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.target }}
-          path: dist/*fairlock*
-      - run: packaging/build go universal
+          path: |
+            dist/*fairlock*
+            dist/jni
+      - run: packaging/build jar go universal
       # The runners cannot load musl libraries, but they can run the static server.
       - run: tests/release/run artifacts -k "$TESTS"
         env:
@@ -62,7 +64,8 @@ jobs:
           path: dist
           merge-multiple: true
       - run: packaging/build-docs target/book && tar -czf dist/fairlock-book.tar.gz -C target book
-      - run: packaging/build go universal
+      # The jar gets the libraries of all targets.
+      - run: packaging/build jar go universal && rm -r dist/jni
       - if: github.ref_type == 'tag'
         run: |
           test -e "dist/fairlock-${GITHUB_REF_NAME#v}.crate"

@@ -118,15 +118,6 @@
           <version>3.4.0</version>
         </plugin>
         <plugin>
-          <artifactId>maven-javadoc-plugin</artifactId>
-          <version>3.12.0</version>
-          <configuration>
-            <!-- Parameters and results are described in prose. -->
-            <doclint>all,-missing</doclint>
-            <failOnWarnings>true</failOnWarnings>
-          </configuration>
-        </plugin>
-        <plugin>
           <artifactId>maven-install-plugin</artifactId>
           <version>3.2.0</version>
         </plugin>

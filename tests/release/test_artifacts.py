@@ -41,7 +41,7 @@ linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 def members(archive):
     """Return the size of each regular file by its base name."""
-    if archive.suffix in (".whl", ".zip"):
+    if archive.suffix in (".whl", ".zip", ".jar"):
         with zipfile.ZipFile(archive) as files:
             return {Path(file.filename).name: file.file_size for file in files.infolist()}
     with tarfile.open(archive) as files:
@@ -52,7 +52,7 @@ def members(archive):
 def dist(tmp_path_factory):
     if directory := os.environ.get("FAIRLOCK_DIST"):
         return Path(directory).absolute()
-    artifacts = ["server", "c", "npm", "wheel", "go", "universal"]
+    artifacts = ["server", "c", "npm", "wheel", "jni", "jar", "go", "universal"]
     return build(tmp_path_factory.mktemp("dist"), *artifacts)
 
 
@@ -193,6 +193,42 @@ class TestNode:
         assert 'mark "fairlock" as external' in run("node", "dist/main.js", code=1)
         run(program, "./main.cjs", *options, external)
         assert run("node", "dist/main.js") == "loaded\n"
+
+
+class TestJava:
+    @pytest.fixture
+    def repository(self, dist, tmp_path):
+        return unpack(dist / f"fairlock-java-{VERSION}.tar.gz", tmp_path / "java") / "repository"
+
+    @pytest.fixture
+    def jar(self, repository):
+        return repository / f"io/fairlock/fairlock/{VERSION}/fairlock-{VERSION}.jar"
+
+    def test_repository_has_every_module(self, repository):
+        files = {path.name for path in repository.rglob("*") if path.is_file()}
+        modules = ["fairlock", "fairlock-shedlock", "fairlock-spring-boot-starter"]
+        endings = [".pom", ".jar", "-sources.jar"]
+        expected = {f"{module}-{VERSION}{ending}" for module in modules for ending in endings}
+        assert files == expected | {f"fairlock-parent-{VERSION}.pom"}
+
+    def test_jar_has_licenses_and_guides(self, jar):
+        names = {"LICENSE-APACHE", "LICENSE-MIT", "THIRD-PARTY-LICENSES", "semantics.md"}
+        assert names <= members(jar).keys()
+
+    def test_first_lock(self, jar):
+        Path("First.java").write_text("""
+            import io.fairlock.*;
+
+            class First {
+              public static void main(String[] arguments) throws Exception {
+                try (var server = Server.builder().listen("127.0.0.1:0").start();
+                    var client = FairlockClient.builder().servers(server.address()).build();
+                    var lock = client.lock("job")) {
+                  System.out.println("locked: " + client.locked("job"));
+                }
+              }
+            }""")
+        assert "locked: true" in run("java", "-cp", jar, "First.java")
 
 
 @linux

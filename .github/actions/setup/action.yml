@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust, Python and Node.js
+description: Installs Rust, Python, Node.js, Go and Java
 
 inputs:
   cache-key:
@@ -27,6 +27,15 @@ runs:
       with:
         go-version-file: bindings/go/go.mod
         cache: false
+    - uses: actions/setup-java@v4
+      with:
+        distribution: temurin
+        # The last version is the default.
+        java-version: |
+          25
+          17
+    - shell: bash
+      run: echo "FAIRLOCK_RECENT_JDK=${JAVA_HOME_25_X64:-$JAVA_HOME_25_ARM64}" >>"$GITHUB_ENV"
     - if: inputs.cache-key
       uses: Swatinem/rust-cache@v2
       with:

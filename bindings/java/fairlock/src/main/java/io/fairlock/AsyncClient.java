@@ -5,6 +5,7 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.function.Function;
@@ -295,7 +296,7 @@ public final class AsyncClient {
     var result = new CompletableFuture<T>();
     result.whenComplete((value, failure) -> grant.cancel(false));
     grant
-        .thenCompose(lock -> runAndClose(lock, body))
+        .thenCompose(lock -> runAndClose(lock, body, result))
         .whenComplete(
             (value, failure) -> {
               if (failure == null) {
@@ -308,11 +309,17 @@ public final class AsyncClient {
   }
 
   private static <T extends @Nullable Object> CompletableFuture<T> runAndClose(
-      LockHandle lock, Function<LockHandle, ? extends CompletionStage<T>> body) {
+      LockHandle lock,
+      Function<LockHandle, ? extends CompletionStage<T>> body,
+      CompletableFuture<T> result) {
     CompletableFuture<T> work =
         CompletableFuture.completedFuture(lock)
             .thenCompose(
                 held -> {
+                  // The caller's own stages run before the one that cancels the acquire.
+                  if (result.isDone()) {
+                    throw new CancellationException();
+                  }
                   // The executor may have been busy since the grant.
                   held.check();
                   return body.apply(held);

@@ -27,8 +27,8 @@ import java.util.concurrent.locks.Lock;
  * in docs/semantics.md.
  *
  * <p>Every method that locks throws {@link LockLostException} if the thread is re-entering a lock
- * that was lost, and leaves the hold count unchanged. It can also fail like any call of {@link
- * FairlockClient}.
+ * that was lost, or {@link IllegalStateException} if it holds the key in another mode, and leaves
+ * the hold count unchanged. It can also fail like any call of {@link FairlockClient}.
  */
 public final class FencedLock implements Lock {
   /** The longest wait that the server accepts. */
@@ -37,15 +37,17 @@ public final class FencedLock implements Lock {
   /** It is static so that a held lock stays reachable. A free key has no entry. */
   private static final Map<Owner, Hold> HOLDS = new ConcurrentHashMap<>();
 
-  private record Owner(Calls client, Bytes key, Object mode, Thread thread) {}
+  private record Owner(Calls client, Bytes key, Thread thread) {}
 
   /** Only the owning thread uses it. */
   private static final class Hold {
     final LockHandle lock;
+    final Object mode;
     int count = 1;
 
-    Hold(LockHandle lock) {
+    Hold(LockHandle lock, Object mode) {
       this.lock = lock;
+      this.mode = mode;
     }
   }
 
@@ -172,12 +174,16 @@ public final class FencedLock implements Lock {
       return false;
     }
     hold.lock.check();
+    if (!hold.mode.equals(mode)) {
+      // The request would wait for this thread's own grant, and block the key for everyone.
+      throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
+    }
     hold.count = Math.incrementExact(hold.count);
     return true;
   }
 
   private void enter(LockHandle lock) {
-    HOLDS.put(owner(), new Hold(lock));
+    HOLDS.put(owner(), new Hold(lock, mode));
   }
 
   private Hold requireHold() {
@@ -189,6 +195,6 @@ public final class FencedLock implements Lock {
   }
 
   private Owner owner() {
-    return new Owner(client, key, mode, Thread.currentThread());
+    return new Owner(client, key, Thread.currentThread());
   }
 }

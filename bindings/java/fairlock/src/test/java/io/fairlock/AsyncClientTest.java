@@ -1,6 +1,7 @@
 package io.fairlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
@@ -93,6 +94,24 @@ class AsyncClientTest extends Fixture {
     lock.renew();
     work.complete("done");
     assertEquals(Optional.empty(), lock.waitLost());
+  }
+
+  @Test
+  void withLockDoesNotStartBesideAFallback() throws Exception {
+    LockHandle held = other.lock("k");
+    var started = new CompletableFuture<Object>();
+    CompletableFuture<Boolean> result =
+        client
+            .async()
+            .withLock("k", lock -> CompletableFuture.completedFuture(started.complete(lock)));
+    awaitWaiters("k", 1);
+    // The fallback returns once the request has been granted and released.
+    CompletableFuture<Boolean> fallback =
+        result.exceptionally(
+            failure -> held.release() && other.async().acquire("k").join().release());
+    result.cancel(false);
+    assertTrue(fallback.get());
+    assertFalse(started.isDone());
   }
 
   @Test

@@ -39,7 +39,7 @@ class FencedLockTest extends Fixture {
   void sharedHoldIsNotUpgraded() {
     FencedLock reader = client.reentrantLock("k", DEFAULTS.shared());
     reader.lock();
-    assertFalse(lock.tryLock());
+    assertThrows(IllegalStateException.class, lock::tryLock);
     reader.unlock();
   }
 

@@ -19,7 +19,7 @@ public final class ClassLoaders {
       System.gc();
       Thread.sleep(50);
     }
-    // The JVM unloads the library meanwhile. Its exit handler must still be able to run.
+    // A redeployment gets a new copy of the library, and the other application keeps its lock.
     deploy("leaving").close();
     staying.close();
     System.out.println("unloaded");
