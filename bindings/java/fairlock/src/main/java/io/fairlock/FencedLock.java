@@ -27,8 +27,9 @@ import java.util.concurrent.locks.Lock;
  * in docs/semantics.md.
  *
  * <p>Every method that locks throws {@link LockLostException} if the thread is re-entering a lock
- * that was lost, or {@link IllegalStateException} if it holds the key in another mode, and leaves
- * the hold count unchanged. It can also fail like any call of {@link FairlockClient}.
+ * that was lost, and leaves the hold count unchanged. A method that waits throws {@link
+ * IllegalStateException} if the thread holds the key in another mode. They can also fail like any
+ * call of {@link FairlockClient}.
  */
 public final class FencedLock implements Lock {
   /** The longest wait that the server accepts. */
@@ -84,8 +85,9 @@ public final class FencedLock implements Lock {
   /** Takes the lock if that needs no waiting. It does not overtake waiting threads. */
   @Override
   public boolean tryLock() {
-    if (reenter()) {
-      return true;
+    Hold hold = HOLDS.get(owner());
+    if (hold != null) {
+      return hold.mode.equals(mode) && reenter();
     }
     Optional<LockHandle> lock = client.tryAcquire(key, options, Calls.Scope.ENTER).join();
     lock.ifPresent(this::enter);

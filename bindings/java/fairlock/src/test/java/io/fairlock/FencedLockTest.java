@@ -39,7 +39,8 @@ class FencedLockTest extends Fixture {
   void sharedHoldIsNotUpgraded() {
     FencedLock reader = client.reentrantLock("k", DEFAULTS.shared());
     reader.lock();
-    assertThrows(IllegalStateException.class, lock::tryLock);
+    assertFalse(lock.tryLock());
+    assertThrows(IllegalStateException.class, () -> lock.tryLock(1, TimeUnit.SECONDS));
     reader.unlock();
   }
 

@@ -39,8 +39,9 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
     try {
+      // Unlike the lock of tryAcquire, a scope is not released if the client closes meanwhile.
       return client
-          .tryAcquire(configuration.getName(), lease(configuration.getLockAtMostFor()))
+          .tryLock(configuration.getName(), lease(configuration.getLockAtMostFor()))
           .map(lock -> new Grant(configuration, lock.detach()));
     } catch (FairlockException e) {
       throw new LockException(e);
