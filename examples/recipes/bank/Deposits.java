@@ -5,8 +5,8 @@ import io.fairlock.LockLostException;
 import io.fairlock.LockOptions;
 import java.time.Duration;
 import org.springframework.stereotype.Service;
-import org.springframework.transaction.annotation.Propagation;
-import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 @Service
 class Deposits {
@@ -20,9 +20,12 @@ class Deposits {
     this.accounts = accounts;
   }
 
-  // A caller's transaction would commit after the release, so refuse to run in one.
-  @Transactional(propagation = Propagation.NEVER)
   long deposit(long id, long amount) throws InterruptedException {
+    // A caller's transaction would commit after the release. Propagation.NEVER also refuses one,
+    // but keeps the connection of an earlier query during the wait, which can exhaust the pool.
+    if (TransactionSynchronizationManager.isActualTransactionActive()) {
+      throw new IllegalTransactionStateException("deposit must not run in a transaction");
+    }
     Long committed = null;
     try (var lock = client.lock("account:" + id, WAIT)) {
       long balance = accounts.readBalance(id, lock.token()) + amount;
