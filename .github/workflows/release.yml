@@ -34,8 +34,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
       - run: rustup target add ${{ matrix.target }}
-      - run: rustup component add llvm-tools
-      - run: packaging/build --target ${{ matrix.target }} ${{ runner.os == 'Linux' && '--pgo' || '' }} server c npm wheel wheel-ft jni
+      - run: packaging/build --target ${{ matrix.target }} server c npm wheel wheel-ft jni
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.target }}
