@@ -4,8 +4,8 @@
 //! and timing logic. It never calls Java, so a pause of the JVM cannot delay a renewal. Java refers
 //! to native objects by numbers that are never reused, so a stale one cannot cause a crash.
 //!
-//! A request is the name of an operation followed by its arguments, in the format of [`wire`].
-//! [`call`] returns its reply at once, and [`submit`] delivers it through the completion queue.
+//! A request is the name of an operation followed by its arguments, in the format of `wire`.
+//! `call` returns its reply at once, and `submit` delivers it through the completion queue.
 
 mod client;
 mod error;
