@@ -25,7 +25,7 @@ RUSTFLAGS="-Clink-arg=-zstack-size=65536 --remap-path-prefix=${CARGO_HOME:-$HOME
 
 wasm=$out/$target/wasm/fairlock_go.wasm source=bindings/go/internal/core/core.go
 if [ ! "$out/core.go" -nt "$wasm" ] || [ ! "$out/core.go" -nt bindings/go/generate.sh ]; then
-    wasm2go -pkg core -unsafe -o "$out/core.tmp" "$wasm"
+    wasm2go -pkg core -o "$out/core.tmp" "$wasm"
     mv "$out/core.tmp" "$out/core.go"
 fi
 cmp -s "$out/core.go" $source || cp "$out/core.go" $source
