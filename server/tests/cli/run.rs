@@ -1,8 +1,8 @@
 //! `fairlock run`: environment, signals, release and exit codes. See `run_lost` for lock loss.
 
-use crate::support::Server;
+use crate::support::{Server, leads_session};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome, pid};
-use rustix::process::{Pid, Signal, getsid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
@@ -369,7 +369,7 @@ fn start_tree(server: &Server) -> (Process, Pid, [Pid; 3]) {
     assert!(members.into_iter().all(is_alive));
     // It leaves the group just after starting the command.
     eventually("the watchdog has its own session", || {
-        getsid(Some(watchdog)) == Ok(watchdog)
+        leads_session(watchdog)
     });
     (process, watchdog, members)
 }
@@ -497,7 +497,7 @@ fn nested_run_forwards_signal_once() {
     let mut process = Process::start(command);
     let watchdog = pid_of(&process.line());
     eventually("the watchdog has its own session", || {
-        getsid(Some(watchdog)) == Ok(watchdog)
+        leads_session(watchdog)
     });
     process.signal(Signal::TERM);
     assert_eq!(process.wait().out, "x\n");

@@ -1,9 +1,9 @@
 //! `fairlock run` stops its command when the lock is lost, even if the server, the command or `run`
 //! itself is paused.
 
-use crate::support::Server;
+use crate::support::{Server, leads_session};
 use fairlock_test_support::{Process, TempDir, eventually, is_alive, pid};
-use rustix::process::{Signal, getsid, kill_process, kill_process_group};
+use rustix::process::{Signal, kill_process, kill_process_group};
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -254,7 +254,7 @@ fn watchdog_covers_paused_process_group() {
     let (mut process, first) = start(&server, &["--lease", "2"], &script);
     let pids = [first, pid(process.line().parse().expect("pid"))];
     eventually("the watchdog has its own session", || {
-        pids.iter().any(|pid| getsid(Some(*pid)) == Ok(*pid))
+        pids.into_iter().any(leads_session)
     });
     kill_process_group(process.pid(), Signal::STOP).expect("send signal");
     eventually("the job and the watchdog exit", || {

@@ -1,7 +1,7 @@
 //! A server process and the client commands that use it.
 
 use fairlock_test_support::{Outcome, Process, fairlock, outcome};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use std::ffi::OsStr;
 use std::process::Command;
 
@@ -62,4 +62,11 @@ impl Server {
     pub(crate) fn process(self) -> Process {
         self.process
     }
+}
+
+/// Whether the process leads a session.
+pub(crate) fn leads_session(process: Pid) -> bool {
+    // rustix's `getsid` panics if the leader is outside this PID namespace.
+    let process = nix::unistd::Pid::from_raw(process.as_raw_pid());
+    nix::unistd::getsid(Some(process)) == Ok(process)
 }
