@@ -385,3 +385,28 @@ impl fmt::Debug for Lock {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use crate::{Client, Server};
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    #[test]
+    fn close_completes_after_its_losses_are_queued() {
+        let server = Server::builder().listen("127.0.0.1:0");
+        let server = server.start_blocking().expect("a server");
+        let client = Client::new([server.address().to_string()]).expect("a client");
+        let lock = pollster::block_on(client.acquire("k").into_future()).expect("a lock");
+        let (closed, is_closed) = channel();
+        let (overtaken, was_overtaken) = channel();
+        // Stalls the closing thread where it would queue the application's callback.
+        let stall = move |_| {
+            let result = is_closed.recv_timeout(Duration::from_millis(500));
+            _ = overtaken.send(result.is_ok());
+        };
+        lock.0.handle.on_lost(lock.0.id, Box::new(stall));
+        let _call = client.close().submit(move |_| _ = closed.send(()));
+        assert_eq!(was_overtaken.recv(), Ok(false));
+    }
+}

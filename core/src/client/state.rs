@@ -50,6 +50,26 @@ impl Deferred {
     }
 }
 
+/// Completes a close once it is dropped and the queued losses and log records are delivered.
+///
+/// The application may exit or shut its logger down as soon as the client is closed.
+#[derive(Default)]
+struct CloseBarrier(Mutex<Option<Action>>);
+
+impl CloseBarrier {
+    fn set(&self, complete: impl FnOnce() + Send + 'static) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(complete));
+    }
+}
+
+impl Drop for CloseBarrier {
+    fn drop(&mut self) {
+        if let Ok(Some(complete)) = self.0.get_mut().map(Option::take) {
+            worker::after_flush(complete);
+        }
+    }
+}
+
 /// What waits for the end of a held lock.
 #[derive(Default)]
 pub(super) struct Watchers {
@@ -158,10 +178,10 @@ impl ClientState {
             Command::ReleaseLock { lock } | Command::FinishLock { lock } => Some(lock),
             _ => None,
         };
-        let completion: Completion = match command {
-            // The application may exit or shut its logger down as soon as the client is closed.
-            Command::Close => Box::new(|result| worker::after_flush(|| completion(result))),
-            _ => completion,
+        let barrier = matches!(command, Command::Close).then(Arc::<CloseBarrier>::default);
+        let completion: Completion = match barrier.clone() {
+            Some(barrier) => Box::new(move |result| barrier.set(|| completion(result))),
+            None => completion,
         };
         // The process may have been restored from a snapshot since its last call (Clients 13).
         if self.completions.is_empty()
@@ -175,6 +195,10 @@ impl ClientState {
         self.drain_events();
         if let Some(lock) = released {
             self.unwatch(lock);
+        }
+        if let Some(barrier) = barrier {
+            // The driver may finish the close before this thread has queued the losses.
+            self.defer(move || drop(barrier));
         }
         call
     }

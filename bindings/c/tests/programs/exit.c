@@ -129,8 +129,8 @@ static void cleanup(void)
     fairlock_client_close(client);
     /* A failure in close would have replaced the last error. */
     CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
-    CHECK(is_free(observer, KEY("held")));
     CHECK(event_count(&callbacks) == before + 1);
+    CHECK(is_free(observer, KEY("held")));
     CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(held));
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_CLOSED);
     fairlock_client_close(observer);
