@@ -1,7 +1,8 @@
 //! A log of recently confirmed releases and cancels.
 //!
 //! Replication is asynchronous, so a node can fail after confirming a request that its successor
-//! never received. The client replays such requests once, so that keys do not stay locked.
+//! never received. The client replays such requests on each new node, so that keys do not stay
+//! locked.
 
 use crate::Address;
 use crate::connection::Connection;
@@ -16,6 +17,7 @@ pub(crate) const REPLAY_WINDOW: Micros = 3 * SECOND;
 /// Beyond this limit the oldest entries are dropped, leaving their cleanup to lease expiry.
 const MAX_ENTRIES: usize = 65_536;
 
+#[derive(Clone)]
 pub(crate) enum Replay {
     Release {
         key: Key,
@@ -36,6 +38,12 @@ struct ReplayEntry {
     node: Option<Address>,
 }
 
+impl ReplayEntry {
+    fn is_recent(&self, now: Timestamp) -> bool {
+        now <= self.confirmed_at + REPLAY_WINDOW
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct ReplayLog {
     confirmed: VecDeque<ReplayEntry>,
@@ -46,7 +54,7 @@ pub(crate) struct ReplayLog {
 impl ReplayLog {
     pub(crate) fn record(&mut self, request: Replay, confirmed_by: &Connection, now: Timestamp) {
         self.prune(now);
-        if self.confirmed.len() >= MAX_ENTRIES {
+        while self.confirmed.len() >= MAX_ENTRIES {
             self.confirmed.pop_front();
         }
         self.confirmed.push_back(ReplayEntry {
@@ -61,7 +69,7 @@ impl ReplayLog {
         while self
             .confirmed
             .front()
-            .is_some_and(|entry| entry.confirmed_at + REPLAY_WINDOW < now)
+            .is_some_and(|entry| !entry.is_recent(now))
         {
             self.confirmed.pop_front();
         }
@@ -76,8 +84,12 @@ impl ReplayLog {
     }
 
     fn mark_pending(&mut self, now: Timestamp, affected: impl Fn(&ReplayEntry) -> bool) {
-        self.prune(now);
-        let (mut pending, confirmed) = self.confirmed.drain(..).partition(affected);
+        // Replayed entries are out of order, so `prune` can miss them.
+        let recent = self
+            .confirmed
+            .drain(..)
+            .filter(|entry| entry.is_recent(now));
+        let (mut pending, confirmed) = recent.partition(affected);
         self.pending.append(&mut pending);
         self.confirmed = confirmed;
     }
@@ -88,11 +100,17 @@ impl ReplayLog {
             && let Route::Ready(slot) = router.round_robin()
         {
             let entry = self.pending.pop_front()?;
-            if entry.node.is_none() || entry.node != router.pool[slot].node {
-                return Some(entry.request);
+            let node = router.pool[slot].node.clone();
+            let request = (node.is_none() || node != entry.node).then(|| entry.request.clone());
+            // This node or connection may be the next to fail.
+            self.confirmed.push_back(ReplayEntry {
+                slot,
+                node,
+                ..entry
+            });
+            if request.is_some() {
+                return request;
             }
-            // The same node is still connected, but that connection may break next.
-            self.confirmed.push_back(ReplayEntry { slot, ..entry });
         }
         None
     }

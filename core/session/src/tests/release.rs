@@ -312,6 +312,29 @@ fn failover_replays_only_recent_releases() {
 }
 
 #[test]
+fn second_failover_replays_release_again() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.reply(1, "N a:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    for (slot, node) in [(1, "b:1"), (0, "a:1")] {
+        h.advance(SECOND);
+        h.reply(slot, &format!("N {node}"));
+        let line = h.line(slot);
+        assert!(line.starts_with("R k 100 #"), "{line}");
+        h.reply(slot, &format!("R k ok {}", tag(&line)));
+    }
+    // A replay does not restart the 3 s.
+    h.advance(1_200 * MS);
+    h.reply(1, "N b:1");
+    assert!(h.all_lines().is_empty());
+}
+
+#[test]
 fn releases_by_token() {
     let mut h = Harness::connected(&["a:1"]);
     let key = Key::encode(b"k").expect("a key");
