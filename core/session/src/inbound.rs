@@ -229,7 +229,10 @@ impl InboundReply<'_> {
         if served && exchange.opcode() != Opcode::Status {
             pool.set_suspect(slot, false);
         }
-        pool.record_reply(request, served);
+        // Successive cancels of a request share a tag, so this reply may answer an earlier one.
+        if exchange.opcode() != Opcode::Cancel {
+            pool.record_reply(request, served);
+        }
         match *reply {
             Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
             Reply::Redirect { address, .. } => exchange

@@ -335,6 +335,43 @@ fn second_failover_replays_release_again() {
 }
 
 #[test]
+fn reply_to_earlier_cancel_does_not_date_a_grant() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.reply(1, "N a:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    h.advance(200 * MS);
+    for (slot, line) in h.all_lines() {
+        h.reply(slot, &format!("R k stale {}", tag(&line)));
+    }
+    let cancel = h.line(1);
+    assert_eq!(cancel, "C k #1.1");
+    h.reply(1, "N b:1");
+    let replay = h.line(1);
+    h.disconnect(0);
+    h.advance(200 * MS);
+    assert!(h.lines(1).contains(&cancel), "a retransmission");
+    let call = h.submit(acquire("other", 4_000, Wait::Forever));
+    let request = h.line(1);
+    h.advance(600 * MS);
+
+    // The replayed release starts a new cancel, which receives the reply to the retransmission.
+    h.reply(1, "C k none #1.1");
+    h.reply(1, &format!("R k stale {}", tag(&replay)));
+    h.reply(1, "C k none #1.1");
+    h.all_lines();
+    h.reply(1, &format!("A other 101 {}", tag(&request)));
+    assert_eq!(
+        h.result(call),
+        None,
+        "over an eighth of the lease has passed"
+    );
+    assert!(h.line(1).starts_with("K other 101 4 #"));
+}
+
+#[test]
 fn releases_by_token() {
     let mut h = Harness::connected(&["a:1"]);
     let key = Key::encode(b"k").expect("a key");
