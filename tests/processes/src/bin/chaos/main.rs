@@ -40,6 +40,9 @@ struct Options {
     /// Inject only these faults, separated by commas
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// Before the random faults, inject each of these on its own at the active node
+    #[arg(long, value_delimiter = ',', value_name = "FAULTS")]
+    first: Vec<Fault>,
     /// Add a client in another language, given the command of its conformance driver
     #[arg(long = "guest", value_name = "NAME=COMMAND", value_parser = parse_guest)]
     guests: Vec<(String, String)>,
@@ -76,6 +79,12 @@ fn main() {
     if let Some(index) = options.client {
         return workload::run(index, options.seed, &options.guests);
     }
+    if let Some(fault) = options.first.iter().find(|fault| fault.changes_members()) {
+        assert!(
+            options.mode == ClusterMode::Raft,
+            "{fault:?} needs Raft mode"
+        );
+    }
     assert_eq!(
         std::process::id(),
         1,
@@ -87,7 +96,7 @@ fn main() {
     });
 
     let mut nemesis = Nemesis::start(&options);
-    let result = nemesis.run(Instant::now() + options.duration);
+    let result = nemesis.run(&options.first, Instant::now() + options.duration);
     let mut windows = nemesis.windows();
     if options.strict || options.mode == ClusterMode::Raft {
         windows = windows.into_iter().map(FaultWindow::strict).collect();

@@ -52,13 +52,21 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    fn changes_members(self) -> bool {
+    pub(crate) fn changes_members(self) -> bool {
         matches!(self, Fault::Membership | Fault::LostDisk)
     }
 
     fn is_partition(self) -> bool {
         matches!(self, Fault::Partition | Fault::OneWay | Fault::Partial)
     }
+}
+
+/// The node at which a fault is aimed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Active,
+    /// Any running node, but usually an active one.
+    Random,
 }
 
 /// The system under test. The network's first hosts are the nodes, and the rest are the clients.
@@ -124,8 +132,8 @@ impl Nemesis {
         }
     }
 
-    /// Injects faults until `end`. Fails if the system does not recover.
-    pub(crate) fn run(&mut self, end: Instant) -> Result<(), String> {
+    /// Injects the `first` faults, then random ones until `end`. Fails unless the system recovers.
+    pub(crate) fn run(&mut self, first: &[Fault], end: Instant) -> Result<(), String> {
         (0..self.size).for_each(|index| self.cluster.start_node(index));
         let started = self.converge().and_then(|()| self.wait_for_progress());
         self.windows.push(FaultWindow::outage(0, now()));
@@ -133,6 +141,9 @@ impl Nemesis {
 
         // A separate generator keeps the sequence of faults independent of the cluster's behaviour.
         let mut schedule = self.rng.fork();
+        for fault in first {
+            self.round(&[*fault], Target::Active)?;
+        }
         let mut remaining = Vec::new();
         while Instant::now() < end {
             if remaining.is_empty() {
@@ -148,7 +159,7 @@ impl Nemesis {
                 }
             }
             self.rng = schedule.fork();
-            self.round(&faults)?;
+            self.round(&faults, Target::Random)?;
         }
         retry(|| self.clients.stop())?;
         self.check_keys_are_free()?;
@@ -180,12 +191,12 @@ impl Nemesis {
     }
 
     /// Injects overlapping faults into a healthy cluster, repairs them and waits for recovery.
-    fn round(&mut self, faults: &[Fault]) -> Result<(), String> {
+    fn round(&mut self, faults: &[Fault], target: Target) -> Result<(), String> {
         self.acquire_canaries();
         sleep(Duration::from_nanos(REPLICATION_LAG));
         self.sleep_up_to(1000);
         let start = now();
-        let result = self.inject_and_repair(faults);
+        let result = self.inject_and_repair(faults, target);
 
         // Paused nodes can miss each other's terms, like the sides of a partition.
         let node_faults = faults
@@ -219,9 +230,9 @@ impl Nemesis {
         self.check_release_after_disconnect()
     }
 
-    fn inject_and_repair(&mut self, faults: &[Fault]) -> Result<(), String> {
+    fn inject_and_repair(&mut self, faults: &[Fault], target: Target) -> Result<(), String> {
         for fault in faults {
-            self.inject(*fault)?;
+            self.inject(*fault, target)?;
             self.sleep_up_to(if fault.is_partition() { 5000 } else { 2500 });
             self.acquire_canaries();
         }
@@ -242,11 +253,15 @@ impl Nemesis {
         self.converge()
     }
 
-    fn inject(&mut self, fault: Fault) -> Result<(), String> {
-        // The first node is the target. It is usually an active one.
+    fn inject(&mut self, fault: Fault, target: Target) -> Result<(), String> {
+        // The first node is the target.
         let mut nodes = self.shuffled(0..self.size);
-        let active = self.active_nodes();
-        let prefer_active = self.rng.u8(..3) > 0;
+        let mut active = self.active_nodes();
+        while target == Target::Active && active.is_empty() {
+            self.converge()?;
+            active = self.active_nodes();
+        }
+        let prefer_active = target == Target::Active || self.rng.u8(..3) > 0;
         nodes.sort_by_key(|node| {
             (
                 !self.is_running(*node),
