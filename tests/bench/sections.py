@@ -295,7 +295,8 @@ def contention(bench):
                 samples.median("p99"),
                 max(samples.values("max")),
             )
-            waits.setdefault(heading, {})[name.replace("`", "")] = p50, p99, longest
+            if name != "Baseline":
+                waits.setdefault(heading, {})[name.replace("`", "")] = p50, p99, longest
             rows.append(
                 {
                     "Language": heading,
