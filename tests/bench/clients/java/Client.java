@@ -30,6 +30,13 @@ final class Client {
   }
 
   public static void main(String[] arguments) throws Exception {
+    // The libraries' threads would keep the JVM alive, and the harness waiting for a reply.
+    Thread.currentThread()
+        .setUncaughtExceptionHandler(
+            (thread, failure) -> {
+              failure.printStackTrace();
+              System.exit(1);
+            });
     List<Locker> clients = new ArrayList<>();
     ExecutorService threads = Executors.newCachedThreadPool();
     for (var input = new Scanner(System.in); input.hasNext(); ) {
