@@ -128,15 +128,15 @@ fn resend(operations: Vec<OperationId>, cx: &mut OpContext) {
 }
 
 fn replay(cx: &mut OpContext) {
-    while let Some(request) = cx.replay.pop_pending(&mut cx.router) {
+    while let Some((request, confirmed_at)) = cx.replay.pop_pending(&mut cx.router) {
         match request {
             Replay::Release {
                 key,
                 token,
                 force,
                 cancel_tag,
-            } => ReleaseOp::replay(key, token, force, cancel_tag, cx),
-            Replay::Cancel { key, tag } => CancelOp::replay(key, tag, cx),
+            } => ReleaseOp::replay(key, token, force, cancel_tag, confirmed_at, cx),
+            Replay::Cancel { key, tag } => CancelOp::replay(key, tag, confirmed_at, cx),
         }
     }
 }

@@ -17,7 +17,6 @@ pub(crate) const REPLAY_WINDOW: Micros = 3 * SECOND;
 /// Beyond this limit the oldest entries are dropped, leaving their cleanup to lease expiry.
 const MAX_ENTRIES: usize = 65_536;
 
-#[derive(Clone)]
 pub(crate) enum Replay {
     Release {
         key: Key,
@@ -52,14 +51,20 @@ pub(crate) struct ReplayLog {
 }
 
 impl ReplayLog {
-    pub(crate) fn record(&mut self, request: Replay, confirmed_by: &Connection, now: Timestamp) {
-        self.prune(now);
-        while self.confirmed.len() >= MAX_ENTRIES {
+    /// A replay keeps the original `confirmed_at`, so that repeated failovers cannot grow the log.
+    pub(crate) fn record(
+        &mut self,
+        request: Replay,
+        confirmed_by: &Connection,
+        confirmed_at: Timestamp,
+    ) {
+        self.prune(confirmed_at);
+        if self.confirmed.len() >= MAX_ENTRIES {
             self.confirmed.pop_front();
         }
         self.confirmed.push_back(ReplayEntry {
             request,
-            confirmed_at: now,
+            confirmed_at,
             slot: confirmed_by.id.slot,
             node: confirmed_by.node.clone(),
         });
@@ -94,23 +99,17 @@ impl ReplayLog {
         self.confirmed = confirmed;
     }
 
-    /// Returns the next request to replay, provided that a connection is available.
-    pub(crate) fn pop_pending(&mut self, router: &mut Router) -> Option<Replay> {
+    /// Returns the next request to replay and its `confirmed_at`, if a connection is available.
+    pub(crate) fn pop_pending(&mut self, router: &mut Router) -> Option<(Replay, Timestamp)> {
         while !self.pending.is_empty()
             && let Route::Ready(slot) = router.round_robin()
         {
             let entry = self.pending.pop_front()?;
-            let node = router.pool[slot].node.clone();
-            let request = (node.is_none() || node != entry.node).then(|| entry.request.clone());
-            // This node or connection may be the next to fail.
-            self.confirmed.push_back(ReplayEntry {
-                slot,
-                node,
-                ..entry
-            });
-            if request.is_some() {
-                return request;
+            if entry.node.is_none() || entry.node != router.pool[slot].node {
+                return Some((entry.request, entry.confirmed_at));
             }
+            // The same node is still connected, but that connection may break next.
+            self.confirmed.push_back(ReplayEntry { slot, ..entry });
         }
         None
     }

@@ -211,7 +211,8 @@ impl AcquireOp {
         if self.released.contains(&token) {
             return self.restart(exchange, cx);
         }
-        // Replies arrive in order, so the lease started after every answered request was sent.
+        // The lease started after every answered request was sent: either replies are in order, or
+        // the server restarts the lease of a delayed grant.
         // Pings keep this bound tight during a long wait.
         let start = cx.router.pool[slot].stream.last_answered_sent_at;
         let length = self.options.lease;

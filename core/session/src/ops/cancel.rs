@@ -16,7 +16,8 @@ pub(crate) struct CancelOp {
     /// The request's only transmission. The first cancel uses the same connection and tag, so it
     /// arrives after the request.
     in_flight: Option<Transmission>,
-    is_replay: bool,
+    /// For a replay, when the original request was confirmed.
+    confirmed_at: Option<Timestamp>,
     retransmit: Retransmit,
 }
 
@@ -30,10 +31,10 @@ impl CancelOp {
     }
 
     /// Cancels an acquire on a new active node, unless that is already in progress.
-    pub(crate) fn replay(key: Key, tag: Tag, cx: &mut OpContext) {
+    pub(crate) fn replay(key: Key, tag: Tag, confirmed_at: Timestamp, cx: &mut OpContext) {
         if cx.router.tag_owner(tag).is_none() {
             CancelOp {
-                is_replay: true,
+                confirmed_at: Some(confirmed_at),
                 ..CancelOp::new(key, tag, cx.now)
             }
             .spawn(cx);
@@ -45,7 +46,7 @@ impl CancelOp {
             key,
             tag,
             in_flight: None,
-            is_replay: false,
+            confirmed_at: None,
             retransmit: Retransmit::new(now),
         }
     }
@@ -92,13 +93,14 @@ impl Operation for CancelOp {
             OpInput::Reply { request, .. } => {
                 cx.finish(exchange, Ok(CallOutcome::Done));
                 let pool = &cx.router.pool;
-                if !self.is_replay && pool.can_fail_over() {
+                if pool.can_fail_over() {
                     let replay = Replay::Cancel {
                         key: self.key.clone(),
                         tag: request.tag,
                     };
+                    let confirmed_at = self.confirmed_at.unwrap_or(cx.now);
                     cx.replay
-                        .record(replay, &pool[request.connection.slot], cx.now);
+                        .record(replay, &pool[request.connection.slot], confirmed_at);
                 }
             }
             OpInput::Refused(error) => cx.finish(exchange, Err(error)),

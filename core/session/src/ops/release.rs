@@ -20,8 +20,8 @@ use std::mem;
 enum ReleaseCause {
     /// The grant need not belong to a held lock of this session.
     Token,
-    /// A confirmed release is repeated on a new active node.
-    Replay,
+    /// A release that was first confirmed at this time is repeated on a new active node.
+    Replay(Timestamp),
     /// The client has closed with the lock held, and has reported it as lost for that reason.
     Close,
     /// The application has released or dropped the lock.
@@ -35,7 +35,7 @@ impl ReleaseCause {
     fn lock(self) -> Option<LockId> {
         match self {
             Self::Lock(id) | Self::Scope(id) => Some(id),
-            Self::Token | Self::Replay | Self::Close => None,
+            Self::Token | Self::Replay(_) | Self::Close => None,
         }
     }
 }
@@ -81,11 +81,12 @@ impl ReleaseOp {
         token: Token,
         force: bool,
         cancel_tag: Option<Tag>,
+        confirmed_at: Timestamp,
         cx: &mut OpContext,
     ) {
         ReleaseOp {
             cancel_tag,
-            cause: ReleaseCause::Replay,
+            cause: ReleaseCause::Replay(confirmed_at),
             force,
             ..ReleaseOp::new(key, token, cx.now)
         }
@@ -269,22 +270,24 @@ impl ReleaseOp {
         if !cx.router.pool.can_fail_over() {
             return;
         }
-        let is_replay = self.cause == ReleaseCause::Replay;
-        if !is_replay {
-            let replay = Replay::Release {
-                key: self.key.clone(),
-                token: self.token,
-                force: self.force,
-                cancel_tag: self.cancel_tag,
-            };
-            cx.replay.record(replay, &cx.router.pool[slot], cx.now);
-        }
+        let (is_replay, confirmed_at) = match self.cause {
+            ReleaseCause::Replay(confirmed_at) => (true, confirmed_at),
+            _ => (false, cx.now),
+        };
+        let replay = Replay::Release {
+            key: self.key.clone(),
+            token: self.token,
+            force: self.force,
+            cancel_tag: self.cancel_tag,
+        };
+        cx.replay
+            .record(replay, &cx.router.pool[slot], confirmed_at);
         // A new active node that never received the grant may still have the acquire in its queue.
         if !ok
             && (is_replay || self.retransmit.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
-            CancelOp::replay(self.key.clone(), tag, cx);
+            CancelOp::replay(self.key.clone(), tag, confirmed_at, cx);
         }
     }
 

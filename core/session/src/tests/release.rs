@@ -335,6 +335,27 @@ fn second_failover_replays_release_again() {
 }
 
 #[test]
+fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.reply(1, "N a:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    h.advance(SECOND);
+    h.disconnect(0);
+    let line = h.line(1);
+    h.reply(1, &format!("M R k a:1 {}", tag(&line)));
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    h.reply(1, "N b:1");
+    assert!(h.line(1).starts_with("R k 100 #"));
+}
+
+#[test]
 fn reply_to_earlier_cancel_does_not_date_a_grant() {
     let mut h = Harness::new(&["a:1", "b:1"]);
     h.accept_as(0, "active", "a:1", "a:1,b:1");
