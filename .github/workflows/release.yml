@@ -34,7 +34,9 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
       - run: rustup target add ${{ matrix.target }}
-      - run: packaging/build --target ${{ matrix.target }} server c npm wheel wheel-ft jni
+      - run: rustup component add llvm-tools
+        if: runner.os == 'Linux'
+      - run: packaging/build --target ${{ matrix.target }} ${{ runner.os == 'Linux' && '--pgo' || '' }} server c npm wheel wheel-ft jni
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.target }}

@@ -1,0 +1,40 @@
+"""Runs an instrumented Python package under the common workloads. See server.py."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import fairlock
+
+ROUNDS = 6_400
+
+
+def work(client, key, rounds):
+    for _ in range(rounds):
+        with client.lock(key) as lock:
+            assert lock.token
+        lock = client.acquire(key, lease=30, wait=60)
+        lock.renew()
+        lock.release()
+
+
+async def work_async(client, key, rounds):
+    for _ in range(rounds):
+        async with client.lock(key) as lock:
+            assert lock.token
+        lock = await client.acquire(key, lease=30, wait=60)
+        await lock.renew()
+        await lock.release()
+
+
+async def train_asyncio(address):
+    async with fairlock.AsyncClient(address) as client:
+        await work_async(client, "single", ROUNDS)
+        # Two tasks contend for each key.
+        await asyncio.gather(*(work_async(client, f"k:{n // 2}", ROUNDS // 32) for n in range(64)))
+
+
+with fairlock.Server() as server:
+    with fairlock.Client(server.address) as client, ThreadPoolExecutor(8) as threads:
+        work(client, "single", ROUNDS)
+        list(threads.map(lambda n: work(client, f"k:{n // 2}", ROUNDS // 8), range(8)))
+    asyncio.run(train_asyncio(server.address))

@@ -1,0 +1,156 @@
+"""Runs an instrumented server under the common workloads, for profile-guided optimization.
+
+The compiler optimizes code that does not run here for size.
+
+Usage: server.py SERVER. Writes files to the current directory, and needs the openssl command.
+"""
+
+import contextlib
+import os
+import re
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+SERVER = sys.argv[1]
+ENVIRONMENT = {name: value for name, value in os.environ.items() if "FAIRLOCK_" not in name}
+MODES = ["", " mode=shared", " limit=64", " limit=64 weight=2", " value=leader campaign=1"]
+TIMEOUT = 120
+
+
+def fairlock(*arguments, **options):
+    options |= {"env": ENVIRONMENT, "text": True, "timeout": TIMEOUT}
+    return subprocess.check_output([SERVER, *arguments], **options)
+
+
+def bench(address, *options):
+    fairlock("bench", "--servers", address, "--seconds=1", "--count=10000", *options)
+
+
+def free_addresses(count):
+    with contextlib.ExitStack() as stack:
+        sockets = [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
+        ]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
+
+
+@contextlib.contextmanager
+def node(address, *options):
+    """Runs a node. The same address gets the same data directory."""
+    command, log = [SERVER, "serve", "--data-dir", address, *options], Path(f"{address}.log")
+    with (
+        log.open("w") as stderr,
+        subprocess.Popen(
+            command, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=stderr
+        ) as process,
+    ):
+        try:
+            ready = process.stdout.readline()
+            assert ready, log.read_text()
+            yield
+            process.terminate()
+            # A process writes its profile only if it exits normally.
+            status = process.wait(TIMEOUT)
+            assert status == 0, log.read_text()
+        finally:
+            process.kill()
+
+
+@contextlib.contextmanager
+def cluster(addresses, mode):
+    """Yields the address of the active node, once all other nodes are its standbys."""
+    options = ["--peers", ",".join(addresses), "--cluster-mode", mode]
+    with contextlib.ExitStack() as stack:
+        for address in addresses:
+            stack.enter_context(node(address, "--node", address, *options))
+        # In priority mode, another node can be active until the first one preempts it.
+        candidates = addresses if mode == "raft" else addresses[:1]
+        deadline = time.monotonic() + TIMEOUT
+        while not (
+            active := [each for each in candidates if has_standbys(each, len(addresses) - 1)]
+        ):
+            assert time.monotonic() < deadline, f"none of {candidates} is active"
+            time.sleep(0.1)
+        yield active[0]
+
+
+def has_standbys(address, count):
+    with connect(address) as exchange:
+        standbys = re.search(r" role=active .* standbys=(\S+)", exchange(["S"])[0])
+    return bool(standbys) and standbys[1].count(":") == count
+
+
+@contextlib.contextmanager
+def connect(address):
+    """Yields a function that pipelines requests and returns their replies."""
+    with socket.create_connection(address.split(":"), TIMEOUT) as connection:
+        replies = connection.makefile()
+
+        def exchange(lines):
+            connection.sendall("".join(line + "\n" for line in lines).encode())
+            lines = [replies.readline() for _ in lines]
+            assert all(line[0] in "SHAKIR" and "stale" not in line for line in lines), lines
+            return lines
+
+        with replies:
+            yield exchange
+
+
+def use_every_mode(address, rounds):
+    """Acquires, renews, inspects and releases locks, as a client library does."""
+    with connect(address) as exchange:
+        exchange([f"H 1 id={os.urandom(16).hex()} name=training"])
+        for number in range(rounds):
+            mode = MODES[number % len(MODES)]
+            holders = 8 if "shared" in mode or "limit" in mode else 1
+            tags = range(number * 64 + 1, number * 64 + 65)
+            grants = exchange([f"A key:{tag // holders} 30 0{mode} #{tag}" for tag in tags])
+            for request in ["K {1} {2} 30 {3}", "I {1} {3}", "R {1} {2} {3}"]:
+                exchange([request.format(*grant.split()) for grant in grants])
+
+
+def train_single_node():
+    [address] = free_addresses(1)
+    with node(address, "--listen", address):
+        bench(address)
+        bench(address, "--workload=pipelined,held", "--key-bytes=45")
+        bench(address, "--workload=pipelined", "--key-bytes=200")
+        use_every_mode(address, 1000)
+
+
+def train_tls_and_passwords():
+    request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=training"
+    extensions = ["-addext=subjectAltName=IP:127.0.0.1", "-addext=basicConstraints=CA:FALSE"]
+    subprocess.run(["openssl", *request.split(), *extensions], check=True, capture_output=True)
+    password = os.urandom(16).hex()
+    user = '[[user]]\nname = "u"\nkey_prefixes = [""]\n'
+    Path("users").write_text(user + fairlock("hash-secret", input=password))
+    Path("secret").write_text(f"u:{password}")
+
+    [address] = free_addresses(1)
+    options = ["--tls-cert=cert.pem", "--tls-key=key.pem", "--users-file=users"]
+    with node(address, "--listen", address, *options):
+        credentials = ["--ca-file=cert.pem", "--secret-file=secret"]
+        bench(address, "--workload=single,connections,pipelined", *credentials)
+
+
+def train_cluster(mode):
+    addresses = free_addresses(3)
+    with cluster(addresses, mode) as address:
+        bench(address, "--workload=single,connections,pipelined,hot-key")
+        use_every_mode(address, 200)
+        with connect(address) as exchange:
+            for batch in range(100):
+                exchange([f"A held:{batch}:{number} 600 0" for number in range(500)])
+    # The held locks are recovered from the journal, and sent to the standbys.
+    with cluster(addresses, mode):
+        pass
+
+
+train_single_node()
+train_tls_and_passwords()
+train_cluster("priority")
+train_cluster("raft")
