@@ -6,6 +6,25 @@ fn release(h: &mut Harness, lock: LockId) -> CallId {
     h.submit(Command::ReleaseLock { lock })
 }
 
+/// Starts to release `k` on the active node `a:1`, whose standby is `b:1`.
+fn releasing_on_cluster() -> Harness {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    h.reply(1, "N a:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    h
+}
+
+/// Like `releasing_on_cluster`, with the release confirmed.
+fn released_on_cluster() -> Harness {
+    let mut h = releasing_on_cluster();
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    h
+}
+
 #[test]
 fn retransmits_until_timeout() {
     let mut h = Harness::connected(&["a:1"]);
@@ -291,14 +310,7 @@ fn replays_after_disconnect() {
 #[test]
 fn failover_replays_only_recent_releases() {
     for (passed, expected) in [(SECOND, 1), (3_200 * MS, 0)] {
-        let mut h = Harness::new(&["a:1", "b:1"]);
-        h.accept_as(0, "active", "a:1", "a:1,b:1");
-        h.accept_as(1, "standby", "a:1", "a:1,b:1");
-        h.reply(1, "N a:1");
-        let grant = h.hold("k", 60_000, false);
-        release(&mut h, grant.lock);
-        let line = h.line(0);
-        h.reply(0, &format!("R k ok {}", tag(&line)));
+        let mut h = released_on_cluster();
         h.advance(passed);
         h.all_lines();
         h.reply(1, "N b:1");
@@ -313,14 +325,7 @@ fn failover_replays_only_recent_releases() {
 
 #[test]
 fn second_failover_replays_release_again() {
-    let mut h = Harness::new(&["a:1", "b:1"]);
-    h.accept_as(0, "active", "a:1", "a:1,b:1");
-    h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    h.reply(1, "N a:1");
-    let grant = h.hold("k", 60_000, false);
-    release(&mut h, grant.lock);
-    let line = h.line(0);
-    h.reply(0, &format!("R k ok {}", tag(&line)));
+    let mut h = released_on_cluster();
     for (slot, node) in [(1, "b:1"), (0, "a:1")] {
         h.advance(SECOND);
         h.reply(slot, &format!("N {node}"));
@@ -336,14 +341,7 @@ fn second_failover_replays_release_again() {
 
 #[test]
 fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
-    let mut h = Harness::new(&["a:1", "b:1"]);
-    h.accept_as(0, "active", "a:1", "a:1,b:1");
-    h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    h.reply(1, "N a:1");
-    let grant = h.hold("k", 60_000, false);
-    release(&mut h, grant.lock);
-    let line = h.line(0);
-    h.reply(0, &format!("R k ok {}", tag(&line)));
+    let mut h = released_on_cluster();
     h.advance(SECOND);
     h.disconnect(0);
     let line = h.line(1);
@@ -357,12 +355,7 @@ fn redirected_replay_is_repeated_on_the_node_that_redirected_it() {
 
 #[test]
 fn reply_to_earlier_cancel_does_not_date_a_grant() {
-    let mut h = Harness::new(&["a:1", "b:1"]);
-    h.accept_as(0, "active", "a:1", "a:1,b:1");
-    h.accept_as(1, "standby", "a:1", "a:1,b:1");
-    h.reply(1, "N a:1");
-    let grant = h.hold("k", 60_000, false);
-    release(&mut h, grant.lock);
+    let mut h = releasing_on_cluster();
     h.advance(200 * MS);
     for (slot, line) in h.all_lines() {
         h.reply(slot, &format!("R k stale {}", tag(&line)));
