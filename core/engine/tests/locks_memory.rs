@@ -16,6 +16,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn memory_per_key() {
     let now = Time(0);
     let [mut active, mut standby] = [1, 2].map(|seed| Engine::new(EngineConfig::default(), seed));

@@ -25,17 +25,20 @@ fn seeds(target: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn line_seeds() {
     assert!(seeds("line").inspect(|data| line::check(data)).count() > 0);
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn engine_seeds() {
     let steps: usize = seeds("engine").map(|data| engine::check(&data)).sum();
     assert!(steps > 0);
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn journal_seeds_and_bit_flips() {
     let mut recovered = 0;
     for seed in seeds("journal") {
@@ -50,6 +53,7 @@ fn journal_seeds_and_bit_flips() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn matches_reference_model() {
     for seed in fairlock_test_seeds::seeds(1..MODEL_RUNS + 1) {
         println!("FAIRLOCK_SEED={seed}");

@@ -45,6 +45,7 @@ const CHOICES: [Fault; 16] = [
 ];
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn random_faults() {
     for seed in fairlock_test_seeds::seeds(0..50) {
         println!("FAIRLOCK_SEED={seed}");

@@ -442,6 +442,7 @@ impl Simulation {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn invariants_hold_under_network_faults() {
     let mut granted = 0;
     for seed in fairlock_test_seeds::seeds(1..25) {

@@ -151,22 +151,26 @@ impl Workload {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn written_entries_survive_kill() {
     run_all(Durability::Write, &[]);
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn synced_entries_survive_power_loss() {
     run_all(Durability::Fsync, &[]);
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn outdated_journal_is_never_recovered() {
     // On a read-only disk, the journal cannot be discarded.
     run_all(Durability::Write, &[Fault::Full, Fault::SyncFails]);
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn synced_entries_survive_disk_errors() {
     run_all(
         Durability::Fsync,
@@ -175,6 +179,7 @@ fn synced_entries_survive_disk_errors() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn term_write_is_atomic_and_durable() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     node.journal.persist_term(7);

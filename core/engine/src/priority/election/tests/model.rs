@@ -42,11 +42,13 @@ fn converged() -> World {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn startup_in_any_order() {
     check(&starting(), Budget::faults(0));
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn fault_during_startup() {
     let budget = Budget::faults(1)
         .node(1, &[Crash, Shutdown, Pause, FailDisk])
@@ -55,6 +57,7 @@ fn fault_during_startup() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn simple_fault_in_any_order() {
     let budget = Budget::faults(1)
         .node(1, &[Crash, Shutdown, FailDisk])
@@ -63,6 +66,7 @@ fn simple_fault_in_any_order() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn single_fault_and_restart() {
     let budget = Budget::faults(1)
         .node(
@@ -74,6 +78,7 @@ fn single_fault_and_restart() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn fault_during_requested_handoff() {
     let handoff = Budget::faults(2).node(1, &[Handoff]).reorderings(0);
     for fault in [Crash, Shutdown, Pause, FailDisk] {
@@ -84,6 +89,7 @@ fn fault_during_requested_handoff() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn two_failures() {
     let budget = Budget::faults(2)
         .node(2, &[Crash, Shutdown, FailDisk])
@@ -93,6 +99,7 @@ fn two_failures() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn pauses_and_unreliable_messages() {
     let budget = Budget::faults(2)
         .node(1, &[Pause, Shutdown])
@@ -101,6 +108,7 @@ fn pauses_and_unreliable_messages() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn partition_and_crash() {
     let crash = Budget::faults(2).node(1, &[Crash]).reorderings(0);
     check(&converged(), crash.node(1, &[Isolate]));
@@ -109,6 +117,7 @@ fn partition_and_crash() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn split_brain_across_a_standby() {
     let mut world = converged();
     world.apply(Step::Node(Isolate, 0));
@@ -124,6 +133,7 @@ fn split_brain_across_a_standby() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn grants_during_faults() {
     let budget = Budget::faults(1)
         .node(2, &[Grant])
@@ -133,6 +143,7 @@ fn grants_during_faults() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn restart_without_wall_clock() {
     for journals in [false, true] {
         let mut world = converged();
