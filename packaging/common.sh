@@ -33,7 +33,8 @@ python_tools() { # directory, requirements file
     local python=$1/bin/python
     [ "${OS:-}" != Windows_NT ] || python=$1/Scripts/python.exe
     if ! cmp -s "$2" "$1/requirements.txt"; then
-        [ -x "$python" ] || "${FAIRLOCK_PYTHON:-python3}" -m venv "$1" >&2 || return
+        # Without the system's venv package, an earlier attempt leaves an interpreter but no pip.
+        "$python" -m pip --version >/dev/null 2>&1 || "${FAIRLOCK_PYTHON:-python3}" -m venv "$1" >&2 || return
         "$python" -m pip install --quiet --no-compile --requirement "$2" >&2 || return
         cp "$2" "$1/requirements.txt"
     fi
@@ -57,6 +58,7 @@ conda_package() { # package, version
     local prefix=$CACHE/tools/$1-$2
     if [ ! -d "$prefix/bin" ]; then
         command -v micromamba >/dev/null || { echo "install micromamba, to get $1 $2" >&2 && return 69; }
+        echo "downloading $1 $2 from conda-forge" >&2
         micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2" >&2 || return
     fi
     echo "$prefix/bin"
@@ -70,12 +72,48 @@ conda_tool() { # program, version, package (default: the program)
     export PATH="$PATH:$directory"
 }
 
-# Fails if the optional toolchain of a language is missing, and lists the tests as skipped.
+# Whether the first version number that the command prints is at least MINIMUM.
+has_version() { # minimum, command…
+    local found
+    found=$("${@:2}" 2>/dev/null | grep -oE '[0-9]+(\.[0-9]+)*' | sed -n 1p)
+    [ -n "$found" ] && printf '%s\n' "$1" "$found" | sort -CV
+}
+
+has_wasm_target() { [ -d "$(rustc --print target-libdir --target wasm32-unknown-unknown)" ]; }
+
+# Prints what must be installed to test a language, or nothing. Rust and C need only Rust's tools.
+missing_toolchain() { # language
+    local python=${FAIRLOCK_PYTHON:-python3}
+    case $1 in
+    python*)
+        if ! has_version 3.10 "$python" --version; then
+            echo "Python 3.10 or later"
+        elif ! "$python" -c 'import ensurepip' 2>/dev/null; then
+            echo "Python's venv module (apt-get install python3-venv)"
+        fi
+        ;;
+    node)
+        has_version 20 node --version && command -v npm >/dev/null || echo "Node.js 20 or later, and npm"
+        ;;
+    go)
+        if ! has_version 1.26 go version; then
+            echo "Go 1.26 or later"
+        elif ! has_wasm_target && ! command -v micromamba >/dev/null; then
+            echo "Rust for WebAssembly (rustup target add wasm32-unknown-unknown)"
+        fi
+        ;;
+    java*)
+        has_version 17 javac -version && command -v mvn >/dev/null || echo "JDK 17 or later, and Maven"
+        ;;
+    esac
+}
+
+# Fails if the toolchain of a language is missing, and lists the tests as skipped.
 has_toolchain() { # language, name of the tests
-    local program
-    case $1 in go) program=go ;; java*) program=mvn ;; *) return 0 ;; esac
-    command -v $program >/dev/null && return
-    echo "$2: $1 needs $program" | tee -a "${FAIRLOCK_SKIPPED:-/dev/null}" >&2
+    local missing
+    missing=$(missing_toolchain "$1")
+    [ -n "$missing" ] || return 0
+    echo "$2: $1 needs $missing" | tee -a "${FAIRLOCK_SKIPPED:-/dev/null}" >&2
     return 1
 }
 

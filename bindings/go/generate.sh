@@ -10,9 +10,8 @@ set -euo pipefail
 cd "$ROOT"
 
 target=wasm32-unknown-unknown translator=v0.4.22
-if ! has_std $target && ! command -v micromamba >/dev/null; then
-    echo "Rust lacks a target; run: rustup target add $target" >&2 && exit 69
-fi
+missing=$(missing_toolchain go)
+[ -z "$missing" ] || { echo "generate.sh needs $missing" >&2 && exit 69; }
 use_rust $target
 go_tool github.com/ncruces/wasm2go $translator
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Generates the session's Go code, and runs the tests of the client and its examples with the race
 # detector. Arguments are passed to `go test`. BUILD=no uses the server in the target directory.
+# QUICK=yes omits the race detector, with which Go compiles the generated code a second time.
 set -euo pipefail
 # shellcheck source=packaging/common.sh
 . "$(dirname "$0")/../../packaging/common.sh"
@@ -10,9 +11,11 @@ build_workspace
 bindings/go/generate.sh
 log=$(mktemp)
 trap 'rm "$log"' EXIT
+options=(-count 1 -timeout 5m -v)
+[ "${QUICK:-}" = yes ] || options+=(-race)
 status=0
 for module in bindings/go bindings/go/tests examples/go; do
-    go -C $module test -race -count 1 -timeout 5m -v "$@" ./... 2>&1 | tee -a "$log" |
+    go -C $module test "${options[@]}" "$@" ./... 2>&1 | tee -a "$log" |
         grep -v '^=== ' || status=1
 done
 echo "go: $(grep -c -- '--- PASS' "$log") passed, $(grep -c -- '--- FAIL' "$log") failed"

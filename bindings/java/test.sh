@@ -4,6 +4,7 @@
 #
 # FAIRLOCK_PROFILE     cargo profile of the library: dev (default) or release
 # FAIRLOCK_RECENT_JDK  a JDK with virtual threads (default: the latest in /usr/lib/jvm)
+# QUICK=yes            omit the tests of the packed jar and of the documentation
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
@@ -16,7 +17,11 @@ recent_jdk() {
 }
 
 build_workspace
-FAIRLOCK_TEST_PYTHON=$(BUILD=no ../python/test.sh --install)
+if [ "${QUICK:-}" = yes ]; then
+    set -- -DskipITs --activate-profiles '!documentation-tests' "$@"
+elif has_toolchain python java; then
+    FAIRLOCK_TEST_PYTHON=$(BUILD=no ../python/test.sh --install)
+fi
 FAIRLOCK_RECENT_JDK=${FAIRLOCK_RECENT_JDK:-$(recent_jdk)}
 export FAIRLOCK_TEST_PYTHON FAIRLOCK_RECENT_JDK FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-dev}
 
@@ -26,20 +31,11 @@ rm -rf ./*/target/*-reports
 status=0
 BUILD=no maven verify --fail-at-end "$@" || status=$?
 
-python3 - <<'PY'
-import glob, os
-from xml.etree import ElementTree
-
-passed = failed = 0
-for report in glob.glob("*/target/*-reports/TEST-*.xml"):
-    for test in ElementTree.parse(report).iter("testcase"):
-        if test.find("skipped") is not None:
-            with open(os.environ.get("FAIRLOCK_SKIPPED", "/dev/stderr"), "a") as skipped:
-                print(f"java: {test.get('name')}: {test.find('skipped').get('message')}", file=skipped)
-        elif test.find("failure") is None and test.find("error") is None:
-            passed += 1
-        else:
-            failed += 1
-print(f"java: {passed} passed, {failed} failed")
-PY
+shopt -s nullglob
+awk -F'"' '
+    /^ *<testcase / { total++; name = $2; counted = 0 }
+    /^ *<(failure|error)[ >\/]/ && !counted++ { failed++ }
+    /^ *<skipped[ >\/]/ { skipped++; print "java: " name ": " $2 >>list }
+    END { printf "java: %d passed, %d failed\n", total - failed - skipped, failed }
+' list="${FAIRLOCK_SKIPPED:-/dev/stderr}" ./*/target/*-reports/TEST-*.xml </dev/null
 exit $status

@@ -2,23 +2,25 @@
 # Builds the addon and runs the tests. Arguments are passed to `node --test`.
 #
 # FAIRLOCK_PROFILE  cargo profile of the addon: dev (default) or release
+# QUICK=yes         omit the tests of memory, packaging, types and Deno, and their tools
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
 . ../../packaging/common.sh
 
-if [ tools/package.json -nt tools/node_modules ]; then
+if [ "${QUICK:-}" != yes ] && [ tools/package.json -nt tools/node_modules ]; then
     npm install --loglevel error --no-audit --no-fund --no-package-lock --prefix tools
     touch tools/node_modules
 fi
 
 build_binding -p fairlock-node -p fairlock-server
 node scripts/build.js --from "$BUILD_DIR"
-# The package test compresses the binaries, which takes long with their debug information.
-[ "$(uname)" != Linux ] || strip --strip-debug build/fairlock build/fairlock.node
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 
 # Isolate the tests from the caller's configuration.
 unset FAIRLOCK_{SERVERS,SECRET,SECRET_FILE,TLS,CA_FILE,CERT_FILE,KEY_FILE,SERVER_NAME,NODE_ADDON}
-if [ $# -eq 0 ]; then set -- test/*.test.mjs; fi
+if [ $# -eq 0 ]; then
+    [ "${QUICK:-}" != yes ] || GLOBIGNORE='*/memory.*:*/package.*:*/types.*:*/deno.*'
+    set -- test/*.test.mjs
+fi
 exec node --unhandled-rejections=strict --test --test-concurrency=2 "$@"

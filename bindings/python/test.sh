@@ -5,14 +5,20 @@
 # FAIRLOCK_PROFILE   Cargo profile of the wheel: dev (default) or release
 # FAIRLOCK_VENV      virtual environment (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
 # FAIRLOCK_PYTHON    interpreter that creates the environment (default: python3)
+# QUICK=yes          omit the type checks
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
 . ../../packaging/common.sh
 
 venv=${FAIRLOCK_VENV:-$CACHE/venv}
-python=$(python_tools "$venv" requirements.txt)
 build_binding -p fairlock-python -p fairlock-server
+
+# Suites that run side by side share the environment.
+mkdir -p "$venv"
+exec 9>"$venv/lock"
+flock 9
+python=$(python_tools "$venv" requirements.txt)
 
 # Reinstall only if the inputs changed. Compare contents, because a checkout resets timestamps.
 stamp=$(cksum pyproject.toml python/fairlock/*.* "$BUILD_DIR"/{fairlock,libfairlock_python.so})
@@ -32,10 +38,13 @@ if [ "$stamp" != "$(cat "$venv/installed" 2>/dev/null)" ]; then
     "$python" -m pip install --quiet --no-index --no-deps --force-reinstall "$venv"/wheels/*.whl
     echo "$stamp" >"$venv/installed"
 fi
+exec 9>&-
 if [ "${1:-}" = --install ]; then
     echo "$python"
     exit
 fi
 
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
+[ "${QUICK:-}" != yes ] ||
+    set -- --deselect=tests/test_package.py::test_{stubs_match_runtime,mypy_strict} "$@"
 exec "$python" -X dev -W error -m pytest "$@"

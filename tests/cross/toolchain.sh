@@ -28,6 +28,7 @@ cached() { # name, command…
     [ "$(cat "$directory/.installed" 2>/dev/null)" != "$*" ] || return 0
     rm -rf "$directory"
     mkdir -p "$CROSS_CACHE"
+    echo "installing $directory" >&2
     "$@" >&2
     echo "$*" >"$directory/.installed"
 }
