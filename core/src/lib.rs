@@ -36,10 +36,12 @@ pub mod __internal {
     #[cfg(feature = "server")]
     pub use fairlock_engine as engine;
     pub use fairlock_protocol as protocol;
-    pub use fairlock_session::config::{ServerList, parse_servers, secret_lines};
+    pub use fairlock_session::config::{
+        ClientOptions, ServerList, TlsOptions, parse_servers, secret_lines,
+    };
     pub use fairlock_session::option_name::spell_options_with;
     pub use fairlock_session::text::{escape_json, escape_line, format_duration, is_printable};
-    pub use fairlock_session::{DeadlockWait, InvalidDuration};
+    pub use fairlock_session::{AcquireOptions, DeadlockWait, InvalidDuration};
 
     pub mod queue {
         pub use crate::client::queue::*;

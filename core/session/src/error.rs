@@ -20,7 +20,7 @@ pub enum LostReason {
     /// No server confirmed a renewal before the last eighth of the lease, or of
     /// `release_after_disconnect` after a connection broke.
     Unconfirmed,
-    /// The client was closed.
+    /// The client was closed. Only a campaign has this reason, and it keeps its key until it resigns.
     Closed,
 }
 

@@ -196,9 +196,11 @@ pub enum Command {
     Status,
     /// Lists the members after an optional change: `Members`.
     Members(Option<MemberChange<String>>),
-    /// Fails pending calls and releases the locks that are not in a scope: `Done`. The session ends
-    /// with its last scope.
+    /// Fails the calls that name no lock, and tells campaigns to resign: `Done`. The session ends
+    /// with its last lock.
     Close,
+    /// Forgets all locks without releasing them, because their holders are gone, and closes: `Done`.
+    Exit,
 }
 
 impl Command {
@@ -249,8 +251,8 @@ impl Command {
 pub enum CallOutcome {
     /// The command returns no value.
     Done,
-    /// The lock is held. The receiver must eventually drop or detach `lock`. For a set, `others`
-    /// has the keys after the first.
+    /// The lock is held. The receiver must eventually dispose of `lock`. For a set, `others` has the
+    /// keys after the first.
     Acquired {
         lock: LockId,
         key: Key,

@@ -75,7 +75,7 @@ pub use io::{
 };
 pub use log::{LogLevel, LogRecord};
 pub use namespace::Namespace;
-pub use options::{AcquireOptions, DEFAULT_LEASE, Target, WaitLimit};
+pub use options::{AcquireOptions, DEFAULT_LEASE, Target};
 pub use session::Session;
 pub use time::{Micros, Timestamp};
 pub use types::{

@@ -10,7 +10,7 @@ use crate::maps;
 use crate::option_name::option;
 use crate::time::{Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Tag, Token};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) enum LockState {
     Released {
         was_held: bool,
     },
-    /// The release timed out. It is retried when the handle is dropped or the client closes.
+    /// The release timed out. The replay log sends it again.
     ReleaseUnconfirmed,
     /// The server refused the release. Only an explicit call retries it.
     ReleaseRefused,
@@ -33,17 +33,6 @@ pub(crate) enum LockState {
     Lost {
         needs_release: bool,
     },
-}
-
-impl LockState {
-    /// Returns whether the client has yet to release the lock, or is releasing it.
-    fn awaits_release(self) -> bool {
-        match self {
-            Self::Held | Self::Releasing => true,
-            Self::Lost { needs_release } => needs_release,
-            Self::Released { .. } | Self::ReleaseUnconfirmed | Self::ReleaseRefused => false,
-        }
-    }
 }
 
 /// A lock's relation to a lock set.
@@ -67,7 +56,7 @@ pub(crate) struct TrackedLock {
     pub(crate) state: LockState,
     pub(crate) acquired_at: Timestamp,
     /// The loss that was reported to the application. It names the lost member of a set. The state
-    /// is `Lost`, except that a campaign stays `Held` in its scope after the client has closed.
+    /// is `Lost`, except that a campaign stays `Held` after the client has closed.
     pub(crate) loss: Option<Error>,
     pub(crate) is_campaign: bool,
     pub(crate) renewal: Renewal,
@@ -91,7 +80,7 @@ pub(crate) struct TrackedLock {
     /// When `max_hold` stops automatic renewal.
     renew_until: Timestamp,
     /// Whether a release that failed may nevertheless have reached a server.
-    maybe_released: bool,
+    pub(crate) maybe_released: bool,
 }
 
 impl TrackedLock {
@@ -203,14 +192,17 @@ impl TrackedLock {
         was_held
     }
 
-    pub(crate) fn on_release_failed(&mut self, state: LockState, maybe_released: bool) {
-        self.state = state;
-        self.maybe_released |= maybe_released;
-    }
-
     /// Returns whether a release must end the minimum hold, because no work was done under it.
     pub(crate) fn needs_force(&self) -> bool {
         self.has_min_hold && self.discarded
+    }
+
+    /// Stops renewing a lock whose handle was collected, unless the application has asked for
+    /// renewal and its client is still open (Clients 11).
+    pub(crate) fn limit_renewal(&mut self, is_client_open: bool) {
+        if !(self.has_handle || (is_client_open && self.renewal == Renewal::Always)) {
+            self.renewal = Renewal::Off;
+        }
     }
 
     /// Returns whether the current lease is renewed automatically.
@@ -219,14 +211,17 @@ impl TrackedLock {
             || (self.renewal != Renewal::Off && self.lease.renew_at() < self.renew_until)
     }
 
+    /// A lock has a deadline for as long as its holder may need the session to release it.
     fn deadline(&self) -> Option<Timestamp> {
-        if self.state != LockState::Held {
-            return None;
-        }
-        if self.renews() && self.renewals.is_empty() {
-            Some(self.lease.renew_at().min(self.lost_at()))
-        } else {
-            Some(self.lost_at())
+        match self.state {
+            LockState::Held if self.renews() && self.renewals.is_empty() => {
+                Some(self.lease.renew_at().min(self.lost_at()))
+            }
+            LockState::Held => Some(self.lost_at()),
+            LockState::Lost {
+                needs_release: true,
+            } => Some(self.lease.expires_at()),
+            _ => None,
         }
     }
 }
@@ -238,8 +233,6 @@ pub(crate) struct TrackedLocks {
     keys: BTreeSet<(KeyHash, LockId)>,
     /// Detached grants that a node may still send in reply to an earlier attempt.
     detached: BTreeSet<Token>,
-    /// The locks that a scope has yet to release. Closing leaves them alone.
-    scoped: FxHashSet<LockId>,
     timers: Timers<LockId>,
     /// The lock that each pending wait belongs to.
     waits: BTreeMap<CallId, LockId>,
@@ -285,23 +278,13 @@ impl TrackedLocks {
         )
     }
 
-    /// Marks a lock as being in a scope until its release has ended.
-    pub(crate) fn enter_scope(&mut self, id: LockId) {
-        if self.state(id) == Some(LockState::Held) {
-            self.scoped.insert(id);
-        }
+    /// Returns whether any lock is held, or is lost but has part of its lease left to release.
+    pub(crate) fn has_leases(&self) -> bool {
+        self.timers.next_deadline().is_some()
     }
 
-    pub(crate) fn leave_scope(&mut self, id: LockId) {
-        self.scoped.remove(&id);
-    }
-
-    pub(crate) fn is_in_scope(&self, id: LockId) -> bool {
-        self.scoped.contains(&id)
-    }
-
-    pub(crate) fn has_scopes(&self) -> bool {
-        !self.scoped.is_empty()
+    pub(crate) fn is_any_releasing(&self) -> bool {
+        (self.locks.values()).any(|lock| lock.state == LockState::Releasing)
     }
 
     pub(crate) fn contains_token(&self, token: Token) -> bool {
@@ -336,8 +319,8 @@ impl TrackedLocks {
         id
     }
 
-    /// Modifies a lock and resets its timer. A lock without a handle is removed unless it is being
-    /// released.
+    /// Modifies a lock and resets its timer. A lock without a handle is removed unless it is held or
+    /// being released.
     pub(crate) fn update<T>(
         &mut self,
         id: LockId,
@@ -348,11 +331,8 @@ impl TrackedLocks {
         let result = modify(lock);
         // The application may already have acted on the end of the lock.
         debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
-        let keep = lock.has_handle || lock.state == LockState::Releasing;
+        let keep = lock.has_handle || matches!(lock.state, LockState::Held | LockState::Releasing);
         self.timers.set(id, lock.deadline());
-        if !lock.state.awaits_release() {
-            self.scoped.remove(&id);
-        }
         if lock.state != LockState::Held || lock.loss.is_some() {
             let (waits, loss) = (std::mem::take(&mut lock.waits), lock.loss.clone());
             self.end_waits(waits, loss);
@@ -380,7 +360,6 @@ impl TrackedLocks {
             self.tokens.remove(&(lock.token, id));
             self.keys.remove(&(KeyHash::of(&lock.key), id));
             self.timers.set(id, None);
-            self.scoped.remove(&id);
             self.end_waits(lock.waits, None);
         }
     }
@@ -420,7 +399,7 @@ impl TrackedLocks {
         self.timers.next_deadline()
     }
 
-    /// Returns a lock that must be renewed or reported lost.
+    /// Returns a lock that must be renewed or reported lost, or whose lease has ended.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<LockId> {
         self.timers.pop_expired(now)
     }

@@ -23,6 +23,19 @@ pub(crate) fn quote_key(key: &Key) -> String {
     quote(&key.decode())
 }
 
+/// Describes the locks that outlive a call to close the client.
+pub(crate) fn still_held(keys: &[&Key]) -> String {
+    const MAX_KEYS: usize = 10;
+    let mut names: Vec<_> = keys.iter().take(MAX_KEYS).map(|k| quote_key(k)).collect();
+    if keys.len() > MAX_KEYS {
+        names.push(format!("and {} more", keys.len() - MAX_KEYS));
+    }
+    let names = names.join(", ");
+    format!(
+        "the client closed with locks that stay held until they are released or expire: {names}"
+    )
+}
+
 /// Reports a wait that ended without a grant. `waited` is `None` if the request did not wait.
 pub(crate) fn wait_timeout(
     key: &Key,

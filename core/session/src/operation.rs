@@ -203,13 +203,16 @@ impl OpContext {
         }
     }
 
-    /// Aborts all operations with `Closed`, except those for the lock of a scope.
-    pub(crate) fn abort_unscoped(&mut self) {
+    /// Returns the lock of this session that an operation renews, verifies or releases.
+    pub(crate) fn lock_of(&self, id: OperationId) -> Option<LockId> {
+        self.scheduler.operation(id)?.lock()
+    }
+
+    /// Aborts with `Closed` all operations that name no lock of this session.
+    pub(crate) fn abort_lockless(&mut self) {
         for id in self.scheduler.ids() {
-            if let Some(task) = self.scheduler.take(id) {
-                let is_scoped =
-                    (task.operation.lock()).is_some_and(|id| self.locks.is_in_scope(id));
-                self.run(task, (!is_scoped).then(|| OpInput::Abort(Error::closed())));
+            if self.lock_of(id).is_none() {
+                self.dispatch(id, OpInput::Abort(Error::closed()));
             }
         }
     }
@@ -271,10 +274,10 @@ impl OpContext {
             if self.locks.state(member) == Some(LockState::Held) {
                 self.log_release(member, reason.as_str());
                 self.report_loss(member, &loss);
+                self.stop_renewals(member, || loss.clone());
                 let needs_release = member != id || reason != LostReason::Taken;
                 let state = LockState::Lost { needs_release };
                 self.locks.update(member, |lock| lock.state = state);
-                self.stop_renewals(member, || loss.clone());
             }
         }
         if let SetMembership::Partial(acquire) = membership {
@@ -294,13 +297,9 @@ impl OpContext {
     }
 
     pub(crate) fn log_loss(&mut self, loss: &Error) {
-        let level = match loss.lost_reason() {
-            Some(LostReason::Closed) => LogLevel::Debug,
-            _ => LogLevel::Warn,
-        };
         self.events.push_back(ClientEvent::Log(LogRecord {
             key: loss.key_bytes().map(<[u8]>::to_vec),
-            ..LogRecord::new(level, "lock_lost", &loss.to_string())
+            ..LogRecord::new(LogLevel::Warn, "lock_lost", &loss.to_string())
         }));
     }
 }

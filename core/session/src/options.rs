@@ -25,28 +25,18 @@ pub enum Target {
     Attach(Key, Token),
 }
 
-/// How long to wait for a held key.
-#[derive(Clone, Copy, Debug)]
-pub enum WaitLimit {
-    /// The `wait` option. Zero means no limit.
-    Wait(Duration),
-    /// The time until a deadline. Zero means one attempt.
-    Remaining(Duration),
-}
-
-impl Default for WaitLimit {
-    fn default() -> Self {
-        Self::Wait(Duration::ZERO)
-    }
-}
-
 /// The options of an acquire, as the application gave them. The methods of `fairlock::Acquire`
 /// document them.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs, reason = "the public builder describes the fields")]
 pub struct AcquireOptions {
     pub lease: Option<Duration>,
-    pub wait: WaitLimit,
+    /// Zero means no limit.
+    pub wait: Option<Duration>,
+    /// The time until the deadline. Zero means one attempt.
+    pub deadline: Option<Duration>,
+    /// Whether the call is one of those that never wait.
+    pub is_try: bool,
     pub keep_alive: Option<bool>,
     pub shared: bool,
     pub limit: Option<u32>,
@@ -101,10 +91,7 @@ impl AcquireOptions {
             mode: self.mode(is_campaign)?,
             value: validate::value(&self.value)?,
             lease: validate::duration("lease", lease)?,
-            wait: match self.wait {
-                WaitLimit::Wait(wait) => validate::wait(wait)?,
-                WaitLimit::Remaining(time) => validate::deadline(time)?,
-            },
+            wait: self.wait()?,
             renewal,
             min_hold: match self.min_hold {
                 Duration::ZERO => None,
@@ -122,6 +109,18 @@ impl AcquireOptions {
             return Err(Error::invalid_argument(message));
         }
         Ok(request)
+    }
+
+    fn wait(&self) -> Result<Wait, Error> {
+        let problem = match (self.wait, self.deadline) {
+            (None, None) if self.is_try => return Ok(Wait::No),
+            _ if self.is_try => "do not apply to a call that does not wait",
+            (Some(_), Some(_)) => "cannot both be set",
+            (wait, None) => return validate::wait(wait.unwrap_or_default()),
+            (None, Some(time)) => return validate::deadline(time),
+        };
+        let message = format!("{} and {} {problem}", option("wait"), option("deadline"));
+        Err(Error::invalid_argument(message))
     }
 
     fn mode(&self, is_campaign: bool) -> Result<Mode, Error> {

@@ -8,6 +8,7 @@ use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::pool::{Reachability, Transition};
 use crate::replay::Replay;
+use crate::time::Timestamp;
 
 /// Handles the loss of a connection or the failure of an attempt.
 pub(crate) fn handle_transition(transition: Transition, cx: &mut OpContext) {
@@ -127,16 +128,43 @@ fn resend(operations: Vec<OperationId>, cx: &mut OpContext) {
     }
 }
 
+/// Resends the releases and cancels that an outage has outlasted, once a node is connected.
+///
+/// Without `may_probe`, this sends nothing unless a node is known to answer.
+pub(crate) fn resend_overdue(may_probe: bool, cx: &mut OpContext) {
+    let is_probing = || (cx.replay.probe).is_some_and(|id| cx.scheduler.exchange(id).is_some());
+    if cx.replay.has_overdue() && cx.router.pool.is_any_up() && !is_probing() {
+        for request in cx.replay.take_overdue(may_probe) {
+            cx.replay.probe = start_replay(request, None, cx);
+        }
+    }
+}
+
 fn replay(cx: &mut OpContext) {
     while let Some((request, confirmed_at)) = cx.replay.pop_pending(&mut cx.router) {
-        match request {
-            Replay::Release {
-                key,
-                token,
-                force,
-                cancel_tag,
-            } => ReleaseOp::replay(key, token, force, cancel_tag, confirmed_at, cx),
-            Replay::Cancel { key, tag } => CancelOp::replay(key, tag, confirmed_at, cx),
-        }
+        start_replay(request, Some(confirmed_at), cx);
+    }
+}
+
+fn start_replay(
+    request: Replay,
+    confirmed_at: Option<Timestamp>,
+    cx: &mut OpContext,
+) -> Option<OperationId> {
+    match request {
+        Replay::Release {
+            key,
+            token,
+            force,
+            cancel_tag,
+        } => Some(ReleaseOp::replay(
+            key,
+            token,
+            force,
+            cancel_tag,
+            confirmed_at,
+            cx,
+        )),
+        Replay::Cancel { key, tag } => CancelOp::replay(key, tag, confirmed_at, cx),
     }
 }

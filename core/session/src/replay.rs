@@ -1,12 +1,12 @@
-//! A log of recently confirmed releases and cancels.
+//! The releases and cancels that may have to be sent again, so that keys do not stay locked.
 //!
 //! Replication is asynchronous, so a node can fail after confirming a request that its successor
-//! never received. The client replays such requests on each new node, so that keys do not stay
-//! locked.
+//! never received. The client replays recently confirmed requests on each new node. It also keeps
+//! the *overdue* ones, which no node confirmed in time, until the outage ends.
 
 use crate::Address;
 use crate::connection::Connection;
-use crate::io::PoolSlot;
+use crate::io::{OperationId, PoolSlot};
 use crate::router::{Route, Router};
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Tag, Token};
@@ -48,6 +48,11 @@ pub(crate) struct ReplayLog {
     confirmed: VecDeque<ReplayEntry>,
     /// Entries confirmed by a node that may have failed.
     pending: VecDeque<ReplayEntry>,
+    overdue: VecDeque<Replay>,
+    /// Whether a request has timed out since the last probe started.
+    is_stalled: bool,
+    /// Resends one overdue request. The others wait for it, so as not to flood a failing cluster.
+    pub(crate) probe: Option<OperationId>,
 }
 
 impl ReplayLog {
@@ -68,6 +73,29 @@ impl ReplayLog {
             slot: confirmed_by.id.slot,
             node: confirmed_by.node.clone(),
         });
+    }
+
+    /// Keeps a request that has timed out.
+    pub(crate) fn keep(&mut self, request: Replay) {
+        if self.overdue.len() >= MAX_ENTRIES {
+            self.overdue.pop_front();
+        }
+        self.overdue.push_back(request);
+        self.is_stalled = true;
+    }
+
+    pub(crate) fn has_overdue(&self) -> bool {
+        !self.overdue.is_empty()
+    }
+
+    /// Removes the overdue requests to send now: all of them if the last probe was answered, or
+    /// else one for the next probe.
+    pub(crate) fn take_overdue(&mut self, may_probe: bool) -> Vec<Replay> {
+        if !self.is_stalled {
+            return std::mem::take(&mut self.overdue).into();
+        }
+        self.is_stalled = !may_probe;
+        Vec::from_iter(may_probe.then(|| self.overdue.pop_front()).flatten())
     }
 
     pub(crate) fn prune(&mut self, now: Timestamp) {

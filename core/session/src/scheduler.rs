@@ -52,6 +52,10 @@ impl<T: ?Sized> Scheduler<T> {
         self.tasks.get(&id).map(|task| &task.exchange)
     }
 
+    pub(crate) fn operation(&self, id: OperationId) -> Option<&T> {
+        self.tasks.get(&id).map(|task| &task.operation)
+    }
+
     /// Takes a task out to run it. It must be passed to [`schedule`](Self::schedule) afterwards.
     pub(crate) fn take(&mut self, id: OperationId) -> Option<Box<OpTask<T>>> {
         maps::remove(&mut self.tasks, &id)

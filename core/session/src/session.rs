@@ -5,10 +5,10 @@ use crate::error::{Error, LostReason};
 use crate::exchange::Trigger;
 use crate::identity::HelloIdentity;
 use crate::io::{
-    CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, Renewal,
-    SessionConfig,
+    CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,
 };
-use crate::log::LogLevel;
+use crate::locks::{LockState, TrackedLock};
+use crate::log::{LogLevel, LogRecord};
 use crate::namespace::Namespace;
 use crate::operation::{OpContext, OpInput};
 use crate::ops::acquire::{AcquireOp, Purpose};
@@ -27,18 +27,19 @@ use std::fmt;
 
 /// With this many operations in flight, only releases and `Close` are accepted.
 pub(crate) const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
-/// How long closing waits for releases and cancels to be confirmed.
+/// How long closing waits for resignations, and for releases and cancels to be confirmed.
 const CLOSE_TIMEOUT: Micros = SECOND;
 
 #[derive(Debug)]
 enum ClientLifecycle {
     Open,
-    /// The session ends when its operations and scopes have finished.
+    /// The session ends when its operations and locks have ended.
     Draining,
-    /// `Close` calls wait for the operations until a deadline. They do not wait for scopes.
+    /// `Close` calls wait until a deadline for the operations, and for `leaders` to be released.
     Closing {
         deadline: Timestamp,
         calls: Vec<CallId>,
+        leaders: Vec<LockId>,
     },
     Closed,
 }
@@ -79,7 +80,7 @@ impl Session {
             (Ok(()), Some(set)) if set.len() > 1 => self.execute_for_each(set, command, call),
             (Ok(()), _) => self.execute(command, call),
         }
-        self.finish_if_done();
+        self.settle();
         call
     }
 
@@ -101,7 +102,7 @@ impl Session {
         for part in self.cx.joins.parts(call) {
             self.cx.dispatch(part.0, OpInput::Abort(Error::cancelled()));
         }
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Returns a `ConnectionFailed` error unless the client has a healthy connection to an active
@@ -132,36 +133,19 @@ impl Session {
         Some(loss)
     }
 
-    /// Marks a held lock as being in a scope. [`Command::Close`] then leaves it to the scope, which
-    /// must release, drop or detach it.
-    pub fn enter_scope(&mut self, lock: LockId) {
-        for lock in self.cx.locks.members(lock) {
-            self.cx.locks.enter_scope(lock);
-        }
-    }
-
-    /// Returns whether a scope has yet to release the lock.
-    pub fn is_in_scope(&self, lock: LockId) -> bool {
-        (self.cx.locks.members(lock)).any(|lock| self.cx.locks.is_in_scope(lock))
-    }
-
-    /// Reports that a garbage collector has freed the handle of a lock. This stops a default
-    /// renewal, and ends a scope whose body can never resume. Returns whether renewal continues.
+    /// Reports that a garbage collector has freed the handle of a lock (Clients 11). The session
+    /// keeps the lock while it is held, and then forgets it. Returns whether renewal continues.
     pub fn handle_collected(&mut self, lock: LockId, now: Timestamp) -> bool {
+        let is_open = self.is_open();
         let mut renews = false;
         for lock in self.context(now).locks.members(lock) {
-            self.cx.locks.leave_scope(lock);
             self.cx.locks.update(lock, |lock| {
-                if lock.renewal == Renewal::Default {
-                    lock.renewal = Renewal::Off;
-                }
+                lock.has_handle = false;
+                lock.limit_renewal(is_open);
                 renews |= lock.renews();
             });
-            if !matches!(self.lifecycle, ClientLifecycle::Open) {
-                self.close_lock(lock);
-            }
         }
-        self.finish_if_done();
+        self.settle();
         renews
     }
 
@@ -172,7 +156,7 @@ impl Session {
             ReleaseOp::implicit(lock, cx);
             cx.locks.update(lock, |lock| lock.has_handle = false);
         }
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Forgets a lock without releasing it. Pending renewals fail with `Cancelled`.
@@ -185,7 +169,7 @@ impl Session {
             cx.log_release(lock, "detached");
             cx.locks.detach(lock);
         }
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Disposes of a lock that the caller never received. It is released like a cancelled acquire,
@@ -202,13 +186,13 @@ impl Session {
         }
     }
 
-    /// Rejects new calls and ends the session once its background operations have finished.
+    /// Rejects new calls and ends the session once its operations and locks have ended.
     pub fn drain(&mut self, now: Timestamp) {
         self.cx.now = now;
-        if matches!(self.lifecycle, ClientLifecycle::Open) {
+        if self.is_open() {
             self.lifecycle = ClientLifecycle::Draining;
         }
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Reports that the socket requested by [`ClientEvent::Connect`] is ready.
@@ -233,7 +217,7 @@ impl Session {
             self.fail_connection(connection, failure, now);
         }
         recovery::verify_locks(&mut self.cx);
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Reports that a connection attempt failed or a connection broke.
@@ -244,7 +228,7 @@ impl Session {
         now: Timestamp,
     ) {
         self.fail_connection(connection, AttemptError::Transport(error), now);
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Handles all deadlines up to `now`. Calling this early is harmless.
@@ -278,7 +262,7 @@ impl Session {
             RenewOp::for_lock(lock, None, None, cx);
         }
         cx.replay.prune(now);
-        self.finish_if_done();
+        self.settle();
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout). Any input can change this.
@@ -319,7 +303,7 @@ impl Session {
         self.cx.scheduler.len()
     }
 
-    /// Returns the number of locks that have a handle or are being released.
+    /// Returns the number of locks that have a handle, are held or are being released.
     pub fn lock_count(&self) -> usize {
         self.cx.locks.len()
     }
@@ -347,12 +331,21 @@ impl Session {
         &mut self.cx
     }
 
+    fn is_open(&self) -> bool {
+        matches!(self.lifecycle, ClientLifecycle::Open)
+    }
+
     fn admit(&self, command: &Command) -> Result<(), Error> {
-        let is_scoped = || command.lock().is_some_and(|lock| self.is_in_scope(lock));
+        let locks = &self.cx.locks;
         match command {
-            Command::Close | Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
-            Command::ReleaseLock { lock } if self.cx.locks.is_lost_or_released(*lock) => Ok(()),
-            _ if !matches!(self.lifecycle, ClientLifecycle::Open) && !is_scoped() => {
+            Command::Close | Command::Exit => Ok(()),
+            Command::FinishLock { .. } | Command::WaitLost { .. } => Ok(()),
+            _ if !self.is_open() && command.lock().is_none() => Err(Error::closed()),
+            // A release that has failed cannot be repeated without connections.
+            Command::ReleaseLock { lock }
+                if matches!(self.lifecycle, ClientLifecycle::Closed)
+                    && !locks.members(*lock).all(|id| locks.is_lost_or_released(id)) =>
+            {
                 Err(Error::closed())
             }
             Command::ReleaseLock { .. } | Command::Release { .. } => Ok(()),
@@ -441,6 +434,7 @@ impl Session {
             Command::Members(change) => query(QueryKind::Members(change), cx),
             Command::Status => query(QueryKind::Status, cx),
             Command::Close => self.close(call),
+            Command::Exit => self.exit(call),
         }
     }
 
@@ -464,50 +458,64 @@ impl Session {
             ClientLifecycle::Closing { calls, .. } => return calls.push(call),
             ClientLifecycle::Open | ClientLifecycle::Draining => {}
         }
+        cx.abort_lockless();
+        let mut leaders = Vec::new();
+        for id in cx.locks.ids() {
+            cx.check_expiry(id);
+            cx.locks.update(id, |lock| lock.limit_renewal(false));
+            let is_leader = |lock: &&TrackedLock| lock.is_campaign && lock.is_held(cx.now);
+            if let Some(lock) = cx.locks.get(id).filter(is_leader) {
+                // Report a loss so that the leader's loop ends, but keep the key until it has.
+                cx.report_loss(id, &lock.describe_loss(LostReason::Closed));
+                leaders.push(id);
+            }
+        }
         self.lifecycle = ClientLifecycle::Closing {
             deadline: cx.now + CLOSE_TIMEOUT,
             calls: vec![call],
+            leaders,
         };
-        cx.abort_unscoped();
-        for lock in cx.locks.ids() {
-            self.close_lock(lock);
-        }
     }
 
-    fn close_lock(&mut self, id: LockId) {
+    fn exit(&mut self, call: CallId) {
         let cx = &mut self.cx;
-        cx.check_expiry(id);
-        let Some(lock) = cx.locks.get(id) else { return };
-        // The other keys of a lost set may still have most of their lease.
-        let has_lease = cx.now < lock.lease.expires_at();
-        if !cx.locks.is_in_scope(id) {
-            cx.lose_lock(id, LostReason::Closed);
-            if has_lease || !cx.locks.is_lost_or_released(id) {
-                ReleaseOp::implicit(id, cx);
-            }
-        } else if lock.is_campaign && lock.is_held(cx.now) {
-            // Report a loss so that the leader's loop ends, but keep the key until it has.
-            cx.report_loss(id, &lock.describe_loss(LostReason::Closed));
+        // This comes first, because it releases the locks of incomplete sets.
+        cx.abort_lockless();
+        for id in cx.locks.ids() {
+            cx.stop_renewals(id, Error::closed);
+            cx.locks.remove(id);
         }
+        self.close(call);
     }
 
-    /// Ends a draining or closing session once it is idle or its deadline has passed. While scopes
-    /// are running, the `Close` calls complete and the session drains.
-    fn finish_if_done(&mut self) {
+    /// Follows every input: resends overdue requests, completes `Close` calls and ends the session.
+    fn settle(&mut self) {
+        let is_needed = self.is_open() || self.cx.locks.has_leases();
+        recovery::resend_overdue(is_needed, &mut self.cx);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
+        let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);
         let calls = match &mut self.lifecycle {
-            ClientLifecycle::Draining if idle => Vec::new(),
-            ClientLifecycle::Closing { deadline, calls } if idle || cx.now >= *deadline => {
+            ClientLifecycle::Draining if idle && !is_needed => Vec::new(),
+            ClientLifecycle::Closing {
+                deadline,
+                calls,
+                leaders,
+            } if cx.now >= *deadline || (idle && !leaders.iter().any(is_held)) => {
                 std::mem::take(calls)
             }
             _ => return,
         };
-        if cx.locks.has_scopes() {
+        Self::log_unfinished(cx);
+        if is_needed || cx.locks.is_any_releasing() {
             self.lifecycle = ClientLifecycle::Draining;
         } else {
             self.lifecycle = ClientLifecycle::Closed;
-            Self::shut_down(cx);
+            for id in cx.scheduler.ids() {
+                cx.terminate(id, Error::closed());
+            }
+            debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
+            cx.router.pool.shut_down();
         }
         for call in calls {
             cx.complete(call, Ok(CallOutcome::Done));
@@ -517,27 +525,29 @@ impl Session {
         }
     }
 
-    /// Ends the remaining operations and closes the connections.
-    fn shut_down(cx: &mut OpContext) {
+    /// Warns of the keys that stay locked if the process exits now.
+    fn log_unfinished(cx: &mut OpContext) {
         for id in cx.scheduler.ids() {
             if let Some(exchange) = cx.scheduler.exchange(id)
                 && let Some(key) = exchange.key().cloned()
             {
-                // Without scopes, the only renewals left are those that a detach sends.
-                let unconfirmed = match exchange.opcode() {
-                    Opcode::Release => Some(("release_failed", "release")),
-                    Opcode::Renew => Some(("detach_failed", "detach")),
-                    _ => None,
+                let (event, action) = match exchange.opcode() {
+                    Opcode::Release => ("release_failed", "release"),
+                    Opcode::Renew if cx.lock_of(id).is_none() => ("detach_failed", "detach"),
+                    _ => continue,
                 };
-                if let Some((event, action)) = unconfirmed {
-                    let message = format!("{action} was not confirmed before the client closed");
-                    cx.log(LogLevel::Warn, event, &key, message);
-                }
+                let message = format!("{action} was not confirmed before the client closed");
+                cx.log(LogLevel::Warn, event, &key, message);
             }
-            cx.terminate(id, Error::closed());
         }
-        debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
-        cx.router.pool.shut_down();
+        let locks = cx.locks.ids().into_iter().filter_map(|id| cx.locks.get(id));
+        let held = locks.filter(|lock| lock.is_held(cx.now));
+        let keys: Vec<_> = held.map(|lock| &lock.key).collect();
+        if !keys.is_empty() {
+            let message = messages::still_held(&keys);
+            let record = LogRecord::new(LogLevel::Warn, "locks_held", &message);
+            cx.events.push_back(ClientEvent::Log(record));
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use super::call::{Call, CallFuture, CancelHandle, Convert};
 use super::callback::{self, LostCallback};
 use super::handle::Handle;
 use super::lock::Lock;
-use fairlock_session::{AcquireOptions, CallOutcome, Error, LostReason, Target, WaitLimit};
+use fairlock_session::{AcquireOptions, CallOutcome, Error, LostReason, Target};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
     target: Result<Target, Error>,
     options: AcquireOptions,
-    /// Replaces the wait in `options` when the call is created.
+    /// Becomes the remaining time in `options` when the call is created.
     deadline: Option<Instant>,
     on_lost: Option<LostCallback>,
     convert: Convert<T>,
@@ -34,12 +34,10 @@ impl TryAcquire {
         target: Result<Target, Error>,
     ) -> Self {
         let convert: Convert<_> = Box::new(|outcome, handle| Ok(to_lock(outcome, handle).ok()));
-        Self::new(
-            handle,
-            target,
-            WaitLimit::Remaining(Duration::ZERO),
-            convert,
-        )
+        let discard = |lock: Option<Lock>| lock.iter().for_each(Lock::discard);
+        let mut acquire = Self::new(handle, target, convert, discard);
+        acquire.options.is_try = true;
+        acquire
     }
 }
 
@@ -48,7 +46,7 @@ impl Acquire<Lock> {
         handle: Result<Arc<Handle>, Error>,
         target: Result<Target, Error>,
     ) -> Self {
-        Self::new(handle, target, WaitLimit::default(), Box::new(to_lock))
+        Self::new(handle, target, Box::new(to_lock), |lock| lock.discard())
     }
 
     /// Sets how long to wait for the lock, including reconnects and retries.
@@ -57,11 +55,11 @@ impl Acquire<Lock> {
     /// may run out, use [`deadline`](Self::deadline). To avoid waiting, use
     /// [`Client::try_acquire`](crate::Client::try_acquire).
     pub fn wait(mut self, wait: Duration) -> Self {
-        (self.options.wait, self.deadline) = (WaitLimit::Wait(wait), None);
+        self.options.wait = Some(wait);
         self
     }
 
-    /// Waits for the lock until `deadline`, replacing any [`wait`](Self::wait).
+    /// Waits for the lock until `deadline`. Setting a [`wait`](Self::wait) as well is an error.
     ///
     /// If the deadline has passed, the call makes one attempt, and fails with
     /// [`WaitTimeout`](crate::ErrorKind::WaitTimeout) if the key is held.
@@ -72,8 +70,7 @@ impl Acquire<Lock> {
 
     /// Acquires the lock, runs `body` to completion and releases the lock.
     ///
-    /// Dropping the future releases the lock, but [`Client::close`](crate::Client::close) does not.
-    /// See "Scopes" under "Clients" in `docs/semantics.md`.
+    /// Dropping the future releases the lock. See "Scopes" under "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///
@@ -94,7 +91,6 @@ impl Acquire<Lock> {
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.await?;
-        lock.enter_scope();
         lock.check()?;
         let result = body(&lock).await;
         let finished = lock.finish().await;
@@ -108,12 +104,11 @@ impl<T: Send + 'static> Acquire<T> {
     fn new(
         handle: Result<Arc<Handle>, Error>,
         target: Result<Target, Error>,
-        wait: WaitLimit,
         convert: Convert<T>,
+        discard: fn(T),
     ) -> Self {
         Self {
             options: AcquireOptions {
-                wait,
                 log: handle.as_ref().is_ok_and(|handle| handle.logs_locks()),
                 ..AcquireOptions::default()
             },
@@ -122,7 +117,7 @@ impl<T: Send + 'static> Acquire<T> {
             deadline: None,
             on_lost: None,
             convert,
-            discard: drop,
+            discard,
         }
     }
 
@@ -197,21 +192,19 @@ impl<T: Send + 'static> Acquire<T> {
     /// Renews the lock in the background every `lease / 3`, even with a [`lease`](Self::lease).
     ///
     /// Renewals continue while the caller's thread is busy. The lease must be at least 1 s.
-    pub fn keep_alive(self) -> Self {
-        self.set_keep_alive(Some(true))
-    }
-
-    /// Turns renewal on or off, or selects the default, for bindings whose option can be false.
-    #[doc(hidden)]
-    pub fn set_keep_alive(mut self, keep_alive: Option<bool>) -> Self {
-        self.options.keep_alive = keep_alive;
+    pub fn keep_alive(mut self) -> Self {
+        self.options.keep_alive = Some(true);
         self
     }
 
-    /// Overrides `ClientBuilder::log_locks`, for bindings whose log level can change at any time.
+    /// Replaces the options with those that a binding has collected.
     #[doc(hidden)]
-    pub fn log_locks(mut self, enabled: bool) -> Self {
-        self.options.log = enabled;
+    pub fn options(mut self, options: AcquireOptions) -> Self {
+        self.options = AcquireOptions {
+            is_try: self.options.is_try,
+            log: self.options.log || options.log,
+            ..options
+        };
         self
     }
 
@@ -280,7 +273,7 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             discard,
         } = acquire;
         if let Some(deadline) = deadline {
-            options.wait = WaitLimit::Remaining(deadline.saturating_duration_since(Instant::now()));
+            options.deadline = Some(deadline.saturating_duration_since(Instant::now()));
         }
         let command = target.and_then(|target| options.command(target));
         let convert: Convert<T> = match on_lost {
@@ -335,8 +328,7 @@ impl<T> fmt::Debug for Acquire<T> {
 pub struct Attach(Acquire);
 
 impl Attach {
-    pub(super) fn new(mut acquire: Acquire) -> Self {
-        acquire.discard = |lock| lock.discard();
+    pub(super) fn new(acquire: Acquire) -> Self {
         Self(acquire)
     }
 

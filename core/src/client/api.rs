@@ -4,6 +4,7 @@ use super::acquire::{Acquire, Attach, TryAcquire};
 use super::call::Call;
 use super::config::{IntoServers, LoadedConfig};
 use super::election::Election;
+use super::group::ClientGroup;
 use super::handle::{ClientInner, Handle};
 use super::log::OnLog;
 use crate::net::{Address, Dialer};
@@ -575,17 +576,17 @@ impl Client {
 
     /// Closes the client and all its clones. This is idempotent.
     ///
-    /// Pending and new calls fail with [`Closed`](ErrorKind::Closed). Held locks are reported as
-    /// lost and released; the call waits at most 1 s for those releases.
+    /// Pending and new calls of the client fail with [`Closed`](ErrorKind::Closed). **Closing
+    /// releases no lock.** Each [`Lock`](crate::Lock) keeps its renewal and its methods until it is
+    /// released or dropped, and a warning names its key. A campaign is notified of the loss
+    /// [`Closed`](crate::LostReason::Closed), and keeps its key until it resigns.
     ///
-    /// The lock of a running [scope](Acquire::run) stays held and usable until the scope ends, and
-    /// this call does not wait for that. A campaign's scope is notified of the loss
-    /// [`Closed`](crate::LostReason::Closed), but also keeps its key until it ends. See "Scopes"
-    /// in `docs/semantics.md`.
+    /// The call waits at most 1 s for those resignations, and for releases and cancellations in
+    /// flight. See "Close" under "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///
-    /// Closing succeeds even if the servers are unreachable. Unreleased locks then expire.
+    /// Closing succeeds even if the servers are unreachable.
     ///
     /// # Examples
     ///
@@ -634,6 +635,7 @@ pub struct ClientBuilder {
     on_log: Option<OnLog>,
     log_locks: Option<bool>,
     environment: Option<HashMap<String, String>>,
+    group: Option<ClientGroup>,
 }
 
 impl ClientBuilder {
@@ -765,7 +767,8 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub fn build(self) -> Result<Client, Error> {
-        let client = Client(Arc::new(ClientInner::new(self.load()?)));
+        let group = self.group.clone();
+        let client = Client(Arc::new(ClientInner::new(self.load()?, group)));
         client.handle()?;
         Ok(client)
     }
@@ -781,6 +784,20 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn environment(mut self, variables: HashMap<String, String>) -> Self {
         self.environment = Some(variables);
+        self
+    }
+
+    /// Replaces all options with those that a binding has collected.
+    #[doc(hidden)]
+    pub fn options(mut self, options: ClientOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Adds the client to a group, whose exit ends it.
+    #[doc(hidden)]
+    pub fn group(mut self, group: &ClientGroup) -> Self {
+        self.group = Some(group.clone());
         self
     }
 

@@ -107,7 +107,7 @@ impl Client {
         Ok(lock.map(Lock))
     }
 
-    /// Runs `body` while holding the lock on `key`. Closing the client does not release it.
+    /// Runs `body` while holding the lock on `key`.
     ///
     /// # Errors
     ///
@@ -119,7 +119,6 @@ impl Client {
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.acquire_with(key, options)?;
-        lock.0.enter_scope();
         lock.check()?;
         let result = body(&lock);
         let finished = lock.finish();
@@ -330,7 +329,7 @@ impl Client {
         self.0.handoff(address).block()
     }
 
-    /// Closes the client and releases its locks, waiting at most 1 s.
+    /// Closes the client, and waits at most 1 s for releases in flight. Held locks stay held.
     ///
     /// # Errors
     ///

@@ -2,6 +2,7 @@
 
 use super::callback::LostCallback;
 use super::config::LoadedConfig;
+use super::group::ClientGroup;
 use super::state::{Completion, SharedClient};
 use super::{cork, driver, log, runtime};
 use crate::sys::clock;
@@ -19,6 +20,7 @@ const MAX_IN_FLIGHT_FOR_DIRECT_WRITE: usize = 4;
 /// A client's configuration, and its session in each process that uses it.
 pub(super) struct ClientInner {
     pub(super) config: LoadedConfig,
+    group: Option<ClientGroup>,
     handle: PerProcess<Arc<Handle>>,
 }
 
@@ -26,14 +28,18 @@ pub(super) struct ClientInner {
 impl std::panic::RefUnwindSafe for ClientInner {}
 
 impl ClientInner {
-    pub(super) fn new(config: LoadedConfig) -> Self {
+    pub(super) fn new(config: LoadedConfig, group: Option<ClientGroup>) -> Self {
         let handle = PerProcess::new();
-        Self { config, handle }
+        Self {
+            config,
+            group,
+            handle,
+        }
     }
 
     /// Returns this process's session, starting one if necessary.
     pub(super) fn handle(&self) -> Result<Arc<Handle>, Error> {
-        let start = || Handle::start(&self.config);
+        let start = || Handle::start(&self.config, self.group.as_ref());
         self.handle.get_or_try_init(start).cloned()
     }
 }
@@ -44,7 +50,8 @@ impl fmt::Debug for ClientInner {
     }
 }
 
-/// Keeps a session open. A client, its locks and its calls share one handle.
+/// Keeps a session open. A client, its locks and its calls share one handle. Without it, the
+/// session ends with the last lock that a garbage collector has left behind.
 ///
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
@@ -54,11 +61,14 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Starts a session with a new client ID.
-    fn start(config: &LoadedConfig) -> Result<Arc<Self>, Error> {
+    fn start(config: &LoadedConfig, group: Option<&ClientGroup>) -> Result<Arc<Self>, Error> {
         let shared = spawn_session(config).map_err(|error| {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
         })?;
+        if let Some(group) = group {
+            group.add(&shared);
+        }
         Ok(Arc::new(Self {
             shared,
             log_locks: config.log_locks,
@@ -110,7 +120,7 @@ impl Handle {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
                 state.defer(move || on_lost(reason));
             } else if let Some(watchers) = state.watchers(lock) {
-                watchers.on_lost.push(on_lost);
+                watchers.push(on_lost);
             } else {
                 state.defer(move || drop(on_lost));
             }
@@ -121,23 +131,13 @@ impl Handle {
         self.shared.with(|state, _| state.session.loss(lock))?
     }
 
-    /// Keeps `guard` for as long as the lock may need a release.
-    pub(super) fn guard(&self, lock: LockId, guard: Box<dyn Send>) {
-        self.shared.with(|state, _| match state.watchers(lock) {
-            Some(watchers) => watchers.guards.push(guard),
-            None => state.defer(move || drop(guard)),
-        });
-    }
-
-    pub(super) fn enter_scope(&self, lock: LockId) {
-        self.shared.with(|state, _| state.session.enter_scope(lock));
-    }
-
     /// Returns whether the lock is still being renewed, or `None` if it is not held.
     pub(super) fn handle_collected(&self, lock: LockId) -> Option<bool> {
         self.shared.with(|state, now| {
+            let held = state.session.lock_status(lock, now).held;
             let renews = state.session.handle_collected(lock, now);
-            state.session.lock_status(lock, now).held.then_some(renews)
+            state.drain_events();
+            held.then_some(renews)
         })?
     }
 
@@ -201,8 +201,6 @@ impl Drop for LockHandle {
     fn drop(&mut self) {
         if *self.release_on_drop.get_mut() {
             self.handle.drop_lock(self.id);
-        } else {
-            self.handle.detach_lock(self.id);
         }
     }
 }

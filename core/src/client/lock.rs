@@ -52,23 +52,11 @@ impl Lock {
         Self(self.0.clone())
     }
 
-    /// Disables release on drop, and keeps `guard` for as long as the lock may need a release.
-    pub(super) fn retain(&self, guard: impl Send + 'static) {
-        self.0.release_on_drop.store(false, Ordering::Relaxed);
-        self.0.handle.guard(self.0.id, Box::new(guard));
-    }
-
-    /// Protects the lock from `Client::close` until it is released. Call `check` next, because the
-    /// client may already have closed.
-    #[doc(hidden)]
-    pub fn enter_scope(&self) {
-        self.0.handle.enter_scope(self.0.id);
-    }
-
-    /// Reports that the application's handle was garbage collected. If the lock is held, returns
-    /// what becomes of it, for a warning.
+    /// Reports that the application's handle was garbage collected, and disables release on drop.
+    /// If the lock is held, returns what becomes of it, for a warning.
     #[doc(hidden)]
     pub fn handle_collected(&self) -> Option<&'static str> {
+        self.0.release_on_drop.store(false, Ordering::Relaxed);
         Some(match self.0.handle.handle_collected(self.0.id)? {
             true => "it stays held and is still being renewed",
             false => "it is not being renewed, and stays held until its lease expires",
@@ -175,8 +163,7 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost,
-    /// [`Closed`](crate::ErrorKind::Closed) if the client is closed and the lock is in no scope, or
+    /// [`LockLost`](crate::ErrorKind::LockLost) if the lock was lost, or
     /// [`Forked`](crate::ErrorKind::Forked) in a forked child.
     ///
     /// # Examples
@@ -397,11 +384,14 @@ mod tests {
         let server = Server::builder().listen("127.0.0.1:0");
         let server = server.start_blocking().expect("a server");
         let client = Client::new([server.address().to_string()]).expect("a client");
-        let lock = pollster::block_on(client.acquire("k").into_future()).expect("a lock");
+        let campaign = client.election("k").campaign("v");
+        let lock = pollster::block_on(campaign.into_future()).expect("a lock");
         let (closed, is_closed) = channel();
+        let leader = lock.share();
         let (overtaken, was_overtaken) = channel();
         // Stalls the closing thread where it would queue the application's callback.
         let stall = move |_| {
+            leader.resign().submit(drop);
             let result = is_closed.recv_timeout(Duration::from_millis(500));
             _ = overtaken.send(result.is_ok());
         };

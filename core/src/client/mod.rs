@@ -19,6 +19,7 @@ mod state;
 
 pub(crate) mod cork;
 mod driver;
+mod group;
 
 mod handle;
 

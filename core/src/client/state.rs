@@ -70,14 +70,6 @@ impl Drop for CloseBarrier {
     }
 }
 
-/// What waits for the end of a held lock.
-#[derive(Default)]
-pub(super) struct Watchers {
-    pub(super) on_lost: Vec<LostCallback>,
-    /// Dropped when the lock is released, or lost outside a scope.
-    pub(super) guards: Vec<Box<dyn Send>>,
-}
-
 /// [`ClientState`] behind its mutex.
 pub(super) struct SharedClient {
     state: Mutex<ClientState>,
@@ -131,7 +123,8 @@ pub(super) struct ClientState {
     dials: BTreeMap<PoolConnectionId, PendingDial>,
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
-    watchers: FxHashMap<LockId, Watchers>,
+    /// The loss listeners of each held lock.
+    watchers: FxHashMap<LockId, Vec<LostCallback>>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
     /// Like `deferred`, for log records.
@@ -141,7 +134,7 @@ pub(super) struct ClientState {
     driver_deadline: Timestamp,
     /// The driver does not write before this time. See the `cork` module.
     corked_until: Option<Timestamp>,
-    finished: bool,
+    pub(super) finished: bool,
 }
 
 impl ClientState {
@@ -204,14 +197,14 @@ impl ClientState {
     }
 
     /// Returns a lock's listeners, or `None` if it is no longer held.
-    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Watchers> {
+    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
         self.watchers.get_mut(&lock)
     }
 
     /// Removes a lock's listeners without reporting a loss.
     pub(super) fn unwatch(&mut self, lock: LockId) {
         if let Some(watchers) = maps::remove(&mut self.watchers, &lock)
-            && !(watchers.on_lost.is_empty() && watchers.guards.is_empty())
+            && !watchers.is_empty()
         {
             self.defer(move || drop(watchers));
         }
@@ -373,24 +366,22 @@ impl ClientState {
             }
             ClientEvent::Completed { call, result } => {
                 if let Ok(CallOutcome::Acquired { lock, .. }) = result {
-                    self.watchers.insert(lock, Watchers::default());
+                    self.watchers.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
-                let callbacks = self.watchers(lock).map(|all| mem::take(&mut all.on_lost));
-                for on_lost in callbacks.unwrap_or_default() {
+                for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
                     self.defer(move || on_lost(reason));
-                }
-                if !self.session.is_in_scope(lock) {
-                    self.unwatch(lock);
                 }
             }
             ClientEvent::Log(record) => self.logs.push(record),
             ClientEvent::Finished => {
                 self.finished = true;
+                let watchers = mem::take(&mut self.watchers);
+                self.defer(move || drop(watchers));
                 self.wake_driver();
             }
         }

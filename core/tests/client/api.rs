@@ -310,7 +310,11 @@ fn reports_each_loss_once() {
     let expired = acquire("expired", false);
     let taken = acquire("taken", true);
     let released = acquire("released", true);
-    let closed = acquire("closed", true);
+    let reported = losses.clone();
+    let campaign = client.election("closed").campaign("v");
+    let campaign =
+        campaign.on_lost(move |reason| reported.lock().unwrap().push(("closed", reason)));
+    let closed = campaign.block().unwrap();
     let waiting = std::thread::spawn(move || {
         let reason = expired.wait_lost().block().unwrap();
         assert!(!expired.is_held() && expired.remaining().is_zero());
@@ -331,6 +335,7 @@ fn reports_each_loss_once() {
     assert_eq!(taken.release().block(), Ok(false));
     client.close().block().unwrap();
     assert_eq!(closed.lost_reason(), Some(LostReason::Closed));
+    assert!(!is_free(&operator, "closed"));
     assert_eq!(closed.release().block(), Ok(false));
     assert!(is_free(&operator, "closed"));
     let (late, late_rx) = mpsc::channel();

@@ -1,10 +1,10 @@
-//! Scopes, detached locks, namespaces and the bindings' lock registry.
+//! Scopes, detached locks, namespaces, and what the bindings do at collection and exit.
 
 use crate::support::{client, server};
 use fairlock::__internal::Block;
-use fairlock::__internal::queue::LockRegistry;
+use fairlock::__internal::queue::ClientGroup;
 use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
-use fairlock_test_support::TIMEOUT;
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -83,6 +83,24 @@ fn dropped_attach_leaves_grant() {
 }
 
 #[test]
+fn dropped_acquire_ends_min_hold() {
+    let server = server();
+    let client = client(&server);
+    let mut acquire = client.acquire("k").min_hold(TIMEOUT).into_future();
+    acquire.start();
+    // Calls for one key complete in order, so the lock has reached the future.
+    assert_eq!(client.locked("k").block(), Ok(true));
+    drop(acquire);
+    assert_eq!(client.locked("k").block(), Ok(false));
+
+    let mut acquire = client.try_acquire("k").min_hold(TIMEOUT).into_future();
+    acquire.start();
+    assert_eq!(client.locked("k").block(), Ok(true));
+    drop(acquire);
+    assert_eq!(client.locked("k").block(), Ok(false));
+}
+
+#[test]
 fn scope_does_not_start_with_lost_lock() {
     let server = server();
     let client = client(&server);
@@ -156,14 +174,27 @@ fn namespace_is_hidden_from_results() {
 }
 
 #[test]
-fn registry_holds_locks_until_exit() {
+fn collected_lock_lasts_until_exit() {
     let server = server();
-    let registry = LockRegistry::new();
-    for (key, owner) in [("a", 1), ("b", 2)] {
-        registry.insert(&client(&server).acquire(key).block().unwrap(), owner);
+    let group = ClientGroup::default();
+    let builder = Client::builder().servers(server.address().to_string());
+    let holder = builder.group(&group).build().unwrap();
+    let (lost, was_lost) = mpsc::channel();
+    for key in ["taken", "k"] {
+        let acquire = holder.acquire(key).lease(10 * TIMEOUT).keep_alive();
+        let acquire = acquire.release_after_disconnect(Duration::from_millis(100));
+        let (lock, lost) = (acquire.block().unwrap(), lost.clone());
+        lock.on_lost(move |reason| lost.send(reason).unwrap());
+        assert!(lock.handle_collected().is_some());
     }
-    registry.release_all(|owner| owner == 1);
+    drop(holder);
+
     let client = client(&server);
-    assert_eq!(client.locked("a").block(), Ok(false));
-    assert_eq!(client.locked("b").block(), Ok(true));
+    assert_eq!(client.force_release("taken").block(), Ok(true));
+    assert_eq!(was_lost.recv_timeout(TIMEOUT), Ok(LostReason::Taken));
+    assert_eq!(client.locked("k").block(), Ok(true));
+    group.exit();
+    eventually("the release after the disconnect", || {
+        client.locked("k").block() == Ok(false)
+    });
 }

@@ -68,7 +68,13 @@ fn acquire_interruptibly(
             }
             Some(Received::Signal(signal)) => {
                 pending.cancel();
-                // Releases a lock that was just granted, and waits up to one second for the server.
+                // The grant may have raced with the signal.
+                loop {
+                    if let Some(Received::Message(result)) = inbox.next(None) {
+                        break result.iter().for_each(Lock::discard);
+                    }
+                }
+                // Waits up to one second for the server.
                 let _ = client.close().block();
                 if signal.number == SIGINT {
                     signal::reraise_interrupt();

@@ -94,6 +94,8 @@ pub(crate) enum RunEvent {
 pub(super) enum RunAction {
     /// Cancel the pending acquire.
     Cancel,
+    /// Undo a grant that raced with the cancellation, including its minimum hold.
+    Discard,
     /// Start the job with these deadlines.
     Start(Deadlines),
     SetDeadlines(Deadlines),
@@ -179,9 +181,8 @@ impl StateMachine {
     }
 
     fn granted(&mut self, expiry: BootTime) -> Option<RunAction> {
-        if let RunPhase::Cancelling { code } = self.phase {
-            // The grant raced with the cancellation.
-            return self.release(code, false);
+        if let RunPhase::Cancelling { .. } = self.phase {
+            return Some(RunAction::Discard);
         }
         self.phase = RunPhase::Running { expiry };
         Some(RunAction::Start(self.policy.deadlines(expiry)))

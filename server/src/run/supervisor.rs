@@ -204,15 +204,19 @@ impl Supervisor {
             }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {
-                    // Waits up to one second for the cancellation to reach the server.
-                    let _ = self.client.close().block();
-                    return RunEvent::NotAcquired { code: exit::FAILED };
+                    return self.cancelled();
                 }
                 let failure = Failure::from(error);
                 self.arguments.acquire.report_failure(&failure);
                 RunEvent::NotAcquired { code: failure.code }
             }
         }
+    }
+
+    /// Waits up to one second for the cancellation to reach the server.
+    fn cancelled(&self) -> RunEvent {
+        let _ = self.client.close().block();
+        RunEvent::NotAcquired { code: exit::FAILED }
     }
 
     fn lost(&mut self, reason: LostReason) -> RunEvent {
@@ -258,6 +262,10 @@ impl Supervisor {
                 if let Some(pending) = &self.pending {
                     pending.cancel();
                 }
+            }
+            RunAction::Discard => {
+                self.lock.take()?.discard();
+                return Some(self.cancelled());
             }
             RunAction::Start(deadlines) => return self.start(deadlines),
             RunAction::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),
@@ -378,7 +386,6 @@ fn describe(reason: LostReason) -> &'static str {
         LostReason::Expired => "the lease expired",
         LostReason::Taken => "the server reports that it is no longer held",
         LostReason::Unconfirmed => "the lease could not be renewed in time",
-        LostReason::Closed => "the client was closed",
         _ => reason.as_str(),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::connection::Transmission;
 use crate::exchange::{Delivery, Exchange, Trigger};
-use crate::io::CallOutcome;
+use crate::io::{CallOutcome, OperationId};
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::replay::Replay;
 use crate::retransmit::Retransmit;
@@ -16,7 +16,7 @@ pub(crate) struct CancelOp {
     /// The request's only transmission. The first cancel uses the same connection and tag, so it
     /// arrives after the request.
     in_flight: Option<Transmission>,
-    /// For a replay, when the original request was confirmed.
+    /// For a replay, when the original request was confirmed, if it was.
     confirmed_at: Option<Timestamp>,
     retransmit: Retransmit,
 }
@@ -31,14 +31,17 @@ impl CancelOp {
     }
 
     /// Cancels an acquire on a new active node, unless that is already in progress.
-    pub(crate) fn replay(key: Key, tag: Tag, confirmed_at: Timestamp, cx: &mut OpContext) {
-        if cx.router.tag_owner(tag).is_none() {
-            CancelOp {
-                confirmed_at: Some(confirmed_at),
-                ..CancelOp::new(key, tag, cx.now)
-            }
-            .spawn(cx);
-        }
+    pub(crate) fn replay(
+        key: Key,
+        tag: Tag,
+        confirmed_at: Option<Timestamp>,
+        cx: &mut OpContext,
+    ) -> Option<OperationId> {
+        let cancel = CancelOp {
+            confirmed_at,
+            ..CancelOp::new(key, tag, cx.now)
+        };
+        cx.router.tag_owner(tag).is_none().then(|| cancel.spawn(cx))
     }
 
     fn new(key: Key, tag: Tag, now: Timestamp) -> CancelOp {
@@ -51,10 +54,10 @@ impl CancelOp {
         }
     }
 
-    fn spawn(self, cx: &mut OpContext) {
+    fn spawn(self, cx: &mut OpContext) -> OperationId {
         let mut exchange = cx.new_exchange(None, Opcode::Cancel, Some(&self.key));
         exchange.reserve_tag(self.tag, &mut cx.router);
-        cx.start(exchange, self);
+        cx.start(exchange, self)
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
@@ -87,6 +90,8 @@ impl Operation for CancelOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
             OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+                let (key, tag) = (self.key.clone(), self.tag);
+                cx.replay.keep(Replay::Cancel { key, tag });
                 cx.finish(exchange, Ok(CallOutcome::Done));
             }
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),

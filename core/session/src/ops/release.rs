@@ -1,10 +1,11 @@
-//! Releases a lock. A release continues in the background if its call is cancelled.
+//! Releases a lock. A release continues in the background if its call is cancelled, and is kept
+//! for a later attempt if it times out.
 
 use super::cancel::CancelOp;
 use crate::connection::Transmission;
 use crate::error::{Error, LostReason};
 use crate::exchange::{Delivery, Exchange, Trigger};
-use crate::io::{CallId, CallOutcome, LockId, PoolSlot};
+use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::locks::LockState;
 use crate::log::LogLevel;
 use crate::messages;
@@ -20,10 +21,8 @@ use std::mem;
 enum ReleaseCause {
     /// The grant need not belong to a held lock of this session.
     Token,
-    /// A release that was first confirmed at this time is repeated on a new active node.
-    Replay(Timestamp),
-    /// The client has closed with the lock held, and has reported it as lost for that reason.
-    Close,
+    /// An earlier release is repeated. It was first confirmed at this time, if at all.
+    Replay(Option<Timestamp>),
     /// The application has released or dropped the lock.
     Lock(LockId),
     /// The lock's scope has ended. The call fails if the lock was lost, not if the release fails.
@@ -35,7 +34,7 @@ impl ReleaseCause {
     fn lock(self) -> Option<LockId> {
         match self {
             Self::Lock(id) | Self::Scope(id) => Some(id),
-            Self::Token | Self::Replay(_) | Self::Close => None,
+            Self::Token | Self::Replay(_) => None,
         }
     }
 }
@@ -75,22 +74,22 @@ impl ReleaseOp {
         .spawn(call, cx);
     }
 
-    /// Repeats a confirmed release on a new active node.
+    /// Repeats a release on a new active node, or after an outage.
     pub(crate) fn replay(
         key: Key,
         token: Token,
         force: bool,
         cancel_tag: Option<Tag>,
-        confirmed_at: Timestamp,
+        confirmed_at: Option<Timestamp>,
         cx: &mut OpContext,
-    ) {
+    ) -> OperationId {
         ReleaseOp {
             cancel_tag,
             cause: ReleaseCause::Replay(confirmed_at),
             force,
             ..ReleaseOp::new(key, token, cx.now)
         }
-        .spawn(None, cx);
+        .spawn(None, cx)
     }
 
     /// Releases a lock for a caller. Completes immediately if it is already lost or released.
@@ -134,18 +133,11 @@ impl ReleaseOp {
             return;
         };
         match lock.state {
-            LockState::Held | LockState::ReleaseUnconfirmed => {
-                ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx)
-            }
+            LockState::Held => ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx),
             LockState::Lost {
                 needs_release: true,
             } => {
                 ReleaseOp {
-                    retransmit: Retransmit::new(cx.now).fail_if_rejected(),
-                    cause: match lock.loss.as_ref().and_then(Error::lost_reason) {
-                        Some(LostReason::Closed) => ReleaseCause::Close,
-                        _ => ReleaseCause::Token,
-                    },
                     force: lock.needs_force(),
                     ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
                 }
@@ -197,9 +189,9 @@ impl ReleaseOp {
         }
     }
 
-    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) {
+    fn spawn(self, call: Option<CallId>, cx: &mut OpContext) -> OperationId {
         let exchange = cx.new_exchange(call, Opcode::Release, Some(&self.key));
-        cx.start(exchange, self);
+        cx.start(exchange, self)
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
@@ -244,12 +236,18 @@ impl ReleaseOp {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
+        // The application may yet repeat the release that this one has completed.
+        if self.cause == ReleaseCause::Replay(None)
+            && let Some(id) = cx.locks.find(self.key.as_ref(), self.token)
+        {
+            cx.locks.update(id, |lock| lock.maybe_released |= confirmed);
+        }
         let (lock, loss) = (self.cause.lock(), self.reported_loss(cx));
         let was_held = lock.and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
         let was_held = was_held.unwrap_or(confirmed);
         let lost = || Error::lost(LostReason::Taken, &self.key.decode());
-        // Only these holders still believed that they had the lock.
-        if !was_held && loss.is_none() && (lock.is_some() || self.cause == ReleaseCause::Close) {
+        // Only this holder still believed that it had the lock.
+        if !was_held && loss.is_none() && lock.is_some() {
             cx.log_loss(&lost());
         }
         let result = match self.cause {
@@ -260,7 +258,7 @@ impl ReleaseOp {
         cx.finish(exchange, result);
     }
 
-    /// Returns the loss of a campaign that was kept for its scope after the client closed.
+    /// Returns the loss of a campaign that has kept its key after the client closed.
     fn reported_loss(&self, cx: &OpContext) -> Option<Error> {
         cx.locks.get(self.cause.lock()?)?.loss.clone()
     }
@@ -271,27 +269,35 @@ impl ReleaseOp {
             return;
         }
         let (is_replay, confirmed_at) = match self.cause {
-            ReleaseCause::Replay(confirmed_at) => (true, confirmed_at),
+            ReleaseCause::Replay(confirmed_at) => (true, confirmed_at.unwrap_or(cx.now)),
             _ => (false, cx.now),
         };
-        let replay = Replay::Release {
-            key: self.key.clone(),
-            token: self.token,
-            force: self.force,
-            cancel_tag: self.cancel_tag,
-        };
         cx.replay
-            .record(replay, &cx.router.pool[slot], confirmed_at);
+            .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
         // A new active node that never received the grant may still have the acquire in its queue.
         if !ok
             && (is_replay || self.retransmit.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
-            CancelOp::replay(self.key.clone(), tag, confirmed_at, cx);
+            CancelOp::replay(self.key.clone(), tag, Some(confirmed_at), cx);
+        }
+    }
+
+    fn to_replay(&self) -> Replay {
+        Replay::Release {
+            key: self.key.clone(),
+            token: self.token,
+            force: self.force,
+            cancel_tag: self.cancel_tag,
         }
     }
 
     fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
+        cx.replay.keep(self.to_replay());
+        if let ReleaseCause::Replay(_) = self.cause {
+            // A long outage would log the same failure again and again.
+            return cx.finish(exchange, Ok(CallOutcome::Done));
+        }
         let pool = &cx.router.pool;
         let error = if self.cause.lock().is_none() && self.retransmit.send_count() == 0 {
             self.retransmit.connection_failed(pool)
@@ -309,7 +315,8 @@ impl ReleaseOp {
         if let Some(id) = self.cause.lock() {
             // Only an unanswered transmission can have released the lock.
             cx.locks.update(id, |lock| {
-                lock.on_release_failed(state, exchange.is_in_doubt())
+                lock.state = state;
+                lock.maybe_released |= exchange.is_in_doubt();
             });
         }
         let result = match self.cause {

@@ -1,50 +1,32 @@
-//! Closing and draining.
+//! Closing, draining and exit.
 
 use super::*;
 
 #[test]
-fn close_fails_calls_and_releases_locks() {
+fn close_fails_calls_that_name_no_lock() {
     let mut h = Harness::connected(&["a:1"]);
-    let grant = h.hold("held", 60_000, true);
     let waiting = h.acquire("waiting", Wait::Forever);
     let key = Key::encode(b"k").expect("a key");
     let query = h.submit(Command::Inspect { key });
     h.all_lines();
-    let closing = h.submit(Command::Close);
+    let closing = [h.submit(Command::Close), h.submit(Command::Close)];
     assert_eq!(h.error(waiting), ErrorKind::Closed);
     assert_eq!(h.error(query), ErrorKind::Closed);
-    assert_eq!(h.lost, [(grant.lock, LostReason::Closed)]);
-    assert_eq!(h.result(closing), None, "waits for the release");
     let late = h.acquire("late", Wait::Forever);
     assert_eq!(h.error(late), ErrorKind::Closed);
-    for (index, line) in h.all_lines() {
-        let reply = match line.as_bytes()[0] {
-            b'R' => format!("R held ok {}", tag(&line)),
-            b'C' => format!("C waiting ok {}", tag(&line)),
-            _ => panic!("{line}"),
-        };
-        h.reply(index, &reply);
-    }
-    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+    assert_eq!(closing.map(|call| h.result(call)), [None, None]);
+    answer(&mut h, "C waiting ok");
     assert!(h.finished && h.sockets.is_empty());
     assert_eq!(h.session.poll_timeout(), None);
-    // The lock handle remains usable.
-    let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
-    let call = h.submit(Command::RenewLock {
-        lock: grant.lock,
-        lease: None,
-    });
-    assert_eq!(h.error(call), ErrorKind::Closed);
-    h.session.drop_lock(grant.lock, h.now);
-    let again = h.submit(Command::Close);
-    assert_eq!(h.result(again), Some(Ok(CallOutcome::Done)));
+    for call in [closing[0], closing[1], h.submit(Command::Close)] {
+        assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    }
 }
 
 #[test]
 fn close_times_out() {
     let mut h = Harness::connected(&["a:1"]);
-    h.hold("held", 60_000, false);
+    h.acquire("k", Wait::Forever);
     let closing = h.submit(Command::Close);
     h.advance(SECOND - 1);
     assert_eq!(h.result(closing), None);
@@ -82,24 +64,35 @@ fn close_before_connect_is_immediate() {
 }
 
 #[test]
-fn close_releases_overdue_lock() {
-    let mut h = Harness::connected(&["a:1"]);
-    let grant = h.hold("k", 8_000, false);
-    h.now += 7 * SECOND;
-    h.submit(Command::Close);
-    assert_eq!(h.lost, [(grant.lock, LostReason::Expired)]);
-    let (_, line) = h.all_lines().pop().expect("a release");
-    assert!(line.starts_with("R k 100 #"), "{line}");
+fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
+    for is_released in [true, false] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 8_000, false).lock;
+        h.now += 7 * SECOND;
+        h.submit(Command::Close);
+        assert_eq!(h.lost, [(lock, LostReason::Expired)]);
+        assert!(h.all_lines().is_empty() && !h.finished);
+        if is_released {
+            h.submit(Command::ReleaseLock { lock });
+            answer(&mut h, "R k ok");
+        } else {
+            h.advance(SECOND);
+        }
+        assert!(h.finished);
+    }
 }
 
-/// Holds `k` in a scope with a renewed lease of 3 s, and closes the client.
-fn close_in_scope(h: &mut Harness, command: Command) -> LockId {
-    let call = h.submit(command);
+/// Holds `k` with a renewed lease of 3 s.
+fn hold_renewed(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
+    let call = h.submit(renewed(target));
     answer(h, "A k 100");
-    let lock = h.grant(call).lock;
-    h.session.enter_scope(lock);
-    let closing = h.submit(Command::Close);
-    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+    h.grant(call).lock
+}
+
+/// Like `hold_renewed`, and closes the client.
+fn close_holding(h: &mut Harness, target: fn(Key) -> Target) -> LockId {
+    let lock = hold_renewed(h, target);
+    h.submit(Command::Close);
     assert_eq!(h.all_lines(), []);
     lock
 }
@@ -123,9 +116,17 @@ fn answer(h: &mut Harness, reply: &str) {
 }
 
 #[test]
-fn scope_keeps_its_lock_after_close() {
+fn lock_outlives_close() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Key));
+    let lock = hold_renewed(&mut h, Target::Key);
+    let closing = h.submit(Command::Close);
+    assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+    let warning = h.logs.last().expect("a warning");
+    assert_eq!(
+        (warning.event, warning.level),
+        ("locks_held", LogLevel::Warn)
+    );
+    assert!(warning.message.ends_with(r#": "k""#), "{}", warning.message);
     let late = h.acquire("late", Wait::Forever);
     assert_eq!(h.error(late), ErrorKind::Closed);
     for _ in 0..4 {
@@ -147,7 +148,6 @@ fn scope_keeps_its_lock_after_close() {
 fn close_does_not_fail_the_exit_of_a_scope() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold("k", 30_000, true).lock;
-    h.session.enter_scope(lock);
     let exit = h.submit(Command::FinishLock { lock });
     let closing = h.submit(Command::Close);
     h.advance(SECOND);
@@ -160,7 +160,7 @@ fn close_does_not_fail_the_exit_of_a_scope() {
 #[test]
 fn close_tells_a_leader_to_stop_but_keeps_its_key() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Campaign));
+    let lock = close_holding(&mut h, Target::Campaign);
     let reason = LostReason::Closed;
     assert_eq!(h.lost, [(lock, reason)]);
     assert!(!h.status(lock).held);
@@ -180,29 +180,73 @@ fn close_tells_a_leader_to_stop_but_keeps_its_key() {
 }
 
 #[test]
-fn closed_session_ends_however_its_scope_does() {
+fn close_waits_for_resignation() {
+    for resigns in [true, false] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = hold_renewed(&mut h, Target::Campaign);
+        let closing = h.submit(Command::Close);
+        h.advance(SECOND - 1);
+        if resigns {
+            h.submit(Command::ReleaseLock { lock });
+        }
+        assert_eq!(h.result(closing), None);
+        match resigns {
+            true => answer(&mut h, "R k ok"),
+            false => h.advance(1),
+        }
+        assert_eq!(h.result(closing), Some(Ok(CallOutcome::Done)));
+        assert_eq!(h.finished, resigns);
+    }
+}
+
+#[test]
+fn collected_lock_expires_after_close() {
+    for is_collected_first in [true, false] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = hold_renewed(&mut h, Target::Key);
+        if !is_collected_first {
+            h.submit(Command::Close);
+        }
+        assert_eq!(h.session.handle_collected(lock, h.now), is_collected_first);
+        h.submit(Command::Close);
+        h.advance(2 * SECOND);
+        assert!(h.all_lines().is_empty() && !h.finished);
+        h.advance(SECOND);
+        assert_eq!(h.lost, [(lock, LostReason::Expired)]);
+        assert!(h.finished && h.session.lock_count() == 0);
+    }
+}
+
+#[test]
+fn exit_completes_releases_and_leaves_held_locks() {
     let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Key));
+    hold_renewed(&mut h, Target::Campaign);
+    let lock = h.hold("released", 30_000, true).lock;
+    h.submit(Command::ReleaseLock { lock });
+    let exit = h.submit(Command::Exit);
+    assert_eq!(h.result(exit), None);
+    answer(&mut h, "R released ok");
+    assert_eq!(h.result(exit), Some(Ok(CallOutcome::Done)));
+    assert!(h.finished && h.lost.is_empty());
+}
+
+#[test]
+fn closed_session_ends_however_its_last_lock_does() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = close_holding(&mut h, Target::Key);
     h.session.detach_lock(lock, h.now);
     h.pump();
     assert!(h.finished);
 
     let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Campaign));
+    let lock = close_holding(&mut h, Target::Campaign);
     h.session.drop_lock(lock, h.now);
     h.pump();
     answer(&mut h, "R k ok");
     assert!(h.finished);
 
     let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Key));
-    h.session.handle_collected(lock, h.now);
-    h.pump();
-    answer(&mut h, "R k ok");
-    assert!(h.finished);
-
-    let mut h = Harness::connected(&["a:1"]);
-    let lock = close_in_scope(&mut h, renewed(Target::Key));
+    let lock = close_holding(&mut h, Target::Key);
     h.advance(SECOND);
     answer(&mut h, "K k stale");
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);

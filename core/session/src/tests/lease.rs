@@ -469,7 +469,8 @@ fn loss_of(options: AcquireOptions, target: fn(Key) -> Target, collect: bool) ->
         }
     }
     assert!(renews.is_none_or(|renews| renews == h.lost.is_empty()));
-    h.session.loss(lock).map(|loss| loss.to_string())
+    let loss = h.logs.into_iter().find(|log| log.event == "lock_lost");
+    loss.map(|log| log.message)
 }
 
 #[test]

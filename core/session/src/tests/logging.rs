@@ -37,11 +37,12 @@ fn logs_disconnect_failover_and_lost_lock() {
 }
 
 #[test]
-fn close_logs_lock_that_was_taken() {
+fn drop_logs_lock_that_was_taken() {
     for (reply, warnings) in [("ok", 0), ("stale", 1)] {
         let mut h = Harness::connected(&["a:1"]);
-        h.hold("k", 60_000, false);
-        h.submit(Command::Close);
+        let lock = h.hold("k", 60_000, false).lock;
+        h.session.drop_lock(lock, h.now);
+        h.pump();
         let (slot, line) = h.all_lines().pop().unwrap();
         h.reply(slot, &format!("R k {reply} {}", tag(&line)));
         let logs = h.logs.iter().filter(|log| log.level == LogLevel::Warn);

@@ -11,6 +11,7 @@ mod logging;
 mod model;
 mod order;
 mod outage;
+mod overdue;
 mod query;
 mod random;
 mod reconnect;

@@ -126,41 +126,6 @@ fn call_survives_crash_behind_load_balancer() {
     assert!(h.line(1).starts_with("A k 30 0 #1."));
 }
 
-fn unreleased(h: &mut Harness) -> Grant {
-    let grant = h.hold("k", 60_000, false);
-    let call = h.submit(Command::ReleaseLock { lock: grant.lock });
-    h.advance(5 * SECOND);
-    assert_eq!(h.error(call), ErrorKind::ReleaseUnconfirmed);
-    h.accept_all();
-    h.all_lines();
-    grant
-}
-
-#[test]
-fn drop_retries_unconfirmed_release() {
-    let mut h = Harness::connected(&["a:1"]);
-    let grant = unreleased(&mut h);
-    h.session.drop_lock(grant.lock, h.now);
-    h.pump();
-    let all = h.all_lines();
-    assert!(
-        all.iter().any(|(_, line)| line.starts_with("R k 100 #")),
-        "{all:?}"
-    );
-}
-
-#[test]
-fn close_retries_unconfirmed_release() {
-    let mut h = Harness::connected(&["a:1"]);
-    unreleased(&mut h);
-    h.submit(Command::Close);
-    let all = h.all_lines();
-    assert!(
-        all.iter().any(|(_, line)| line.starts_with("R k 100 #")),
-        "{all:?}"
-    );
-}
-
 #[test]
 fn full_session_accepts_release_and_close() {
     let mut h = Harness::connected(&["a:1"]);
@@ -170,10 +135,7 @@ fn full_session_accepts_release_and_close() {
     }
     let releasing = h.submit(Command::ReleaseLock { lock: grant.lock });
     let closing = h.submit(Command::Close);
-    assert_eq!(
-        (h.result(releasing), h.result(closing)),
-        (Some(Err(Error::closed())), None)
-    );
+    assert_eq!((h.result(releasing), h.result(closing)), (None, None));
 }
 
 #[test]

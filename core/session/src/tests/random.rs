@@ -2,13 +2,19 @@
 //!
 //! Connections break and stall, requests arrive late, and the server restarts. The test checks
 //! that clients hold only locks that the server granted, retries are deduplicated, waits end on
-//! time, and nothing leaks.
+//! time, and nothing leaks. Locks end in every possible way, and clients close and are replaced,
+//! which adds three invariants: only the holder releases a lock, its release arrives, and a closed
+//! session without locks finishes.
 
 use super::model::{Model, SocketId};
 use super::*;
+use fairlock_protocol::Request;
 use std::collections::{BTreeSet, VecDeque};
 
 const CLIENTS: usize = 3;
+/// How long a closed session can outlive its last handle. A collected lock has the rest of its
+/// lease, which a renewal in flight can start once more.
+const LINGER: Micros = 16 * SECOND;
 const KEYS: [&str; 2] = ["k", "l"];
 
 struct Rng(u64);
@@ -41,7 +47,21 @@ struct Path {
     server_closed: bool,
 }
 
+/// The application that uses a session, as far as closing is concerned.
+#[derive(Default)]
+struct Lifecycle {
+    is_closed: bool,
+    is_finished: bool,
+    /// When the closed session last had a lock with a handle.
+    last_needed: Timestamp,
+    /// The grants whose release was asked for, until the server receives it.
+    owed: BTreeSet<Token>,
+    /// The locks that are still held after their handles were collected.
+    collected: Vec<LockId>,
+}
+
 struct Simulation {
+    seed: u64,
     now: Timestamp,
     rng: Rng,
     model: Model,
@@ -58,30 +78,24 @@ struct Simulation {
     down_until: Timestamp,
     faults: bool,
     granted: u32,
+    /// The server knows each session by its index here, so a replacement is a new client.
+    lifecycles: Vec<Lifecycle>,
+    /// The grants that an application has received and has not asked to release.
+    delivered: BTreeSet<Token>,
 }
 
 impl Simulation {
     fn new(seed: u64) -> Simulation {
-        let now = Timestamp(50 * SECOND);
-        let session = |nth: usize| {
-            let config = SessionConfig {
-                id: ClientId([nth as u8; 16]),
-                connect_timeout: Duration::from_secs(1),
-                retry_for: Duration::from_secs(nth as u64),
-                seed: seed + nth as u64,
-                ..default_config(&["a:1"])
-            };
-            Session::new(config, now)
-        };
-        Simulation {
-            now,
+        let mut sim = Simulation {
+            seed,
+            now: Timestamp(50 * SECOND),
             rng: Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1),
             model: Model::default(),
-            sessions: (0..CLIENTS).map(session).collect(),
-            calls: (0..CLIENTS).map(|_| BTreeSet::new()).collect(),
-            acquires: vec![Vec::new(); CLIENTS],
+            sessions: Vec::new(),
+            calls: Vec::new(),
+            acquires: Vec::new(),
             deadlines: BTreeMap::new(),
-            locks: vec![Vec::new(); CLIENTS],
+            locks: Vec::new(),
             connecting: Vec::new(),
             paths: Vec::new(),
             last_socket: 0,
@@ -89,7 +103,71 @@ impl Simulation {
             down_until: Timestamp::ZERO,
             faults: true,
             granted: 0,
+            lifecycles: Vec::new(),
+            delivered: BTreeSet::new(),
+        };
+        (0..CLIENTS).for_each(|_| sim.add_client());
+        sim
+    }
+
+    fn add_client(&mut self) {
+        let nth = self.sessions.len();
+        let config = SessionConfig {
+            id: ClientId([nth as u8; 16]),
+            connect_timeout: Duration::from_secs(1),
+            retry_for: Duration::from_secs((nth % CLIENTS) as u64),
+            seed: self.seed + nth as u64,
+            ..default_config(&["a:1"])
+        };
+        self.sessions.push(Session::new(config, self.now));
+        self.calls.push(BTreeSet::new());
+        self.acquires.push(Vec::new());
+        self.locks.push(Vec::new());
+        self.lifecycles.push(Lifecycle::default());
+    }
+
+    /// Returns the clients whose sessions have not finished.
+    fn running(&self) -> Vec<usize> {
+        let clients = 0..self.sessions.len();
+        Vec::from_iter(clients.filter(|client| !self.lifecycles[*client].is_finished))
+    }
+
+    fn submit(&mut self, client: usize, command: Command) -> CallId {
+        let call = self.sessions[client].submit(command, self.now);
+        self.calls[client].insert(call);
+        call
+    }
+
+    /// Closes a client, perhaps again. A new one takes its place.
+    fn close(&mut self, client: usize) {
+        self.submit(client, Command::Close);
+        if !std::mem::replace(&mut self.lifecycles[client].is_closed, true) {
+            self.lifecycles[client].last_needed = self.now;
+            if self.faults {
+                self.add_client();
+            }
         }
+    }
+
+    /// Gives up the handle of a client's oldest lock, in one of the possible ways.
+    fn end_lock(&mut self, client: usize, way: u64) {
+        let (lock, token, _) = self.locks[client].remove(0);
+        let (session, lifecycle) = (&mut self.sessions[client], &mut self.lifecycles[client]);
+        if way == 0 {
+            session.handle_collected(lock, self.now);
+            return lifecycle.collected.push(lock);
+        }
+        if session.lock_status(lock, self.now).lost != Some(LostReason::Taken) {
+            lifecycle.owed.insert(token);
+        }
+        self.delivered.remove(&token);
+        match way % 4 {
+            0 => return session.discard_lock(lock, self.now),
+            1 => _ = self.submit(client, Command::ReleaseLock { lock }),
+            2 => _ = self.submit(client, Command::FinishLock { lock }),
+            _ => {}
+        }
+        self.sessions[client].drop_lock(lock, self.now);
     }
 
     fn step(&mut self) {
@@ -101,7 +179,7 @@ impl Simulation {
         self.deliver();
         self.model.advance(self.now);
         self.route_replies();
-        for client in 0..CLIENTS {
+        for client in self.running() {
             self.sessions[client].handle_timeout(self.now);
             self.pump(client);
         }
@@ -120,7 +198,10 @@ impl Simulation {
                 self.paths[index].stalled_until = self.now + self.rng.below(3000) * MS;
             }
         }
-        for client in 0..CLIENTS {
+        for client in self.running() {
+            if self.rng.once_in(10_000) {
+                self.close(client);
+            }
             if self.rng.once_in(20) && self.acquires[client].len() < 4 {
                 self.acquire(client);
             }
@@ -130,13 +211,9 @@ impl Simulation {
                 self.sessions[client].cancel(call, self.now);
             }
             if self.rng.once_in(15) && !self.locks[client].is_empty() {
-                let (lock, ..) = self.locks[client].remove(0);
-                if self.rng.once_in(2) {
-                    let command = Command::ReleaseLock { lock };
-                    let call = self.sessions[client].submit(command, self.now);
-                    self.calls[client].insert(call);
-                }
-                self.sessions[client].drop_lock(lock, self.now);
+                // A collected lock blocks its key for long, so that is rare.
+                let way = self.rng.below(40);
+                self.end_lock(client, way);
             }
             self.pump(client);
         }
@@ -144,7 +221,9 @@ impl Simulation {
 
     /// Restarts the server after a crash or a graceful shutdown.
     fn restart(&mut self) {
-        self.down_until = self.now + self.rng.below(2000) * MS;
+        // Some outages outlast the retransmissions of a release.
+        let longest = if self.rng.once_in(4) { 10_000 } else { 2000 };
+        self.down_until = self.now + self.rng.below(longest) * MS;
         if self.rng.once_in(2) {
             self.model.refuse_waiters();
             self.route_replies();
@@ -165,25 +244,26 @@ impl Simulation {
             1 => Wait::Forever,
             _ => wait_ms(1 + self.rng.below(2000)),
         };
-        let command = Command::Acquire {
-            key: Key::encode(key.as_bytes()).expect("a key"),
-            options: AcquireRequest {
-                mode: Default::default(),
-                value: None,
-                lease: Millis(match self.rng.below(2) {
-                    0 => 1000 + self.rng.below(3000),
-                    _ => 8_000,
-                }),
-                wait,
-                renewal: self.rng.once_in(2).into(),
-                min_hold: None,
-                release_after_disconnect: None,
-                max_hold: None,
-                log: false,
-            },
+        let key = Key::encode(key.as_bytes()).expect("a key");
+        let options = AcquireRequest {
+            mode: Default::default(),
+            value: None,
+            lease: Millis(match self.rng.below(2) {
+                0 => 1000 + self.rng.below(3000),
+                _ => 8_000,
+            }),
+            wait,
+            renewal: [Renewal::Off, Renewal::Default, Renewal::Always][self.rng.below(3) as usize],
+            min_hold: None,
+            release_after_disconnect: None,
+            max_hold: None,
+            log: false,
         };
-        let call = self.sessions[client].submit(command, self.now);
-        self.calls[client].insert(call);
+        let command = match self.rng.once_in(4) {
+            true => Command::Campaign { key, options },
+            false => Command::Acquire { key, options },
+        };
+        let call = self.submit(client, command);
         self.acquires[client].push(call);
         if let Wait::For(time) = wait {
             // Allow for the reply grace period and one clock tick.
@@ -241,7 +321,14 @@ impl Simulation {
                     assert!(!self.lost.contains(&(client, lock)), "duplicate loss event");
                     self.lost.push((client, lock));
                 }
-                ClientEvent::Log(_) | ClientEvent::Finished => {}
+                ClientEvent::Log(_) => {}
+                ClientEvent::Finished => {
+                    let session = &self.sessions[client];
+                    let mut locks = self.locks[client].iter();
+                    let is_holding = locks.any(|(lock, ..)| session.is_held(*lock, self.now));
+                    assert!(!is_holding, "a session finished with a held lock");
+                    self.lifecycles[client].is_finished = true;
+                }
             }
         }
         for path in self
@@ -250,6 +337,10 @@ impl Simulation {
             .filter(|path| path.client == client && !path.client_closed)
         {
             let lines = take_lines(&mut self.sessions[client], path.id);
+            for token in lines.iter().filter_map(|line| released_token(line)) {
+                let is_delivered = self.delivered.contains(&token);
+                assert!(!is_delivered, "a release that the holder did not ask for");
+            }
             if !lines.is_empty() {
                 let at = self.now + self.rng.below(4) * MS;
                 path.up.extend(lines.into_iter().map(|line| (at, line)));
@@ -269,6 +360,7 @@ impl Simulation {
         }) = result
         {
             self.granted += 1;
+            self.delivered.insert(token);
             let key = KEYS.into_iter().find(|key| key.as_bytes() == held.bytes());
             let key = key.expect("a known key");
             self.locks[client].push((lock, token, key));
@@ -320,6 +412,9 @@ impl Simulation {
                         let hello = "H 1 role=active node=a:1 active=a:1 peers=a:1 server=0\n";
                         path.down.push_back((now + MS, hello.to_owned()));
                     } else {
+                        if let Some(token) = released_token(&text) {
+                            self.lifecycles[path.client].owed.remove(&token);
+                        }
                         self.model.handle(path.socket, &text, now);
                         self.route_replies();
                     }
@@ -366,10 +461,19 @@ impl Simulation {
         for (call, end) in &self.deadlines {
             assert!(self.now <= *end, "wait exceeded: {call:?}");
         }
-        for client in 0..CLIENTS {
+        for client in self.running() {
+            let lifecycle = &mut self.lifecycles[client];
+            if !lifecycle.is_closed || !self.locks[client].is_empty() {
+                lifecycle.last_needed = self.now;
+            }
+            let is_lingering = self.now > lifecycle.last_needed + LINGER;
+            assert!(
+                !is_lingering,
+                "a closed session without locks did not finish"
+            );
             for (lock, token, key) in &self.locks[client] {
-                let status = self.sessions[client].lock_status(*lock, self.now);
-                if status.held {
+                // Unlike its status, this includes a campaign that has been told of the close.
+                if self.sessions[client].is_held(*lock, self.now) {
                     let holder = self.model.holder(key.as_bytes());
                     assert_eq!(
                         holder,
@@ -397,38 +501,48 @@ impl Simulation {
         for _ in 0..9_000 {
             self.step();
         }
-        for client in 0..CLIENTS {
-            let held = self.locks[client].iter().filter(|(lock, ..)| {
-                let status = self.sessions[client].lock_status(*lock, self.now);
-                status.held
-            });
+        for client in self.running() {
+            let (session, lifecycle) = (&self.sessions[client], &self.lifecycles[client]);
+            assert!(lifecycle.owed.is_empty(), "a release did not arrive");
+            let handles = self.locks[client].iter().map(|(lock, ..)| lock);
+            let locks = handles.chain(&lifecycle.collected);
+            let held = locks
+                .clone()
+                .filter(|lock| session.is_held(**lock, self.now));
             // A lock reported lost may still have an eighth of its lease on the server.
             let known = self.acquires[client].len() + held.count();
-            let at_most = self.acquires[client].len() + self.locks[client].len();
+            let at_most = self.acquires[client].len() + locks.count();
             let entries = self.model.entries(client).len();
             assert!(
                 (known..=at_most).contains(&entries),
                 "{entries} server entries, expected {known} to {at_most}"
             );
         }
-        for client in 0..CLIENTS {
+        for client in 0..self.sessions.len() {
             for call in self.acquires[client].clone() {
                 self.sessions[client].cancel(call, self.now);
             }
-            for (lock, ..) in std::mem::take(&mut self.locks[client]) {
-                self.sessions[client].drop_lock(lock, self.now);
+            while !self.locks[client].is_empty() {
+                self.end_lock(client, 3);
             }
             self.pump(client);
         }
         for _ in 0..100 {
             self.step();
         }
-        for client in 0..CLIENTS {
-            assert_eq!(self.model.entries(client), [], "leaked on the server");
+        for client in self.running() {
+            let (session, lifecycle) = (&self.sessions[client], &self.lifecycles[client]);
+            let entries = self.model.entries(client).len();
+            assert!(entries <= lifecycle.collected.len(), "leaked on the server");
+            // Only closing ends a collected lock that has `keep_alive`.
+            if session.lock_count() > 0 {
+                self.close(client);
+            }
         }
-        for _ in 0..6_000 {
+        for _ in 0..LINGER / MS {
             self.step();
         }
+        assert!(self.calls.iter().all(BTreeSet::is_empty), "a call hangs");
         for session in &self.sessions {
             assert_eq!(session.in_flight() + session.lock_count(), 0);
             assert!(session.cx.router.is_empty());
@@ -438,6 +552,13 @@ impl Simulation {
                 assert!(connection.stream.liveness.is_idle());
             }
         }
+    }
+}
+
+fn released_token(line: &str) -> Option<Token> {
+    match Request::parse(line.as_bytes()) {
+        Ok(Request::Release { token, .. }) => Some(token),
+        _ => None,
     }
 }
 

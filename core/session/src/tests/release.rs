@@ -492,8 +492,10 @@ fn stale_after_unsent_release_is_stale() {
 
     h.accept_all();
     let call = release(&mut h, grant.lock);
-    let (index, line) = h.all_lines().pop().expect("a release");
-    h.reply(index, &format!("R k stale {}", tag(&line)));
+    // The session has sent the overdue release as well.
+    for (index, line) in h.all_lines() {
+        h.reply(index, &format!("R k stale {}", tag(&line)));
+    }
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
 }
 

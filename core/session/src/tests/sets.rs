@@ -77,6 +77,7 @@ fn losing_one_key_loses_set() {
     assert!(matches!(h.error(renew), ErrorKind::LockLost { .. }));
     assert_eq!(h.status(lock).lost, Some(LostReason::Taken));
     h.submit(Command::Close);
+    h.submit(Command::ReleaseLock { lock });
     h.request("R a 1");
 }
 
@@ -110,13 +111,12 @@ fn observer_survives_outage() {
 #[test]
 fn each_logged_key_has_one_acquire_and_one_release() {
     type End = fn(&mut Harness, LockId);
-    let ends: [(&str, End); 5] = [
+    let ends: [(&str, End); 4] = [
         ("released", |h, lock| {
             _ = h.submit(Command::ReleaseLock { lock })
         }),
         ("released", |h, lock| h.session.drop_lock(lock, h.now)),
         ("detached", |h, lock| h.session.detach_lock(lock, h.now)),
-        ("closed", |h, _| _ = h.submit(Command::Close)),
         ("taken", |h, lock| {
             h.submit(Command::RenewLock { lock, lease: None });
             h.respond("K b", "K b stale");

@@ -5,10 +5,9 @@
 //! neither renewals nor other queues.
 
 mod log;
-mod registry;
 
+pub use super::group::ClientGroup;
 pub use log::LogBuffer;
-pub use registry::LockRegistry;
 
 use super::call::{Call, CancelHandle};
 use super::lock::Lock;
@@ -44,8 +43,7 @@ pub struct CompletionQueue<T> {
     /// Never call a client or drop a result or a lock under this mutex: each can push a completion.
     state: Mutex<Contents<T>>,
     wake: Box<dyn Fn() + Send + Sync>,
-    /// The held locks that no longer have a number.
-    unnumbered: LockRegistry,
+    clients: ClientGroup,
     fork_generation: u32,
 }
 
@@ -76,9 +74,14 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
                 closed: false,
             }),
             wake: Box::new(wake),
-            unnumbered: LockRegistry::new(),
+            clients: ClientGroup::default(),
             fork_generation: fork::generation(),
         })
+    }
+
+    /// Returns the group of clients that [`Self::close`] ends.
+    pub fn clients(&self) -> &ClientGroup {
+        &self.clients
     }
 
     /// Starts a call. `wrap` runs on the thread that completes it, even after [`Self::cancel`].
@@ -188,7 +191,6 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let Some(lock) = self.take_lock(number) else {
             return;
         };
-        self.unnumbered.insert(&lock, 0);
         if let Some(outcome) = lock.handle_collected() {
             let key = lock.key();
             let message = format!(
@@ -200,8 +202,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         }
     }
 
-    /// Cancels the pending calls and releases the locks, blocking for at most 1 s. Later results
-    /// are discarded.
+    /// Cancels the pending calls, discards their results and ends the clients, blocking for at most
+    /// 1 s. The locks that were delivered are left to expire.
     pub fn close(&self) {
         let exit_action = exit_actions().remove(&self.address());
         drop(exit_action);
@@ -216,9 +218,9 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         pending.values().flatten().for_each(CancelHandle::cancel);
         drop(undelivered);
         for lock in locks.values() {
-            self.unnumbered.insert(lock, 0);
+            lock.handle_collected();
         }
-        self.unnumbered.release_all(|_| true);
+        self.clients.exit();
     }
 
     /// Runs `close` when the process exits, unless the queue has been closed by then. It must call

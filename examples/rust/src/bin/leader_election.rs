@@ -4,12 +4,12 @@
 //! A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 use fairlock::{Client, Error, Lock};
-use signal_hook::{consts::SIGTERM, iterator::Signals};
+use signal_hook::{consts::SIGINT, consts::SIGTERM, iterator::Signals};
 use std::time::Duration;
 
 async fn campaign(client: &Client, name: &str) -> Result<Lock, Error> {
     // If the leader crashes, the next candidate takes over when the lease expires.
-    let lease = Duration::from_secs(1);
+    let lease = Duration::from_secs(10);
     client.election("leader").campaign(name).lease(lease).await
 }
 
@@ -27,7 +27,7 @@ async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> 
 async fn elect(alpha: &Client, beta: &Client) -> Result<(), Error> {
     // Let alpha win, so that the output is deterministic.
     let lock = campaign(alpha, "alpha").await?;
-    let first = lead("alpha", lock, Duration::from_millis(1250));
+    let first = lead("alpha", lock, Duration::from_millis(250));
     let second = async {
         let lock = campaign(beta, "beta").await?;
         lead("beta", lock, Duration::from_millis(50)).await
@@ -38,8 +38,8 @@ async fn elect(alpha: &Client, beta: &Client) -> Result<(), Error> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // By default SIGTERM kills the process, which leaves no leader until the lease expires.
-    let mut signals = Signals::new([SIGTERM])?;
+    // By default a signal kills the process, which leaves no leader until the lease expires.
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let (terminate, terminated) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || terminate.send(signals.forever().next()));
 

@@ -77,7 +77,7 @@ fn drops_only_an_immediate_repeat_of_a_signal() {
 }
 
 #[test]
-fn signal_cancels_wait_and_releases_late_grant() {
+fn signal_cancels_wait_and_discards_late_grant() {
     let mut state = StateMachine::new(policy());
     assert_eq!(
         actions(&mut state, &[RunEvent::Signal(signal(SIGINT))]),
@@ -92,11 +92,11 @@ fn signal_cancels_wait_and_releases_late_grant() {
     let events = [
         RunEvent::Signal(signal(SIGTERM)),
         GRANTED,
-        RunEvent::Released(Released::Confirmed),
+        RunEvent::NotAcquired { code: 1 },
     ];
     assert_eq!(
         actions(&mut state, &events),
-        [RunAction::Cancel, RunAction::Release, RunAction::Exit(143)]
+        [RunAction::Cancel, RunAction::Discard, RunAction::Exit(143)]
     );
 }
 

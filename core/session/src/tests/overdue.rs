@@ -1,0 +1,108 @@
+//! Releases and cancels that an outage outlasts.
+
+use super::*;
+
+/// Refuses every connection for `time`.
+fn stay_down(h: &mut Harness, time: Micros) {
+    for _ in 0..time / (10 * MS) {
+        for slot in Vec::from_iter(h.sockets.keys().copied()) {
+            h.disconnect(slot);
+        }
+        h.advance(10 * MS);
+    }
+}
+
+/// Accepts the next connection, and returns its slot.
+fn come_back(h: &mut Harness) -> PoolSlot {
+    while h.sockets.is_empty() {
+        h.advance(MS);
+    }
+    let slot = *h.sockets.keys().next().expect("a dial");
+    h.accept(slot);
+    slot
+}
+
+/// Confirms releases and cancels until none is left, and returns them without their tags.
+fn confirm_all(h: &mut Harness, slot: PoolSlot) -> Vec<String> {
+    let mut requests = Vec::new();
+    while let lines @ [_, ..] = &h.lines(slot)[..] {
+        for line in lines {
+            h.reply(slot, &format!("{} ok {}", &line[..3], tag(line)));
+            requests.push(line[..line.len() - tag(line).len() - 1].to_owned());
+        }
+    }
+    requests.sort();
+    requests
+}
+
+#[test]
+fn every_kind_of_release_arrives_after_outage() {
+    let mut h = Harness::connected(&["a:1"]);
+    let released = h.hold("a", 3_600_000, false).lock;
+    let dropped = h.hold("b", 3_600_000, false).lock;
+    let lost = h.hold("c", 1_000, true).lock;
+    let waiting = h.acquire("d", Wait::Forever);
+    stay_down(&mut h, SECOND);
+    assert_eq!(h.lost, [(lost, LostReason::Unconfirmed)]);
+
+    let release = h.submit(Command::ReleaseLock { lock: released });
+    h.session.drop_lock(dropped, h.now);
+    h.submit(Command::FinishLock { lock: lost });
+    h.cancel(waiting);
+    let (key, token, force) = (Key::encode(b"e").expect("a key"), token(7), true);
+    h.submit(Command::Release { key, token, force });
+    stay_down(&mut h, 60 * SECOND);
+    assert_eq!(h.error(release), ErrorKind::ReleaseUnconfirmed);
+    assert_eq!(h.session.in_flight(), 0);
+
+    let slot = come_back(&mut h);
+    assert_eq!(
+        confirm_all(&mut h, slot),
+        ["C d", "R a 100", "R b 100", "R c 100", "R e 7 force=1"]
+    );
+    let again = h.submit(Command::ReleaseLock { lock: released });
+    let line = h.line(slot);
+    h.reply(slot, &format!("R a stale {}", tag(&line)));
+    assert_eq!(h.result(again), Some(Ok(CallOutcome::Confirmed)));
+}
+
+#[test]
+fn unavailable_node_receives_one_overdue_release_at_a_time() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.disconnect(1);
+    for lock in ["a", "b", "c"].map(|key| h.hold(key, 3_600_000, false).lock) {
+        h.session.drop_lock(lock, h.now);
+    }
+    for round in 0..100 {
+        h.advance(200 * MS);
+        let mut releases = 0;
+        for line in h.lines(0) {
+            if line.starts_with('R') {
+                releases += 1;
+                h.reply(
+                    0,
+                    &format!("E {} unavailable {} no", &line[..3], tag(&line)),
+                );
+            } else {
+                h.reply(0, &line);
+            }
+        }
+        assert!(round <= 25 || releases == 1, "{releases} in round {round}");
+    }
+    let failures = h.logs.iter().filter(|log| log.event == "release_failed");
+    assert_eq!(failures.count(), 3);
+    h.advance(200 * MS);
+    assert_eq!(confirm_all(&mut h, 0), ["R a 100", "R b 100", "R c 100"]);
+}
+
+#[test]
+fn overdue_release_does_not_keep_a_closed_session() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 3_600_000, false).lock;
+    h.submit(Command::ReleaseLock { lock });
+    stay_down(&mut h, 6 * SECOND);
+    h.submit(Command::Close);
+    assert!(h.finished);
+    let again = h.submit(Command::ReleaseLock { lock });
+    assert_eq!(h.error(again), ErrorKind::Closed);
+}

@@ -1,0 +1,53 @@
+//! The clients that end with a process, or with a worker thread of Node.js.
+
+use super::runtime;
+use super::state::{ClientState, SharedClient};
+use crate::sys::fork::PerProcess;
+use fairlock_session::Command;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::time::Duration;
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Refers to sessions without keeping them alive. A forked child starts with an empty group.
+#[derive(Clone, Default)]
+pub struct ClientGroup(Arc<PerProcess<Mutex<Vec<Weak<SharedClient>>>>>);
+
+impl ClientGroup {
+    /// Ends the sessions without releasing their locks, and blocks for at most 1 s while releases
+    /// and cancels are in flight. See "Exit" under "Clients" in `docs/semantics.md`.
+    pub fn exit(&self) {
+        let sessions = std::mem::take(&mut *self.sessions());
+        // The channel closes when the last busy session has ended.
+        let (sender, receiver) = mpsc::channel::<()>();
+        for shared in sessions.iter().filter_map(Weak::upgrade) {
+            let in_flight =
+                |state: &mut ClientState, _| (!state.finished).then(|| state.session.in_flight());
+            let Some(in_flight) = shared.with(in_flight).flatten() else {
+                continue;
+            };
+            let sender = (in_flight > 0).then(|| sender.clone());
+            // The driver's thread may be about to discard a grant, which needs the session to
+            // remember it. Running on that thread puts the exit after the discard.
+            let _ = runtime::spawn(async move {
+                shared.with(|state, now| {
+                    state.submit(Command::Exit, Box::new(|_| drop(sender)), now);
+                    state.flush(now);
+                });
+            });
+        }
+        drop(sender);
+        let _ = receiver.recv_timeout(EXIT_TIMEOUT);
+    }
+
+    pub(super) fn add(&self, session: &Arc<SharedClient>) {
+        let mut sessions = self.sessions();
+        sessions.retain(|session| session.strong_count() > 0);
+        sessions.push(Arc::downgrade(session));
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, Vec<Weak<SharedClient>>> {
+        let sessions = self.0.get_or_init(Mutex::default);
+        sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
