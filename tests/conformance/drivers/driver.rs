@@ -137,6 +137,7 @@ impl Context {
                 let close = self.client().close();
                 self.run(command.op, close, |()| "closed".to_owned());
             }
+            "exit" => std::process::exit(0),
             other => report(&format!("unknown verb {other}")),
         }
     }
@@ -223,12 +224,7 @@ impl Context {
         }
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
-        let is_scope = command.verb == "enter_scope";
-        self.run(command.op, acquire, move |lock| {
-            let lock: Option<Lock> = lock.into();
-            lock.iter().filter(|_| is_scope).for_each(Lock::enter_scope);
-            granted(lock)
-        });
+        self.run(command.op, acquire, move |lock| granted(lock.into()));
     }
 
     /// Awaits a call on a new thread and reports its result.

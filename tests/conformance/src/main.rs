@@ -258,7 +258,7 @@ impl DriverPool {
         let command = &self.commands[language];
         // Blocking Python calls are cancelled by SIGINT, which interrupts only the main thread.
         let is_interrupted = language == "python" && scenario.interrupts();
-        if self.isolated || is_interrupted || scenario.pauses() {
+        if self.isolated || is_interrupted || scenario.needs_own_process() {
             return DriverProcess::start(command).map(Arc::new);
         }
         let mut running = self.running.lock().expect("mutex poisoned");

@@ -61,6 +61,7 @@ impl Executor<'_> {
                     .or_default()
                     .push_back((event.at, text));
             }
+            EventKind::DriverExited { .. } if self.expects_exit => {}
             EventKind::DriverExited { reason } => self.driver_exit = Some(reason),
         }
         Ok(true)

@@ -91,6 +91,8 @@ struct Executor<'a> {
     last: Instant,
     marks: HashMap<String, Instant>,
     driver_exit: Option<String>,
+    /// Whether the scenario has told the driver to exit.
+    expects_exit: bool,
     /// Created when a step first needs it.
     certificates: OnceCell<Certificates>,
     /// When the current step received its first event.
@@ -143,6 +145,7 @@ pub(crate) fn execute(
         last: Instant::now(),
         marks: HashMap::new(),
         driver_exit: None,
+        expects_exit: false,
         certificates: OnceCell::new(),
         first_event: None,
         trace: Vec::new(),
@@ -217,6 +220,7 @@ impl Executor<'_> {
                 arguments,
                 cancellable,
             } => {
+                self.expects_exit |= verb == "exit";
                 let flag = if *cancellable { " cancellable" } else { "" };
                 self.send_command(&format!("{verb} {op} {}{flag}", arguments.join(" ")));
                 return Ok(());

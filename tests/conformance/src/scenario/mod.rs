@@ -31,9 +31,12 @@ impl Scenario {
         })
     }
 
-    /// Returns whether the scenario pauses the client's process.
-    pub(crate) fn pauses(&self) -> bool {
-        (self.steps.iter()).any(|step| matches!(step.action, Action::Pause { .. }))
+    /// Returns whether the scenario pauses or ends the client's process.
+    pub(crate) fn needs_own_process(&self) -> bool {
+        self.steps.iter().any(|step| match &step.action {
+            Action::Do { verb, .. } => verb == "exit",
+            action => matches!(action, Action::Pause { .. }),
+        })
     }
 }
 
