@@ -25,6 +25,7 @@ pub(crate) struct Client {
     connections: BTreeMap<Socket, PoolConnectionId>,
     paused_until: Micros,
     next_step: Micros,
+    is_finished: bool,
 }
 
 impl Client {
@@ -59,6 +60,7 @@ impl Client {
             connections: BTreeMap::new(),
             paused_until: 0,
             next_step: cx.now,
+            is_finished: false,
         }
     }
 
@@ -69,7 +71,18 @@ impl Client {
             Crash::PowerLoss => cx.network.power_off(Host::Client(self.index)),
         }
         // Its locks must stay held until they expire, so the checker keeps them.
+        self.replace(cx);
+    }
+
+    fn replace(&mut self, cx: &mut Context) {
+        cx.checker.forget_releases(self.index);
         *self = Self::new(cx, self.index);
+    }
+
+    pub(crate) fn close(&mut self, cx: &mut Context) {
+        cx.coverage.hit(Case::ClientClose);
+        self.workload.request_close();
+        self.wake(cx);
     }
 
     pub(crate) fn pause(&mut self, cx: &mut Context, duration: Micros) {
@@ -116,6 +129,13 @@ impl Client {
         self.handle_events(cx);
         self.workload.step(cx, &mut self.session);
         self.handle_events(cx);
+        if self.is_finished && self.workload.is_closed() {
+            // A closed session does not outlast an outage for the sake of a release (Clients 8).
+            cx.checker.forget_releases(self.index);
+            if !self.workload.is_finishing() {
+                return self.replace(cx);
+            }
+        }
         for (socket, id) in &self.connections {
             if let Some(buffer) = self
                 .session
@@ -179,7 +199,8 @@ impl Client {
                 ClientEvent::Lost { lock, reason } => {
                     self.workload.lost(cx, &mut self.session, lock, reason)
                 }
-                ClientEvent::Log(_) | ClientEvent::Finished => {}
+                ClientEvent::Finished => self.is_finished = true,
+                ClientEvent::Log(_) => {}
             }
         }
     }

@@ -22,11 +22,12 @@ cases! {
         // Faults
         Fault GracefulStop Kill PowerLoss NodePause WallClockStep DiskError DiskStall
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-        PartialHeal
+        PartialHeal ClientClose
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
         SetGranted Elected LeaderObserved VacancyObserved
+        LockDiscarded LockCollected ReleasedAfterClose ReleaseOverdue
         ObserverRedirected Attached AttachRetried SecondAttachRefused
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout

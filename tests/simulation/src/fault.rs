@@ -47,6 +47,8 @@ pub enum Fault {
     Stall(Socket, Micros),
     /// Replaces a client with a new process.
     CrashClient(usize, Crash),
+    /// Closes a client, and replaces it once its session has finished.
+    CloseClient(usize),
     /// Pauses a client for this long.
     PauseClient(usize, Micros),
 }

@@ -419,9 +419,10 @@ impl<'a> Nemesis<'a> {
 
     fn client_fault(&mut self) -> Fault {
         let client = self.rng.usize(..self.world.plan().clients);
-        match self.rng.bool() {
-            true => Fault::CrashClient(client, self.crash_kind()),
-            false => Fault::PauseClient(client, self.rng.u64(100 * MS..12 * SECOND)),
+        match self.rng.u8(..3) {
+            0 => Fault::CrashClient(client, self.crash_kind()),
+            1 => Fault::CloseClient(client),
+            _ => Fault::PauseClient(client, self.rng.u64(100 * MS..12 * SECOND)),
         }
     }
 

@@ -82,6 +82,10 @@ fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
     eventually(world, Property::NoStuckKeys, |world| {
         world.clients().iter().find_map(Client::pending_calls)
     })?;
+    eventually(world, Property::Releases, |world| {
+        let hold = world.checker().unsent_release(None)?;
+        Some(format!("no node has received the release of {hold:?}"))
+    })?;
     eventually(world, Property::NoLeaks, |world| {
         world.clients().iter().find_map(Client::leftovers)
     })?;

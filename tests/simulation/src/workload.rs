@@ -2,7 +2,8 @@
 //!
 //! It competes for a few contended keys with short leases, and holds other keys through many
 //! faults. It also campaigns in one election, observes it, and attaches locks that clients have
-//! detached. It reports what it holds to the checker, and checks the session's own deadlines.
+//! detached. Its locks end in every possible way, also after it has closed its client. It reports
+//! what it holds to the checker, and checks the session's own deadlines.
 
 use crate::checker::Property;
 use crate::context::Context;
@@ -64,6 +65,8 @@ pub(crate) struct Workload {
     paused_until: Micros,
     has_acquired: bool,
     finishing: bool,
+    must_close: bool,
+    is_closed: bool,
 }
 
 impl Workload {
@@ -79,12 +82,27 @@ impl Workload {
             paused_until: 0,
             has_acquired: false,
             finishing: false,
+            must_close: false,
+            is_closed: false,
         }
     }
 
     pub(crate) fn finish(&mut self) {
         self.finishing = true;
         self.next_step = NEVER;
+    }
+
+    pub(crate) fn is_finishing(&self) -> bool {
+        self.finishing
+    }
+
+    /// Closes the client in the next step, perhaps again.
+    pub(crate) fn request_close(&mut self) {
+        self.must_close = true;
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     pub(crate) fn excuse_delays_until(&mut self, time: Micros) {
@@ -103,6 +121,11 @@ impl Workload {
 
     pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
         let now = Timestamp(self.clock.read(cx.now));
+        if std::mem::take(&mut self.must_close) {
+            self.is_closed = true;
+            let call = session.submit(Command::Close, now);
+            self.calls.insert(call, Call::Other);
+        }
         let mut done = Vec::new();
         for (id, lock) in &mut self.locks {
             let status = session.lock_status(*id, now);
@@ -128,7 +151,7 @@ impl Workload {
                     session.cancel(*id, now);
                 }
             }
-            if self.calls.is_empty() {
+            if self.calls.is_empty() && cx.checker.unsent_release(Some(self.client)).is_none() {
                 session.drain(now);
             }
         } else if self.next_step <= cx.now {
@@ -219,7 +242,13 @@ impl Workload {
     }
 
     /// Starts to hold the lock in `result`, if there is one.
-    fn acquired(&mut self, cx: &mut Context, mode: Mode, result: &Result<CallOutcome, Error>) {
+    fn acquired(
+        &mut self,
+        cx: &mut Context,
+        session: &mut Session,
+        mode: Mode,
+        result: &Result<CallOutcome, Error>,
+    ) {
         let Ok(CallOutcome::Acquired {
             lock,
             key,
@@ -229,6 +258,10 @@ impl Workload {
         else {
             return;
         };
+        if one_in(&mut cx.rng, 32) {
+            cx.coverage.hit(Case::LockDiscarded);
+            return session.discard_lock(lock, Timestamp(self.clock.read(cx.now)));
+        }
         let long = is_long(&key);
         let max_hold = match long {
             true => pick(&mut cx.rng, &[6 * SECOND, 60 * SECOND]),
@@ -259,20 +292,28 @@ impl Workload {
             holds, release_at, ..
         } = self.locks.remove(&lock).expect("a held lock");
         if release_at.is_none() {
+            // A collected lock keeps its session, so it must expire before the run ends.
+            let key = &holds[0].key;
+            if !is_long(key) && key.bytes() != ELECTION && cx.rng.bool() {
+                cx.coverage.hit(Case::LockCollected);
+                session.handle_collected(lock, now);
+                return;
+            }
             cx.detached.extend(holds);
             return session.detach_lock(lock, now);
         }
+        cx.coverage.add(Case::ReleasedAfterClose, self.is_closed);
         for hold in &holds {
             cx.checker.release(cx.now, hold);
+            cx.checker.expect_release(hold);
         }
-        if one_in(&mut cx.rng, 3) {
-            session.drop_lock(lock, now);
-        } else {
-            self.calls.insert(
-                session.submit(Command::ReleaseLock { lock }, now),
-                Call::Release(lock),
-            );
-        }
+        let command = match cx.rng.u8(..3) {
+            0 => return session.drop_lock(lock, now),
+            1 => Command::FinishLock { lock },
+            _ => Command::ReleaseLock { lock },
+        };
+        self.calls
+            .insert(session.submit(command, now), Call::Release(lock));
     }
 
     pub(crate) fn completed(
@@ -302,13 +343,13 @@ impl Workload {
                         format!("an acquire exceeded its wait: {result:?}"),
                     );
                 }
-                self.acquired(cx, mode, &result);
+                self.acquired(cx, session, mode, &result);
             }
             Call::Campaign => {
                 // A campaign outlasts any outage.
                 may_fail = false;
                 cx.coverage.add(Case::Elected, result.is_ok());
-                self.acquired(cx, Mode::Exclusive, &result);
+                self.acquired(cx, session, Mode::Exclusive, &result);
             }
             Call::Attach(detached) => {
                 if result
@@ -317,9 +358,15 @@ impl Workload {
                 {
                     return cx.checker.attach_refused(cx.now, detached.token);
                 }
-                self.acquired(cx, detached.mode, &result);
+                self.acquired(cx, session, detached.mode, &result);
             }
-            Call::Release(lock) => session.drop_lock(lock, Timestamp(self.clock.read(cx.now))),
+            Call::Release(lock) => {
+                let kind = result.as_ref().err().map(Error::kind);
+                let is_overdue = kind == Some(&ErrorKind::ReleaseUnconfirmed);
+                cx.coverage.add(Case::ReleaseOverdue, is_overdue);
+                may_fail |= matches!(kind, Some(ErrorKind::LockLost { .. }));
+                session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
+            }
             Call::Observe(known) => {
                 // An observer outlasts any outage (Elections 2).
                 may_fail &= known.is_none();
@@ -332,6 +379,7 @@ impl Workload {
         }
         if let Err(error) = result
             && !may_fail
+            && !(self.is_closed && *error.kind() == ErrorKind::Closed)
             && !matches!(error.kind(), ErrorKind::WaitTimeout | ErrorKind::Cancelled)
         {
             self.fail(
@@ -358,6 +406,9 @@ impl Workload {
         cx.coverage.hit(Case::LockLost);
         for hold in &holds {
             cx.checker.release(cx.now, hold);
+            if reason != LostReason::Taken {
+                cx.checker.expect_release(hold);
+            }
         }
         session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
         if cx.now > valid_until.max(self.paused_until) + MS {
@@ -426,7 +477,7 @@ fn random_options(cx: &mut Context, long: bool) -> AcquireRequest {
             false => Millis(cx.rng.u64(cx.plan.lease_ms.clone())),
         },
         wait: Wait::Forever,
-        renewal: cx.rng.bool().into(),
+        renewal: pick(&mut cx.rng, &[Renewal::Off, Renewal::Default]),
         min_hold: None,
         release_after_disconnect: None,
         max_hold: None,

@@ -124,6 +124,7 @@ impl World {
             Fault::StepWallClock(node, seconds) => servers[node].step_wall_clock(cx, seconds),
             Fault::Elect(node) => cx.record(FaultEvent::ForcedElection(node)),
             Fault::CrashClient(client, crash) => clients[client].restart(cx, crash),
+            Fault::CloseClient(client) => clients[client].close(cx),
             Fault::PauseClient(client, duration) => clients[client].pause(cx, duration),
             Fault::Cut(from, to) => self.impair(from, to, NEVER, Case::LinkCut),
             Fault::Slow(from, to, delay) => self.impair(from, to, delay, Case::LinkSlow),

@@ -33,7 +33,7 @@ use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
 use holders::Holders;
 use model::Model;
 use replies::{Blocker, Pending, Replies};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use survivors::Survivors;
 use tokens::Tokens;
@@ -65,6 +65,8 @@ pub enum Property {
     FencedCounter,
     /// After the faults, every waiter is served and every key becomes free.
     NoStuckKeys,
+    /// A lock is released only if its holder asks, and then a node receives the release.
+    Releases,
     /// Waiters are served in order.
     Fifo,
     /// No two requests get the same token.
@@ -121,6 +123,8 @@ pub(crate) struct Checker {
     fifo: Fifo,
     grants: Durability,
     holders: Holders,
+    /// The locks whose release no node has read yet.
+    unsent_releases: BTreeSet<Hold>,
     survivors: Survivors,
     endings: Endings,
     attaches: Attaches,
@@ -142,6 +146,7 @@ impl Checker {
             fifo: Fifo::default(),
             grants: Durability::new(plan),
             holders: Holders::default(),
+            unsent_releases: BTreeSet::new(),
             survivors: Survivors::new(ephemeral),
             endings: Endings::default(),
             attaches: Attaches::default(),
@@ -362,6 +367,30 @@ impl Checker {
         self.check(now, Property::Attach, result);
     }
 
+    /// Records that the holder of a lock has asked its session to release it.
+    pub(crate) fn expect_release(&mut self, hold: &Hold) {
+        self.unsent_releases.insert(hold.clone());
+    }
+
+    /// Excuses the releases of a client that has ended.
+    pub(crate) fn forget_releases(&mut self, client: usize) {
+        self.unsent_releases.retain(|hold| hold.client != client);
+    }
+
+    /// Returns a release, of this client or of any, that no node has read yet.
+    pub(crate) fn unsent_release(&self, client: Option<usize>) -> Option<&Hold> {
+        (self.unsent_releases.iter()).find(|hold| client.is_none_or(|client| hold.client == client))
+    }
+
+    fn release_read(&mut self, now: Micros, token: Token) {
+        self.unsent_releases.retain(|hold| hold.token != token);
+        let hold = self.holders.valid(now).find(|hold| hold.token == token);
+        if let Some(hold) = hold.filter(|_| !self.tokens.may_repeat(token)) {
+            let message = format!("{hold:?} was released although its holder did not ask");
+            self.fail(now, Property::Releases, message);
+        }
+    }
+
     pub(crate) fn release_all(&mut self) {
         self.holders = Holders::default();
     }
@@ -391,6 +420,9 @@ impl Checker {
                 };
                 let deferred = node.serving_state() != ServingState::Serving;
                 for request in self.replies.read(now, connection, data, deferred, blocker) {
+                    if let (Opcode::Release, Some(token)) = (request.opcode, request.token) {
+                        self.release_read(now, token);
+                    }
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);
                         if request.opcode == Opcode::Acquire {
