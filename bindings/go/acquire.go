@@ -3,11 +3,14 @@ package fairlock
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
+	"time"
 
 	"fairlock.example/fairlock/internal/core"
 )
+
+// How long after a context's deadline an acquire waits for the server to report the timeout.
+const timeoutGrace = 50 * time.Millisecond
 
 // Do acquires the lock on key, calls fn, and releases the lock once fn has returned or panicked.
 // It is [Client.Acquire] followed by [Lock.Do], and has the errors of both.
@@ -28,8 +31,9 @@ func (c *Client) DoAll(
 // release the lock. Prefer [Client.Do], which does so.
 //
 // The context bounds only the wait. If it ends, the request leaves the queue, and a grant that was
-// on its way is released. The error then matches the context's error. If a deadline passes during
-// the wait, it also matches [ErrWaitTimeout], or [ErrConnectionFailed] if no server is reachable.
+// on its way is released. The error then matches the context's error, and also
+// [ErrConnectionFailed] if the client knows of an outage. At a deadline, it also matches
+// [ErrWaitTimeout] if the server reports within 50 ms that the key is still held.
 //
 // See "Locks" in docs/semantics.md.
 func (c *Client) Acquire(ctx context.Context, key string, options ...Option) (*Lock, error) {
@@ -57,7 +61,7 @@ func (c *Client) TryAcquireAll(
 	ctx context.Context, keys []string, options ...Option,
 ) (lock *Lock, ok bool, err error) {
 	lock, err = newLock(c.acquire(ctx, keys, options, request{
-		submit: func(m *core.Module) int64 { return m.Xacquire(toFlag(false)) },
+		submit: func(m *core.Module) int64 { return m.Xacquire(toFlag(true)) },
 	}))
 	if errors.Is(err, ErrWaitTimeout) {
 		return nil, false, nil
@@ -82,21 +86,26 @@ func (c *Client) Attach(
 // A request is a way to obtain a grant for the keys and options that the session has been given.
 type request struct {
 	submit func(*core.Module) int64
-	queues bool
-	// scoped keeps Close from releasing the lock between its grant and the start of its scope.
-	scoped bool
+	// sendsDeadline makes the context's deadline the wait, so that the server reports a timeout.
+	sendsDeadline bool
 }
 
 var waitForKeys = request{
-	submit: func(m *core.Module) int64 { return m.Xacquire(toFlag(true)) },
-	queues: true,
+	submit:        func(m *core.Module) int64 { return m.Xacquire(toFlag(false)) },
+	sendsDeadline: true,
 }
 
 func (c *Client) acquire(
 	ctx context.Context, keys []string, options []Option, request request,
 ) (*grant, error) {
 	logged := c.config.logger().Enabled(ctx, slog.LevelDebug)
-	r := c.call(ctx, func(m *core.Module) int64 {
+	var left, grace time.Duration
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline = hasDeadline && request.sendsDeadline; hasDeadline {
+		// The server counts whole milliseconds, and must not end the wait early.
+		left, grace = max(time.Until(deadline.Add(time.Millisecond)), 0), timeoutGrace
+	}
+	r := c.callWithGrace(ctx, grace, func(m *core.Module) int64 {
 		for _, key := range keys {
 			m.Xadd_key(pass(m, key))
 		}
@@ -108,21 +117,19 @@ func (c *Client) acquire(
 		if logged {
 			m.Xset_log()
 		}
-		if request.scoped {
-			m.Xset_scoped()
+		if hasDeadline {
+			m.Xset_context_deadline(int64(left))
 		}
 		return request.submit(m)
 	})
 	if r.grant != nil && ctx.Err() != nil {
 		r.grant.forget((*core.Module).Xdiscard_lock)
-		r = result{err: ctx.Err(), interrupted: &Error{Key: r.grant.keys[0]}}
+		return nil, ctx.Err()
 	}
-	if request.queues && r.interrupted != nil && r.err == context.DeadlineExceeded {
-		key := r.interrupted.Key
-		message := fmt.Sprintf("%v while waiting for lock %q", r.err, key)
-		return nil, &Error{
-			Key: key, Retryable: true, kind: ErrWaitTimeout, message: message, cause: r.err,
-		}
+	if err, ok := errors.AsType[*Error](r.err); ok && hasDeadline && time.Until(deadline) <= 0 {
+		// The wait can end before the context's timer has run.
+		<-ctx.Done()
+		return nil, err.withContext(ctx)
 	}
 	return r.grant, r.err
 }
@@ -134,11 +141,10 @@ func (c *Client) do(
 	if fn == nil {
 		return invalidArgument("the function is nil")
 	}
-	request.scoped = true
 	g, err := c.acquire(ctx, keys, options, request)
 	if err != nil {
 		return err
 	}
-	// A scope always releases its lock, so it needs no cleanup.
+	// Do always releases its lock, so it needs no cleanup.
 	return (&Lock{grant: g}).Do(ctx, fn)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
+	"fairlock.example/fairlock/internal/testhook"
 )
 
 // Config configures a [Client]. The zero value takes its settings from the environment. See
@@ -68,11 +69,12 @@ type Client struct {
 	mu      sync.Mutex
 	environ []string
 	session *session
-	closed  bool
+	// closed only keeps another session from starting. A running one rejects calls itself.
+	closed bool
 }
 
 // New returns a client that connects in the background. Call [Client.Close] before the process
-// exits, or its locks stay held until their leases expire.
+// exits, so that releases and cancellations in flight reach the server.
 //
 // New fails with [ErrInvalidArgument] if a setting is invalid or a file cannot be read.
 func New(config Config) (*Client, error) {
@@ -90,12 +92,14 @@ func (c *Client) Connect(ctx context.Context) error {
 	return c.call(ctx, (*core.Module).Xawait_connection).err
 }
 
-// Close fails pending and later calls with [ErrClosed], reports the client's locks as lost and
-// releases them. It waits at most 1 s for the servers and 250 ms for the logger. It is idempotent,
-// and always returns nil.
+// Close fails pending and later calls of the client with [ErrClosed]. It releases nothing: held
+// locks keep their renewal and their methods, and a warning names their keys. The client's
+// goroutines end with its last lock. A leadership is reported lost with [LostClosed], and stays
+// held until it is released.
 //
-// A running [Client.Do] keeps its lock until its function returns, and Close does not wait for
-// that. The same holds for [Election.Lead], whose context ends. See "Scopes" in docs/semantics.md.
+// Close waits at most 1 s for those resignations and for releases and cancellations in flight, and
+// 250 ms for the logger. It is idempotent, and always returns nil. See "Clients" in
+// docs/semantics.md.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	s := c.session
@@ -111,10 +115,10 @@ func (c *Client) Close() error {
 func (c *Client) currentSession() (*session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed {
-		return nil, &Error{kind: ErrClosed, message: "client is closed"}
-	}
 	if c.session == nil || c.session.hasEnded() {
+		if c.closed {
+			return nil, &Error{kind: ErrClosed, message: "client is closed"}
+		}
 		if c.environ == nil {
 			c.environ = os.Environ()
 		}
@@ -129,6 +133,12 @@ func (c *Client) currentSession() (*session, error) {
 
 // call runs a call that does not belong to a held lock.
 func (c *Client) call(ctx context.Context, submit func(*core.Module) int64) result {
+	return c.callWithGrace(ctx, 0, submit)
+}
+
+func (c *Client) callWithGrace(
+	ctx context.Context, grace time.Duration, submit func(*core.Module) int64,
+) result {
 	if err := ctx.Err(); err != nil {
 		return result{err: err}
 	}
@@ -136,10 +146,24 @@ func (c *Client) call(ctx context.Context, submit func(*core.Module) int64) resu
 	if err != nil {
 		return result{err: err}
 	}
-	return s.call(ctx, func(m *core.Module) int64 {
+	return s.call(ctx, grace, func(m *core.Module) int64 {
 		s.reseedIfIdle()
 		return submit(m)
 	})
+}
+
+func init() {
+	testhook.ReleaseAll = func(client any) {
+		c := client.(*Client)
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.session.mu.Lock()
+		defer c.session.mu.Unlock()
+		for _, g := range c.session.grants {
+			g.lose(lockLost(g.keys[0], LostClosed, "the test has ended"))
+			g.forgetLocked((*core.Module).Xdrop_lock, g.loss)
+		}
+	}
 }
 
 func (c Config) logger() *slog.Logger {

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,7 +54,6 @@ func TestInvalidArguments(t *testing.T) {
 		"at least 1 s with KeepAlive":         acquire(fairlock.Lease(time.Millisecond), fairlock.KeepAlive()),
 		"Limit is out of range, got -1":       acquire(fairlock.Limit(-1)),
 		"weight requires limit":               acquire(fairlock.Weight(2)),
-		"to a call that does not wait":        third(client.TryAcquire(ctx, "k", fairlock.Wait(1))),
 		"invalid token 0":                     second(client.Attach(ctx, "k", 0)),
 		"value must be at most 512 bytes":     second(client.Election("k").Campaign(ctx, strings.Repeat("x", 513))),
 		"limit must be between 1 and 100000":  third(client.Holders(ctx, "k", 0)),
@@ -63,6 +63,8 @@ func TestInvalidArguments(t *testing.T) {
 	}
 	// The options of a failed call do not apply to the next one.
 	wantError(t, acquire(fairlock.Option{}), nil)
+	// A zero Wait is unset.
+	wantError(t, acquire(fairlock.Wait(0), fairlock.Deadline(time.Now())), nil)
 }
 
 func TestZeroClientUsesEnvironment(t *testing.T) {
@@ -102,28 +104,63 @@ func TestDialFunctionAndTLSConfig(t *testing.T) {
 	wantError(t, newClient(t, config).Connect(t.Context()), nil)
 }
 
+func doWithin(c *fairlock.Client, limit time.Duration, key string, options ...fairlock.Option) error {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	return c.Do(ctx, key, nothing, options...)
+}
+
 func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	t.Parallel()
 	server := fairlocktest.Start(t)
 	client := newClient(t, fairlock.Config{Servers: server.Addr, RetryFor: time.Hour})
-	defer runtime.KeepAlive(must(client.Acquire(t.Context(), "k")))
-	acquire := func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-		defer cancel()
-		return client.Do(ctx, "k", nothing)
-	}
+	token := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))).Detach()
 
-	err := acquire()
-	wantEqual(t, wantError(t, err, context.DeadlineExceeded, fairlock.ErrWaitTimeout).Key, "k")
-	wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
+	for _, option := range []fairlock.Option{{}, fairlock.Wait(time.Hour), fairlock.Deadline(time.Now().Add(time.Hour))} {
+		var timeout *fairlock.Error
+		// On a busy machine, the server's reply can miss the grace period.
+		eventually(t, func() bool {
+			err := doWithin(client, 100*time.Millisecond, "k", option)
+			timeout = wantError(t, err, context.DeadlineExceeded)
+			wantEqual(t, errors.Is(err, fairlock.ErrConnectionFailed), false)
+			return errors.Is(err, fairlock.ErrWaitTimeout)
+		})
+		wantEqual(t, timeout.Key, "k")
+		wantEqual(t, timeout.Holder.Token, token)
+	}
 	awaitWaiters(t, client, "k", 0)
 
 	server.Kill()
-	err = acquire()
+	err := doWithin(client, 300*time.Millisecond, "k")
 	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
 	_, ok := errors.AsType[*net.OpError](err)
 	wantEqual(t, ok, true)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	waiter := acquireLater(ctx, client, "k")
+	eventually(t, func() bool { return client.Tracked() == 1 })
+	cancel()
+	wantError(t, receive(t, waiter), context.Canceled, fairlock.ErrConnectionFailed)
+}
+
+func TestDeadlineWithoutReplyIsNotContention(t *testing.T) {
+	t.Parallel()
+	client := newClient(t, fairlock.Config{Servers: newMock(t).addr})
+	must(0, client.Connect(t.Context()))
+	err := doWithin(client, 100*time.Millisecond, "k")
+	wantError(t, err, context.DeadlineExceeded)
+	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
+}
+
+func TestDistantDeadlineChangesNothing(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	wantError(t, doWithin(client, 1<<62, "k"), nil)
+	must(client.Acquire(t.Context(), "k")).Detach()
+	err := doWithin(client, time.Hour, "k", fairlock.Wait(10*time.Millisecond))
+	wantError(t, err, fairlock.ErrWaitTimeout)
+	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
 }
 
 func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
@@ -270,6 +307,25 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	wantError(t, receive(t, background(client.Close)), nil)
 	logs.await(t, "lock_lost")
 	logs.await(t, "log_dropped")
+}
+
+// A slowWriter keeps the last line that it was given.
+type slowWriter struct{ last atomic.Value }
+
+func (w *slowWriter) Write(line []byte) (int, error) {
+	time.Sleep(10 * time.Millisecond)
+	w.last.Store(string(line))
+	return len(line), nil
+}
+
+func TestCloseLogsHeldKeysBeforeItReturns(t *testing.T) {
+	t.Parallel()
+	var logs slowWriter
+	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	lock := must(client.Acquire(t.Context(), "k"))
+	client.Close()
+	wantText(t, logs.last.Load(), "event=locks_held")
+	wantError(t, lock.Release(t.Context()), nil)
 }
 
 func TestQueries(t *testing.T) {

@@ -19,8 +19,8 @@
 //
 // Every call that contacts a server can fail with [ErrInvalidArgument], [ErrConnectionFailed],
 // [ErrRefused], [ErrClosed] or the error of its context. Test for them with [errors.Is], and use
-// [errors.As] with an [*Error] for details. If a context's deadline passes while no server is
-// reachable, the error matches both [context.DeadlineExceeded] and ErrConnectionFailed.
+// [errors.As] with an [*Error] for details. If a context ends a call while the client knows of an
+// outage, the error matches both the context's error and ErrConnectionFailed.
 //
 // The module contains the specification, which this documentation cites as docs/semantics.md.
 package fairlock

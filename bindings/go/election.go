@@ -33,8 +33,8 @@ func (c *Client) Election(key string) *Election {
 // Lead waits to become the leader, calls fn, and resigns once fn has returned or panicked. It is
 // [Election.Campaign] followed by [Lock.Do], and has the errors of both.
 //
-// The context of fn also ends when the client is closed. Lead covers one term of office. To
-// campaign again after a loss, call it in a loop.
+// The context of fn also ends when the client is closed, and [Client.Close] waits up to 1 s for the
+// resignation. Lead covers one term of office. To campaign again after a loss, call it in a loop.
 func (e *Election) Lead(
 	ctx context.Context, value string, fn func(context.Context, *Lock) error, options ...Option,
 ) error {
@@ -43,7 +43,7 @@ func (e *Election) Lead(
 
 // Campaign waits to become the leader, and publishes value, which has at most 512 bytes. To resign,
 // release the lock. The context and the errors are those of [Client.Acquire], but without a [Wait]
-// or [Deadline] a campaign outlasts any outage.
+// or [Deadline] a campaign outlasts any outage, and never fails with [ErrWaitTimeout].
 //
 // A leadership is always renewed. Its [Lease] bounds how long a crashed leader goes unreplaced.
 func (e *Election) Campaign(ctx context.Context, value string, options ...Option) (*Lock, error) {
@@ -55,7 +55,8 @@ func campaign(value string) request {
 		m.Xset_value(pass(m, value))
 		return m.Xcampaign()
 	}
-	return request{submit: submit, queues: true}
+	// With the context's deadline as its wait, a campaign would no longer outlast an outage.
+	return request{submit: submit}
 }
 
 // Leader returns the current leader, or nil if there is none.

@@ -1,14 +1,15 @@
 package fairlock
 
 import (
+	"context"
 	"errors"
 	"fmt"
 )
 
 // The kinds of errors. Test for them with [errors.Is].
 var (
-	// ErrWaitTimeout means that the wait ended without a grant, and the request has left the queue.
-	// Others hold the key, unless the server has just stalled, which can take 10 s to detect.
+	// ErrWaitTimeout means that others held the key until the wait ended. The request has left the
+	// queue.
 	ErrWaitTimeout = errors.New("fairlock: wait timed out")
 	// ErrConnectionFailed means that no active server was reachable.
 	ErrConnectionFailed = errors.New("fairlock: connection failed")
@@ -18,8 +19,8 @@ var (
 	ErrLockLost = errors.New("fairlock: lock lost")
 	// ErrReleased means that the application has released or detached the lock.
 	ErrReleased = errors.New("fairlock: lock was released or detached")
-	// ErrReleaseUnconfirmed means that no server confirmed a release within 5 s. The key may stay
-	// held until its lease expires.
+	// ErrReleaseUnconfirmed means that no server confirmed a release within 5 s. The client sends
+	// it again when it next reaches one.
 	ErrReleaseUnconfirmed = errors.New("fairlock: release was not confirmed")
 	// ErrStaleToken means that a [Fence] has recorded a higher token.
 	ErrStaleToken = errors.New("fairlock: stale fencing token")
@@ -42,7 +43,7 @@ const (
 	LostUnconfirmed LostReason = "unconfirmed"
 	// LostTaken means that the server no longer has the grant, as after a forced release.
 	LostTaken LostReason = "taken"
-	// LostClosed means that the client was closed.
+	// LostClosed means that a leader's client was closed. The key stays held until it resigns.
 	LostClosed LostReason = "closed"
 )
 
@@ -55,8 +56,8 @@ type Error struct {
 	Code string
 	// Reason is set for [ErrLockLost].
 	Reason LostReason
-	// Holder is the oldest holder of the key when a [Wait] or [Deadline] ended. It is nil if the
-	// server did not name one.
+	// Holder is the oldest holder of the key for [ErrWaitTimeout]. It is nil if the server did not
+	// name one.
 	Holder *Holder
 	// Position is the request's last position in the queue, from 1. It is 0 if it is unknown.
 	Position int
@@ -75,6 +76,17 @@ func (e *Error) Is(target error) bool { return target == e.kind }
 
 // Unwrap returns the cause of the error, if any.
 func (e *Error) Unwrap() error { return e.cause }
+
+// withContext returns an error that also matches that of ctx, which has ended.
+func (e *Error) withContext(ctx context.Context) *Error {
+	if errors.Is(e, ctx.Err()) {
+		return e
+	}
+	err := *e
+	err.message = fmt.Sprintf("%v: %s", ctx.Err(), e.message)
+	err.cause = errors.Join(ctx.Err(), e.cause)
+	return &err
+}
 
 func invalidArgument(format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)

@@ -63,12 +63,18 @@ func (h host) Xcomplete(call int64) {
 	delete(h.s.calls, call)
 }
 
-func (h host) Xlose(lock int64) {
+func (h host) Xlose(lock, reason int64) {
 	loss := h.s.takeResult().err
 	// The core also reports the later keys of a set, which have no grant of their own.
-	if g := h.s.grants[lock]; g != nil {
-		g.lose(loss)
+	g := h.s.grants[lock]
+	if g == nil {
+		return
 	}
+	// The core forgets a collected lock as soon as it is lost, but its context may be in use.
+	if loss == nil {
+		loss = lockLost(g.keys[0], LostReason(h.text(reason)), h.text(reason))
+	}
+	g.lose(loss)
 }
 
 func (h host) Xfinish() { h.s.stop() }

@@ -33,10 +33,10 @@ type grant struct {
 	cancel  context.CancelCauseFunc
 
 	// Guarded by session.mu.
-	loss        error
-	cancelScope context.CancelCauseFunc
-	collected   bool
-	forgotten   bool
+	loss      error
+	cancelDo  context.CancelCauseFunc
+	collected bool
+	forgotten bool
 	// The result of Release once the session has forgotten the lock.
 	releaseErr error
 }
@@ -118,10 +118,10 @@ func (l *Lock) renew(ctx context.Context, hasLease bool, lease time.Duration) er
 		return err
 	}
 	g := l.grant
-	r := g.session.call(ctx, func(m *core.Module) int64 {
+	r := g.session.call(ctx, 0, func(m *core.Module) int64 {
 		return m.Xrenew_lock(g.id, toFlag(hasLease), int64(lease))
 	})
-	if end := l.Err(); r.err != nil && end != nil && !errors.Is(r.err, ErrClosed) {
+	if end := l.Err(); r.err != nil && end != nil {
 		return end
 	}
 	return r.err
@@ -140,7 +140,7 @@ func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := releaseContext(ctx)
 	defer cancel()
 	g, s := l.grant, l.grant.session
-	r := s.call(ctx, func(m *core.Module) int64 {
+	r := s.call(ctx, 0, func(m *core.Module) int64 {
 		g.cancel(ErrReleased)
 		return m.Xrelease_lock(g.id)
 	})
@@ -195,11 +195,11 @@ func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 	}
 	scope, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if !l.enterScope(cancel) {
+	if !l.startDo(cancel) {
 		return cmp.Or(l.Err(), error(invalidArgument("Do is already running for lock %q", l.Key())))
 	}
 	defer func() {
-		switch loss := l.exitScope(); {
+		switch loss := l.finishDo(); {
 		case err == nil:
 			err = loss
 		case loss != nil && !errors.Is(err, loss):
@@ -212,24 +212,23 @@ func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 	return fn(scope, l)
 }
 
-// enterScope reports false if the lock already has a scope.
-func (l *Lock) enterScope(cancel context.CancelCauseFunc) bool {
+// startDo reports false if Do is already running.
+func (l *Lock) startDo(cancel context.CancelCauseFunc) bool {
 	g, s := l.grant, l.grant.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g.cancelScope != nil {
+	if g.cancelDo != nil {
 		return false
 	}
 	l.cleanup.Stop()
-	g.cancelScope = cancel
-	s.step(func(m *core.Module) { m.Xenter_scope(g.id) })
+	g.cancelDo = cancel
 	return true
 }
 
-// exitScope releases the lock, and returns its loss if there was one.
-func (l *Lock) exitScope() error {
+// finishDo releases the lock, and returns its loss if there was one.
+func (l *Lock) finishDo() error {
 	g, s := l.grant, l.grant.session
-	r := s.call(context.Background(), func(m *core.Module) int64 {
+	r := s.call(context.Background(), 0, func(m *core.Module) int64 {
 		g.cancel(ErrReleased)
 		return m.Xfinish_lock(g.id)
 	})
@@ -253,24 +252,23 @@ func (g *grant) lose(loss error) {
 	}
 	g.loss = loss
 	g.cancel(loss)
-	if g.cancelScope != nil {
-		g.cancelScope(loss)
+	if g.cancelDo != nil {
+		g.cancelDo(loss)
 	}
 	if g.collected {
-		go g.collect()
+		delete(g.session.grants, g.id)
 	}
 }
 
-// collect is called once the Lock is unreachable, and again if it is then lost.
+// collect is called once the Lock is unreachable. The grant remains until its context ends.
 func (g *grant) collect() {
 	s := g.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g.ctx.Err() != nil {
-		g.forgetLocked((*core.Module).Xdetach_lock, ErrReleased)
-		return
-	}
 	g.collected = true
+	if g.ctx.Err() != nil {
+		delete(s.grants, g.id)
+	}
 	s.step(func(m *core.Module) { m.Xhandle_collected(g.id, pass(m, g.keys[0])) })
 }
 

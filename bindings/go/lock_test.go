@@ -85,11 +85,35 @@ func TestGrantThatRacesWithCancellationIsReleased(t *testing.T) {
 	eventually(t, func() bool { return !must(client.Locked(t.Context(), "k")) })
 }
 
-func TestGrantThatRacesWithCloseRunsItsScope(t *testing.T) {
+func TestLeadThatRacesWithCloseResigns(t *testing.T) {
 	t.Parallel()
-	client := fairlocktest.NewClient(t)
+	server := fairlocktest.Start(t)
+	client := server.NewClient(t)
 	ctx := &hookContext{Context: t.Context(), hook: func() { client.Close() }}
-	wantError(t, client.Do(ctx, "k", nothing), nil)
+	err := client.Election("e").Lead(ctx, "", func(context.Context, *fairlock.Lock) error { panic("the body ran") })
+	wantEqual(t, wantError(t, err, fairlock.ErrLockLost).Reason, fairlock.LostClosed)
+	wantEqual(t, must(server.NewClient(t).Locked(t.Context(), "e")), false)
+}
+
+func TestEveryCloseWaitsForLeadToResign(t *testing.T) {
+	t.Parallel()
+	server, leading := fairlocktest.Start(t), make(chan struct{})
+	client, other := server.NewClient(t), server.NewClient(t)
+	go client.Election("e").Lead(t.Context(), "", func(ctx context.Context, _ *fairlock.Lock) error {
+		close(leading)
+		<-ctx.Done()
+		time.Sleep(100 * time.Millisecond) // The work takes a moment to stop.
+		return nil
+	})
+	receive(t, leading)
+	held := make(chan bool)
+	for range 3 {
+		go func() {
+			client.Close()
+			held <- must(other.Locked(context.Background(), "e"))
+		}()
+	}
+	wantEqual(t, [...]bool{receive(t, held), receive(t, held), receive(t, held)}, [3]bool{})
 }
 
 func TestScopeReleasesAfterPanicOrGoexit(t *testing.T) {
@@ -134,6 +158,7 @@ func TestCollectedLock(t *testing.T) {
 		wantText(t, logs.await(t, "lock_discarded"), want)
 		wantEqual(t, must(client.ForceRelease(t.Context(), "k")), true)
 		receive(t, ctx.Done())
+		wantEqual(t, wantError(t, context.Cause(ctx), fairlock.ErrLockLost).Reason, fairlock.LostTaken)
 		logs.await(t, "lock_lost")
 		eventually(t, func() bool { return client.Tracked() == 0 })
 	}

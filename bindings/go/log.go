@@ -12,12 +12,18 @@ const maxQueuedRecords = 1024
 
 // A logQueue keeps a slow logger from delaying the session.
 type logQueue struct {
-	records chan *slog.Record
+	records chan logEntry
 	dropped atomic.Int64
 }
 
+// A logEntry is a record, or a channel to close once the earlier records are delivered.
+type logEntry struct {
+	record  *slog.Record
+	flushed chan struct{}
+}
+
 func newLogQueue() *logQueue {
-	return &logQueue{records: make(chan *slog.Record, maxQueuedRecords)}
+	return &logQueue{records: make(chan logEntry, maxQueuedRecords)}
 }
 
 func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Record {
@@ -31,12 +37,23 @@ func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
 	// Debug records can be as frequent as requests, and must leave room for warnings.
 	if level > slog.LevelDebug || len(q.records) < maxQueuedRecords/2 {
 		select {
-		case q.records <- newRecord(level, message, attrs...):
+		case q.records <- logEntry{record: newRecord(level, message, attrs...)}:
 			return
 		default:
 		}
 	}
 	q.dropped.Add(1)
+}
+
+// flush returns a channel that is closed once the queued records are delivered. If the queue is
+// full, it never is.
+func (q *logQueue) flush() <-chan struct{} {
+	flushed := make(chan struct{})
+	select {
+	case q.records <- logEntry{flushed: flushed}:
+	default:
+	}
+	return flushed
 }
 
 // deliver passes records to the logger until ctx has ended and the queue is empty.
@@ -50,8 +67,12 @@ func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
 	}
 	for ctx.Err() == nil || len(q.records) > 0 {
 		select {
-		case record := <-q.records:
-			handle(record)
+		case entry := <-q.records:
+			if entry.record != nil {
+				handle(entry.record)
+			} else {
+				close(entry.flushed)
+			}
 		case <-ctx.Done():
 		}
 		if len(q.records) == 0 && q.dropped.Load() > 0 {

@@ -13,7 +13,7 @@ type Option struct {
 }
 
 // Wait limits the wait for the lock, including reconnects. The call then fails with
-// [ErrWaitTimeout]. Unlike at the deadline of a context, the [Error] names the holder.
+// [ErrWaitTimeout]. It cannot be combined with [Deadline], or passed to a call that does not wait.
 //
 // Zero, the default, means no limit. For a time budget that may run out, use [Deadline].
 func Wait(d time.Duration) Option {

@@ -62,19 +62,17 @@ type session struct {
 
 // A result is the outcome of a call or an input. Each of them sets only a few fields.
 type result struct {
-	err error
-	// interrupted is set if the call ended because of its context.
-	interrupted *Error
-	grant       *grant
-	confirmed   bool
-	hasNext     bool
-	next        string
-	count       int
-	holders     []Holder
-	waiters     []Waiter
-	leader      *Leader
-	status      *Status
-	settings    *settings
+	err       error
+	grant     *grant
+	confirmed bool
+	hasNext   bool
+	next      string
+	count     int
+	holders   []Holder
+	waiters   []Waiter
+	leader    *Leader
+	status    *Status
+	settings  *settings
 }
 
 func (r result) holder() *Holder {
@@ -226,8 +224,11 @@ func (s *session) handleTimer() {
 	})
 }
 
-// call starts a call with submit, which returns its ID, and waits for the result.
-func (s *session) call(ctx context.Context, submit func(*core.Module) int64) result {
+// call starts a call with submit, which returns its ID, and waits for the result. It cancels the
+// call when ctx is cancelled, or grace after its deadline.
+func (s *session) call(
+	ctx context.Context, grace time.Duration, submit func(*core.Module) int64,
+) result {
 	var id int64
 	done := make(chan result, 1)
 	err := s.run(func(m *core.Module) {
@@ -243,6 +244,13 @@ func (s *session) call(ctx context.Context, submit func(*core.Module) int64) res
 		return r
 	case <-ctx.Done():
 	}
+	if grace > 0 && ctx.Err() == context.DeadlineExceeded {
+		select {
+		case r := <-done:
+			return r
+		case <-time.After(grace):
+		}
+	}
 
 	outage := s.run(func(m *core.Module) { m.Xcancel(id) })
 	// The call may have completed before it was cancelled.
@@ -251,25 +259,26 @@ func (s *session) call(ctx context.Context, submit func(*core.Module) int64) res
 	if !ok || cancelled.kind != errCancelled {
 		return r
 	}
-	if outage, ok := errors.AsType[*Error](outage); ok && ctx.Err() == context.DeadlineExceeded {
-		err := *outage
-		err.Key, err.cause = cancelled.Key, errors.Join(ctx.Err(), err.cause)
-		err.message = fmt.Sprintf("%v: %s", ctx.Err(), err.message)
-		return result{err: &err, interrupted: cancelled}
+	if outage, ok := errors.AsType[*Error](outage); ok {
+		err := outage.withContext(ctx)
+		err.Key = cancelled.Key
+		return result{err: err}
 	}
-	return result{err: ctx.Err(), interrupted: cancelled}
+	return result{err: ctx.Err()}
 }
 
 func (s *session) close() {
-	s.call(context.Background(), (*core.Module).Xclose)
+	s.call(context.Background(), 0, (*core.Module).Xclose)
+	// The process may exit next, so wait for the logger. If no lock is held, the session has ended.
+	var logged <-chan struct{}
 	// Taking the mutex waits for the rest of the step that has completed the call.
 	s.mu.Lock()
-	hasScopes := !s.hasEnded()
-	s.mu.Unlock()
-	if hasScopes {
-		return
+	if !s.hasEnded() {
+		logged = s.logs.flush()
 	}
+	s.mu.Unlock()
 	select {
+	case <-logged:
 	case <-s.stopped:
 	case <-time.After(shutdownTimeout):
 	}

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/internal/testhook"
 )
 
 const installHelp = `Install the fairlock command in one of these ways, or set FAIRLOCK_BIN to its path:
@@ -73,14 +74,20 @@ func Start(t testing.TB, args ...string) *Server {
 	return s
 }
 
-// NewClient returns a client of the server, which is closed when the test ends.
+// NewClient returns a client of the server. When the test ends, the client is closed and the locks
+// that it still holds are released, so that tests can share a server.
 func (s *Server) NewClient(t testing.TB) *fairlock.Client {
 	t.Helper()
 	client, err := fairlock.New(fairlock.Config{Servers: s.Addr})
 	if err != nil {
 		t.Fatalf("fairlocktest: %v", err)
 	}
-	t.Cleanup(func() { client.Close() })
+	t.Cleanup(func() {
+		// The first Close keeps waiters from getting the keys, and the second awaits the releases.
+		client.Close()
+		testhook.ReleaseAll(client)
+		client.Close()
+	})
 	return client
 }
 

@@ -18,6 +18,17 @@ func (tb fatalTB) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
+func TestLeavesNoLockToNextTest(t *testing.T) {
+	server := Start(t)
+	for range 2 {
+		t.Run("forgets its lock", func(t *testing.T) {
+			if _, ok, err := server.NewClient(t).TryAcquire(t.Context(), "k"); !ok {
+				t.Fatalf("the key is not free: %v", err)
+			}
+		})
+	}
+}
+
 func TestExplainsFailures(t *testing.T) {
 	check := func(want string, args ...string) {
 		tb := fatalTB{t, make(chan string, 1)}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -25,7 +26,13 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	defer silent.Close()
-	running := fairlocktest.Start(t).Addr
+	server := fairlocktest.Start(t)
+	running, holder := server.Addr, server.NewClient(t)
+	// The key is taken, so the clients below close with waiters but no lock.
+	lock, err := holder.Acquire(t.Context(), "k", fairlock.Lease(time.Hour))
+	check(t, err)
+	lock.Detach()
+	holder.Close()
 	hang := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -51,11 +58,25 @@ func TestCloseLeavesNoGoroutines(t *testing.T) {
 	}
 }
 
-func TestLastScopeEndsClosedClient(t *testing.T) {
-	server := fairlocktest.Start(t)
-	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	client := server.NewClient(t)
-	check(t, client.Do(t.Context(), "k", func(context.Context, *fairlock.Lock) error {
-		return client.Close()
-	}))
+func TestLastLockEndsClosedClient(t *testing.T) {
+	server, ctx := fairlocktest.Start(t), t.Context()
+	for name, end := range map[string]func(*fairlock.Lock){
+		"released": func(lock *fairlock.Lock) { check(t, lock.Release(ctx)) },
+		"detached": func(lock *fairlock.Lock) { lock.Detach() },
+		"collected": func(lock *fairlock.Lock) {
+			for held := lock.Context(); held.Err() == nil; time.Sleep(10 * time.Millisecond) {
+				runtime.GC()
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
+			client := server.NewClient(t)
+			lock, err := client.Acquire(ctx, name, fairlock.Lease(2*time.Second), fairlock.KeepAlive())
+			check(t, err)
+			client.Close()
+			check(t, lock.Renew(ctx))
+			end(lock)
+		})
+	}
 }

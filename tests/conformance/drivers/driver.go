@@ -52,6 +52,9 @@ func main() {
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Split(lines.Text(), " ")
+		if words[1] == "exit" {
+			os.Exit(0)
+		}
 		r := runs[words[0]]
 		if r == nil {
 			r = &run{id: words[0]}
@@ -63,8 +66,19 @@ func main() {
 		}
 		delete(runs, r.id)
 		if r.client != nil {
-			go r.client.Close()
+			go r.end()
 		}
+	}
+}
+
+// end closes the client and releases its locks, which would keep the session running.
+func (r *run) end() {
+	r.client.Close()
+	for _, exit := range r.scopes.Range {
+		go exit.(func() error)()
+	}
+	for _, lock := range r.locks.Range {
+		go lock.(*fairlock.Lock).Release(context.Background())
 	}
 }
 
@@ -283,10 +297,10 @@ func (r *run) enterScope(ctx context.Context, c command) (string, error) {
 	entered := false
 	err := r.client.Do(ctx, c.key(), func(_ context.Context, lock *fairlock.Lock) error {
 		entered = true
-		r.scopes.Store(c.op, func() error {
+		r.scopes.Store(c.op, sync.OnceValue(func() error {
 			close(exit)
 			return <-exited
-		})
+		}))
 		r.granted(c.op, lock)
 		<-exit
 		return nil

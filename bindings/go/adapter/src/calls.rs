@@ -6,10 +6,8 @@
 use crate::memory::Input;
 use crate::options::{self, count, duration};
 use crate::{driver, report};
-use fairlock_protocol::{Key, Millis, Token};
-use fairlock_session::{
-    Command, Error, LogLevel, LogRecord, Namespace, Target, WaitLimit, validate,
-};
+use fairlock_protocol::{Key, Millis, Token, Wait};
+use fairlock_session::{Command, Error, LogLevel, LogRecord, Namespace, Target, validate};
 use std::time::Duration;
 
 /// The number of locks that `locks` fetches at a time.
@@ -31,25 +29,30 @@ fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -
 
 /// Acquires the keys of the draft with its options.
 fn submit_draft(
-    waits: bool,
+    is_try: bool,
     target: impl FnOnce(&Namespace, &[Vec<u8>]) -> Result<Target, Error>,
 ) -> u64 {
     let mut draft = options::take();
-    let call = submit(|namespace| {
+    draft.options.is_try = is_try;
+    submit(|namespace| {
         draft.error.map_or(Ok(()), Err)?;
-        if !waits {
-            if !matches!(draft.options.wait, WaitLimit::Wait(Duration::ZERO)) {
-                let message = "Wait and Deadline do not apply to a call that does not wait";
-                return Err(Error::invalid_argument(message));
-            }
-            draft.options.wait = WaitLimit::Remaining(Duration::ZERO);
+        let mut command = draft.options.command(target(namespace, &draft.keys)?)?;
+        if let Command::Acquire { options, .. } | Command::AcquireAll { options, .. } = &mut command
+            && let Some(left) = draft.context_deadline
+        {
+            shorten(&mut options.wait, left);
         }
-        draft.options.command(target(namespace, &draft.keys)?)
-    });
-    if draft.scoped && call != 0 {
-        driver::with(|driver, _| driver.scoped.insert(call.into()));
+        Ok(command)
+    })
+}
+
+/// Makes a wait end after `limit` at the latest, unless that is too long to send.
+fn shorten(wait: &mut Wait, limit: Duration) {
+    match (*wait, validate::duration("wait", limit)) {
+        (Wait::Forever, Ok(limit)) => *wait = Wait::For(limit),
+        (Wait::For(time), Ok(limit)) => *wait = Wait::For(time.min(limit)),
+        _ => {}
     }
-    call
 }
 
 fn to_token(token: u64) -> Result<Token, Error> {
@@ -65,8 +68,8 @@ fn to_row_limit(limit: i64) -> Result<u32, Error> {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn acquire(waits: bool) -> u64 {
-    submit_draft(waits, |namespace, keys| match keys {
+extern "C" fn acquire(is_try: bool) -> u64 {
+    submit_draft(is_try, |namespace, keys| match keys {
         [key] => namespace.key(key).map(Target::Key),
         _ => namespace.set(keys).map(Target::Set),
     })
@@ -74,14 +77,14 @@ extern "C" fn acquire(waits: bool) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn campaign() -> u64 {
-    submit_draft(true, |namespace, keys| {
+    submit_draft(false, |namespace, keys| {
         namespace.key(&keys[0]).map(Target::Campaign)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn attach(token: u64) -> u64 {
-    submit_draft(true, |namespace, keys| {
+    submit_draft(false, |namespace, keys| {
         Ok(Target::Attach(namespace.key(&keys[0])?, to_token(token)?))
     })
 }
@@ -205,11 +208,6 @@ extern "C" fn check_lock(lock: u64) -> u64 {
     report::nanos(status.remaining)
 }
 
-#[unsafe(no_mangle)]
-extern "C" fn enter_scope(lock: u64) {
-    driver::with(|driver, _| driver.session.enter_scope(lock.into()));
-}
-
 /// Forgets a lock without releasing it.
 #[unsafe(no_mangle)]
 extern "C" fn detach_lock(lock: u64) {
@@ -233,10 +231,9 @@ extern "C" fn discard_lock(lock: u64) {
 extern "C" fn handle_collected(lock: u64, key: Input) {
     let (lock, key) = (lock.into(), key.into_bytes());
     driver::with(|driver, now| {
-        if !driver.session.lock_status(lock, now).held {
-            return;
-        }
+        let is_held = driver.session.lock_status(lock, now).held;
         let outcome = match driver.session.handle_collected(lock, now) {
+            _ if !is_held => return,
             true => "it stays held and is still being renewed",
             false => "it is not being renewed, and stays held until its lease expires",
         };

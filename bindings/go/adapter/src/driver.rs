@@ -9,19 +9,17 @@ use fairlock_session::config::{
 };
 use fairlock_session::option_name::spell_options_with;
 use fairlock_session::{
-    CallId, CallOutcome, ClientEvent, ConnectionError, Error, FollowRedirects, Namespace,
-    PoolConnectionId, Session, Timestamp,
+    ClientEvent, ConnectionError, Error, FollowRedirects, Namespace, PoolConnectionId, Session,
+    Timestamp,
 };
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
 pub(crate) struct Driver {
     pub(crate) session: Session,
     pub(crate) namespace: Namespace,
-    /// The pending calls whose locks are in a scope from the moment of the grant.
-    pub(crate) scoped: BTreeSet<CallId>,
     /// The open connections, by the numbers that Go knows them by.
     connections: BTreeMap<u32, PoolConnectionId>,
     last_connection: u32,
@@ -116,7 +114,6 @@ extern "C" fn open(
     DRIVER.set(Some(Driver {
         session: Session::new(config.session(id, seed, name, secret), NOW.get()),
         namespace: config.namespace,
-        scoped: BTreeSet::new(),
         connections: BTreeMap::new(),
         last_connection: 0,
     }));
@@ -245,23 +242,15 @@ impl Driver {
                 });
             }
             ClientEvent::Completed { call, result } => {
-                if self.scoped.remove(&call)
-                    && let Ok(CallOutcome::Acquired { lock, .. }) = result
-                {
-                    self.session.enter_scope(lock);
-                }
                 match result {
                     Ok(outcome) => report::outcome(&outcome),
                     Err(error) => report::error(&error),
                 }
                 host::complete(call.into());
             }
-            ClientEvent::Lost { lock, .. } => {
-                // A lock that was detached at the moment of its loss is no longer known.
-                if let Some(loss) = self.session.loss(lock) {
-                    report::error(&loss);
-                    host::lose(lock.into());
-                }
+            ClientEvent::Lost { lock, reason } => {
+                self.session.loss(lock).iter().for_each(report::error);
+                host::lose(lock.into(), lend(reason.as_str()));
             }
             ClientEvent::Log(record) => report::log(&record),
             ClientEvent::Finished => host::finish(),

@@ -10,8 +10,8 @@ unsafe extern "C" {
     pub(crate) safe fn disconnect(connection: u32, reset: bool);
     /// Delivers the result so far to a call.
     pub(crate) safe fn complete(call: u64);
-    /// Delivers the result so far, which is an error, to a lock.
-    pub(crate) safe fn lose(lock: u64);
+    /// Delivers the result so far to a lock. That is an error, unless the lock has been forgotten.
+    pub(crate) safe fn lose(lock: u64, reason: Output<'_>);
     pub(crate) safe fn finish();
     pub(crate) safe fn panicked(message: Output<'_>);
     /// `level` is that of `log/slog`. `duration` applies only if there is an `outcome`.

@@ -1,7 +1,7 @@
 //! The options and keys of the next acquire, which Go passes one at a time.
 
 use crate::memory::Input;
-use fairlock_session::{AcquireOptions, Error, WaitLimit};
+use fairlock_session::{AcquireOptions, Error};
 use std::cell::RefCell;
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use std::time::Duration;
 pub(crate) struct Draft {
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) options: AcquireOptions,
-    pub(crate) scoped: bool,
+    /// The time until the deadline of the caller's context.
+    pub(crate) context_deadline: Option<Duration>,
     /// Set if a value does not fit its type in `options`. The session validates the rest.
     pub(crate) error: Option<Error>,
 }
@@ -78,14 +79,20 @@ extern "C" fn set_keep_alive() {
 #[unsafe(no_mangle)]
 extern "C" fn set_wait(nanos: i64) {
     set(duration("Wait", nanos), |all, wait| {
-        all.wait = WaitLimit::Wait(wait)
+        all.wait = (!wait.is_zero()).then_some(wait)
     });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn set_deadline(nanos_left: u64) {
-    let wait = WaitLimit::Remaining(Duration::from_nanos(nanos_left));
-    DRAFT.with_borrow_mut(|draft| draft.options.wait = wait);
+    let left = Duration::from_nanos(nanos_left);
+    DRAFT.with_borrow_mut(|draft| draft.options.deadline = Some(left));
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn set_context_deadline(nanos_left: u64) {
+    let left = Duration::from_nanos(nanos_left);
+    DRAFT.with_borrow_mut(|draft| draft.context_deadline = Some(left));
 }
 
 #[unsafe(no_mangle)]
@@ -128,9 +135,4 @@ extern "C" fn set_release_after_disconnect(nanos: i64) {
 #[unsafe(no_mangle)]
 extern "C" fn set_log() {
     DRAFT.with_borrow_mut(|draft| draft.options.log = true);
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn set_scoped() {
-    DRAFT.with_borrow_mut(|draft| draft.scoped = true);
 }
