@@ -34,7 +34,7 @@ func runCandidate(ctx context.Context, name string, duration time.Duration, onEl
 	}
 	for {
 		// If the leader crashes, the next candidate takes over when the lease expires.
-		err := client.Election("leader").Lead(ctx, name, lead, fairlock.Lease(time.Second))
+		err := client.Election("leader").Lead(ctx, name, lead, fairlock.Lease(10*time.Second))
 		if errors.Is(err, fairlock.ErrLockLost) {
 			continue // Campaign again.
 		}
@@ -52,7 +52,7 @@ func main() {
 
 	// Let alpha win, so that the output is deterministic.
 	var beta sync.WaitGroup
-	runCandidate(ctx, "alpha", 1250*time.Millisecond, sync.OnceFunc(func() {
+	runCandidate(ctx, "alpha", 250*time.Millisecond, sync.OnceFunc(func() {
 		beta.Go(func() { runCandidate(ctx, "beta", 50*time.Millisecond, func() {}) })
 	}))
 	beta.Wait()
