@@ -2,9 +2,11 @@ package io.fairlock.shedlock;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.FairlockException;
+import io.fairlock.LockHandle;
 import io.fairlock.LockLostException;
 import io.fairlock.LockOptions;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Objects;
 import java.util.Optional;
 import net.javacrumbs.shedlock.core.AbstractSimpleLock;
@@ -22,8 +24,8 @@ import net.javacrumbs.shedlock.support.LockException;
  * }</pre>
  *
  * <p>ShedLock cannot notify a task of a loss, so a lock is not renewed. Its lease is {@code
- * lockAtMostFor}, also if the client closes or the JVM exits. See "Detach and attach" in
- * docs/semantics.md. Extending a lock never shortens its lease.
+ * lockAtMostFor}, and its minimum hold is {@code lockAtLeastFor}. Extending a lock shortens
+ * neither. A task can still unlock after the client has been closed.
  *
  * <p>A {@code lockAtMostFor} above the server's {@code max_lease}, by default 24 hours, throws
  * {@link IllegalArgumentException}. Other failures of the client throw {@link LockException}.
@@ -38,11 +40,12 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
 
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
+    Duration minHold = configuration.getLockAtLeastFor();
+    LockOptions options = lease(configuration.getLockAtMostFor()).minHold(minHold);
     try {
-      // Unlike the lock of tryAcquire, a scope is not released if the client closes meanwhile.
       return client
-          .tryLock(configuration.getName(), lease(configuration.getLockAtMostFor()))
-          .map(lock -> new Grant(configuration, lock.detach()));
+          .tryLock(configuration.getName(), options)
+          .map(lock -> new Grant(configuration, lock, ClockProvider.now().plus(minHold)));
     } catch (FairlockException e) {
       throw new LockException(e);
     }
@@ -53,23 +56,25 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   }
 
   private final class Grant extends AbstractSimpleLock {
-    private final long token;
+    private final LockHandle lock;
+    private final Instant minHoldEnd;
 
-    Grant(LockConfiguration configuration, long token) {
+    Grant(LockConfiguration configuration, LockHandle lock, Instant minHoldEnd) {
       super(configuration);
-      this.token = token;
+      this.lock = lock;
+      this.minHoldEnd = minHoldEnd;
     }
 
     @Override
     protected void doUnlock() {
-      String key = lockConfiguration.getName();
-      var rest = Duration.between(ClockProvider.now(), lockConfiguration.getLockAtLeastUntil());
+      Instant until = lockConfiguration.getLockAtLeastUntil();
+      var rest = Duration.between(ClockProvider.now(), until);
       try {
-        if (rest.toMillis() > 0) {
-          // Only an attach shortens a lease. `minHold` would not follow an extension.
-          client.attach(key, token, lease(rest)).detach();
+        if (until.isAfter(minHoldEnd) && rest.toMillis() > 0) {
+          // The minimum hold does not follow an extension, and only an attach shortens a lease.
+          client.attach(lock.key(), lock.detach(), lease(rest)).detach();
         } else {
-          client.release(key, token);
+          lock.release();
         }
       } catch (LockLostException e) {
         // ShedLock ignores the unlock of a lock that has ended.
@@ -81,10 +86,21 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     @Override
     protected Optional<SimpleLock> doExtend(LockConfiguration extended) {
       try {
-        boolean held = client.renew(extended.getName(), token, extended.getLockAtMostFor());
-        return held ? Optional.of(new Grant(extended, token)) : Optional.empty();
+        return renew(extended.getLockAtMostFor())
+            ? Optional.of(new Grant(extended, lock, minHoldEnd))
+            : Optional.empty();
       } catch (FairlockException e) {
         throw new LockException(e);
+      }
+    }
+
+    private boolean renew(Duration lease) {
+      try {
+        lock.renew(lease);
+        return true;
+      } catch (LockLostException e) {
+        // A handle gives up in the last eighth of its lease, but ShedLock may use all of it.
+        return client.renew(lock.key(), lock.token(), lease);
       }
     }
   }

@@ -6,15 +6,15 @@ import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofMinutes;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.fairlock.ClientClosedException;
 import io.fairlock.FairlockClient;
 import io.fairlock.Server;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.concurrent.CountDownLatch;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -23,6 +23,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
 
 @Timeout(30)
 class FairlockLockProviderTest {
@@ -56,11 +57,29 @@ class FairlockLockProviderTest {
   }
 
   @Test
-  void extendReplacesBothDurations() {
-    SimpleLock lock = lock(ofHours(1), ofMinutes(10)).extend(ofHours(2), ofMinutes(5)).get();
+  void extendLengthensBothDurations() {
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10)).extend(ofHours(2), ofMinutes(20)).get();
     assertMinutesLeft(120);
     lock.unlock();
-    assertMinutesLeft(5);
+    assertMinutesLeft(20);
+  }
+
+  @Test
+  void extendWorksInTheLastEighthOfTheLease() throws Exception {
+    var lost = new CountDownLatch(1);
+    var builder = FairlockClient.builder().servers(server.address());
+    builder.onLog(
+        record -> {
+          if (record.event().equals("lock_lost")) {
+            lost.countDown();
+          }
+        });
+    try (var observed = builder.build()) {
+      SimpleLock lock = new FairlockLockProvider(observed).lock(job(ofMillis(8000), ZERO)).get();
+      lost.await();
+      lock.extend(ofHours(1), ZERO).orElseThrow().unlock();
+      other.lock("job").close();
+    }
   }
 
   @Test
@@ -99,12 +118,30 @@ class FairlockLockProviderTest {
   }
 
   @Test
-  void closingTheClientDoesNotFreeARunningTask() {
-    SimpleLock lock = lock(ofHours(1), ZERO);
+  void taskOutlastsItsClientAndThenUnlocks() {
+    SimpleLock lock = lock(ofHours(1), ofMinutes(10));
     client.close();
     assertMinutesLeft(60);
-    var failure = assertThrows(LockException.class, lock::unlock);
-    assertInstanceOf(ClientClosedException.class, failure.getCause());
+    lock.unlock();
+    assertMinutesLeft(10);
+  }
+
+  @Test
+  void unlockArrivesAfterAnOutage(@TempDir Path directory) throws Exception {
+    String address = Server.freeAddress();
+    var durable = Server.builder().listen(address).dataDir(directory);
+    try (var patient = FairlockClient.builder().servers(address).retryFor(ofMinutes(1)).build()) {
+      SimpleLock lock;
+      try (var first = durable.start()) {
+        lock = new FairlockLockProvider(patient).lock(job(ofHours(1), ofMinutes(10))).get();
+      }
+      assertThrows(LockException.class, lock::unlock);
+      try (var second = durable.start()) {
+        while (patient.inspect("job").holder().remaining().toMinutes() > 10) {
+          Thread.sleep(10);
+        }
+      }
+    }
   }
 
   @Test
