@@ -43,7 +43,7 @@ class ProtectedResource {
 
   public static void main(String[] args) throws InterruptedException {
     try (var client = FairlockClient.builder().build()) {
-      var slow = client.acquire("counter", LockOptions.defaults().lease(Duration.ofMillis(500)));
+      var slow = client.lock("counter", LockOptions.defaults().lease(Duration.ofMillis(500)));
       long slowValue = counter.read(slow.token());
       System.out.println("slow writer read " + slowValue + " with token " + slow.token());
 

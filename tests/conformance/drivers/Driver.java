@@ -73,13 +73,20 @@ public final class Driver {
       String[] words = line.split(" ", 2);
       Driver run =
           runs.computeIfAbsent(words[0], id -> new Driver(text -> out.println(id + " " + text)));
-      if (!words[1].equals("end")) {
+      if (words[1].equals("end")) {
+        runs.remove(words[0]).end();
+      } else {
         run.start(words[1]);
-      } else if (runs.remove(words[0]).client != null) {
-        // Close the client so that it stops reconnecting.
-        run.client.async().close();
       }
     }
+  }
+
+  /** Lets the client stop reconnecting, which it does once it is closed and has no locks. */
+  private void end() {
+    if (client != null) {
+      client.async().close();
+    }
+    locks.values().forEach(LockHandle::detach);
   }
 
   /** Loads the classes, which would otherwise delay the first scenarios. */
@@ -102,6 +109,9 @@ public final class Driver {
 
   /** Returns once the call has started, so that calls keep the order of the commands. */
   private Thread start(String command) {
+    if (command.split(" ")[0].equals("exit")) {
+      System.exit(0);
+    }
     var operation = new Operation(command.split(" ", -1));
     if (operation.verb.equals("cancel")) {
       Optional.ofNullable(pending.get(operation.name)).ifPresent(Operation::cancel);
@@ -192,15 +202,15 @@ public final class Driver {
       LockOptions with = lockOptions();
       switch (verb) {
         case "acquire":
-          return granted(waiting(() -> client.acquire(key, with), () -> async.acquire(key, with)));
+          return granted(waiting(() -> client.lock(key, with), () -> async.lock(key, with)));
         case "try":
-          return call(() -> client.tryAcquire(key, with), () -> async.tryAcquire(key, with))
+          return call(() -> client.tryLock(key, with), () -> async.tryLock(key, with))
               .map(this::granted)
               .orElse("none");
         case "acquire_all":
           Bytes[] keys = Arrays.stream(first.split(",")).map(Driver::decode).toArray(Bytes[]::new);
           return granted(
-              waiting(() -> client.acquireAll(keys, with), () -> async.acquireAll(keys, with)));
+              waiting(() -> client.lockAll(keys, with), () -> async.lockAll(keys, with)));
         case "attach":
           return granted(
               call(

@@ -2,16 +2,12 @@
 
 use crate::error::{Result, option_name};
 use crate::log::{self, LogWriter};
-use crate::queue::{self, Outcome};
+use crate::queue::{self, Outcome, QUEUE};
 use crate::table::Table;
 use crate::wire::{Decoder, Reply};
 use fairlock::__internal::queue::CompletionId;
-use fairlock::__internal::spell_options_with;
+use fairlock::__internal::{AcquireOptions, ClientOptions, spell_options_with};
 use fairlock::{Acquire, Client, Error, ErrorKind, FollowRedirects, Lock};
-use std::time::{Duration, Instant};
-
-/// Keeps a deadline from overflowing. The core rejects one that is this far away.
-const MAX_TIME_LEFT: Duration = Duration::from_secs(u32::MAX as u64);
 
 static CLIENTS: Table<Client> = Table::new();
 
@@ -27,39 +23,51 @@ pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
 }
 
 /// Returns the numbers of the client and of its log, and the addresses of the servers.
-fn new(mut options: Decoder<'_>) -> Result<Reply> {
+fn new(request: Decoder<'_>) -> Result<Reply> {
     spell_options_with(option_name);
     let writer = LogWriter::new();
     let log = writer.number();
-    let mut builder = Client::builder().on_log_inline(move |record| writer.write(record));
-    while let Some(name) = options.option() {
-        builder = match name {
-            "servers" => builder.servers(options.text()),
-            "name" => builder.name(options.bytes()),
-            "namespace" => builder.namespace(options.bytes()),
-            "secret" => builder.secret(options.bytes()),
-            "secretFile" => builder.secret_file(options.text()),
-            "connectTimeout" => builder.connect_timeout(options.duration()),
-            "retryFor" => builder.retry_for(options.duration()),
-            "followRedirects" => builder.follow_redirects(match options.text() {
-                "ANY" => FollowRedirects::Any,
-                _ => FollowRedirects::Listed,
-            }),
-            "tls" => builder.tls(options.flag()),
-            "caFile" => builder.ca_file(options.text()),
-            "certFile" => builder.cert_file(options.text()),
-            "keyFile" => builder.key_file(options.text()),
-            "serverName" => builder.server_name(options.text()),
-            _ => unreachable!("unknown option {name}"),
-        };
-    }
+    let builder = Client::builder()
+        .options(client_options(request))
+        .group(QUEUE.clients())
+        .on_log_inline(move |record| writer.write(record));
     let client = builder.build().inspect_err(|_| log::free(log))?;
     let servers = client.servers();
     Ok(Reply::of(((CLIENTS.insert(client), log), servers)))
 }
 
+/// Reads the fields of `FairlockClient.Builder`.
+fn client_options(mut request: Decoder<'_>) -> ClientOptions {
+    let mut options = ClientOptions::default();
+    while let Some(name) = request.option() {
+        match name {
+            "servers" => options.servers = Some(vec![request.text().into()]),
+            "name" => options.name = Some(request.bytes().into()),
+            "namespace" => options.namespace = Some(request.bytes().into()),
+            "secret" => options.secret = Some(request.bytes().into()),
+            "secretFile" => options.secret_file = Some(request.text().into()),
+            "connectTimeout" => options.connect_timeout = Some(request.duration()),
+            "retryFor" => options.retry_for = Some(request.duration()),
+            "followRedirects" => {
+                options.follow_redirects = match request.text() {
+                    "ANY" => FollowRedirects::Any,
+                    _ => FollowRedirects::Listed,
+                }
+            }
+            "tls" => options.tls.enabled = Some(request.flag()),
+            "caFile" => options.tls.ca_file = Some(request.text().into()),
+            "certFile" => options.tls.cert_file = Some(request.text().into()),
+            "keyFile" => options.tls.key_file = Some(request.text().into()),
+            "serverName" => options.tls.server_name = Some(request.text().into()),
+            _ => unreachable!("unknown option {name}"),
+        }
+    }
+    options
+}
+
 pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -> Result<()> {
     let request = &mut request;
+    // A number is freed once its client is closed and has no locks, which ends the session.
     let Some(client) = CLIENTS.get(request.number()) else {
         if method != "close" {
             return Err(Error::new(ErrorKind::Closed, "client is closed").into());
@@ -77,8 +85,13 @@ pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -
             acquire(id, attach.into_acquire(), request)?;
         }
         "campaign" => {
-            let campaign = client.election(request.bytes()).campaign(request.bytes());
-            acquire(id, campaign, request)?;
+            let (key, value) = (request.bytes(), request.bytes());
+            let options = AcquireOptions {
+                value: value.into(),
+                ..acquire_options(request)?
+            };
+            let campaign = client.election(key).campaign(value).options(options);
+            queue::submit_with(id, campaign, Outcome::grant);
         }
         "leader" => queue::submit(id, client.election(request.bytes()).leader()),
         "leader_changed" => {
@@ -109,51 +122,36 @@ pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -
     Ok(())
 }
 
-/// The result of an acquire.
-trait Grant: Into<Option<Lock>> + Send + 'static {
-    fn limit_wait(acquire: Acquire<Self>, name: &str, time: Duration) -> Result<Acquire<Self>>;
-}
-
-impl Grant for Lock {
-    fn limit_wait(acquire: Acquire, name: &str, time: Duration) -> Result<Acquire> {
-        Ok(match name {
-            "deadline" => acquire.deadline(Instant::now() + time.min(MAX_TIME_LEFT)),
-            _ => acquire.wait(time),
-        })
-    }
-}
-
-impl Grant for Option<Lock> {
-    fn limit_wait(_: Acquire<Self>, name: &str, _: Duration) -> Result<Acquire<Self>> {
-        let message = format!("{name} does not apply to a call that never waits");
-        Err(Error::invalid_argument(message).into())
-    }
-}
-
-/// Applies the fields of `LockOptions.java`, and starts the call.
-fn acquire<T: Grant>(
+fn acquire<T: Into<Option<Lock>> + Send + 'static>(
     id: CompletionId,
     acquire: Acquire<T>,
-    options: &mut Decoder<'_>,
+    request: &mut Decoder<'_>,
 ) -> Result<()> {
-    let mut acquire = acquire.log_locks(options.flag());
-    while let Some(name) = options.option() {
-        acquire = match name {
-            "maxWait" | "deadline" => T::limit_wait(acquire, name, options.duration())?,
-            "lease" => acquire.lease(options.duration()),
-            "keepAlive" => acquire.set_keep_alive(Some(options.flag())),
-            "minHold" => acquire.min_hold(options.duration()),
-            "maxHold" => acquire.max_hold(options.duration()),
-            "releaseAfterDisconnect" => acquire.release_after_disconnect(options.duration()),
-            "shared" => match options.flag() {
-                true => acquire.shared(),
-                false => acquire,
-            },
-            "limit" => acquire.limit(options.count(name)?),
-            "weight" => acquire.weight(options.count(name)?),
-            _ => unreachable!("unknown option {name}"),
-        };
-    }
+    let acquire = acquire.options(acquire_options(request)?);
     queue::submit_with(id, acquire, Outcome::grant);
     Ok(())
+}
+
+/// Reads whether to log the lock, and the fields of `LockOptions.java`.
+fn acquire_options(request: &mut Decoder<'_>) -> Result<AcquireOptions> {
+    let mut options = AcquireOptions {
+        log: request.flag(),
+        ..AcquireOptions::default()
+    };
+    while let Some(name) = request.option() {
+        match name {
+            "maxWait" => options.wait = Some(request.duration()),
+            "deadline" => options.deadline = Some(request.duration()),
+            "lease" => options.lease = Some(request.duration()),
+            "keepAlive" => options.keep_alive = Some(request.flag()),
+            "minHold" => options.min_hold = request.duration(),
+            "maxHold" => options.max_hold = Some(request.duration()),
+            "releaseAfterDisconnect" => options.release_after_disconnect = Some(request.duration()),
+            "shared" => options.shared = request.flag(),
+            "limit" => options.limit = Some(request.count(name)?),
+            "weight" => options.weight = Some(request.count(name)?),
+            _ => unreachable!("unknown option {name}"),
+        }
+    }
+    Ok(options)
 }

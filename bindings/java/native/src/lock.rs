@@ -16,7 +16,6 @@ pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
         "is_held" => Reply::of(lock.is_some_and(|lock| lock.is_held())),
         "remaining" => Reply::of(lock.map_or(Duration::ZERO, |lock| lock.remaining())),
         "check" => Reply::of(check(lock.as_ref())?),
-        "enter_scope" => Reply::of(check(lock.as_ref().inspect(|lock| lock.enter_scope()))?),
         "detach" => Reply::of(lock.map(|lock| lock.detach())),
         "discard" => {
             QUEUE.discard(number);

@@ -20,8 +20,8 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
         *access(&IS_READY) = true;
         READY.notify_one();
     });
-    // A shutdown hook would release locks while other threads still run. The JVM has stopped them
-    // all when it calls `exit`.
+    // A shutdown hook would end the clients while other hooks still use them. The JVM has stopped
+    // all its threads when it calls `exit`.
     queue.at_exit(CompletionQueue::close);
     queue
 });

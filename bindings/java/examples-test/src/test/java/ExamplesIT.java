@@ -1,4 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.DynamicTest.dynamicTest;
 
@@ -31,6 +32,21 @@ class ExamplesIT {
   Stream<DynamicTest> examplePrintsTheExpectedOutput() throws IOException {
     return Files.list(ROOT.resolve("examples/java"))
         .map(source -> dynamicTest(source.getFileName().toString(), () -> checkExample(source)));
+  }
+
+  @Test
+  void leaderResignsOnSigterm() throws Exception {
+    Process leader =
+        command("-cp", JAR, ROOT.resolve("examples/java/LeaderElection.java").toString()).start();
+    try (var client = FairlockClient.builder().servers(server.address()).build()) {
+      assertEquals("alpha is the leader", leader.inputReader().readLine());
+      leader.toHandle().destroy();
+      assertEquals("alpha lost the lock", leader.inputReader().readLine());
+      assertTrue(leader.waitFor(60, TimeUnit.SECONDS));
+      assertFalse(client.locked("leader"));
+    } finally {
+      leader.destroyForcibly();
+    }
   }
 
   /** This application has neither Actuator, Micrometer, Spring Integration nor ShedLock. */
@@ -86,16 +102,20 @@ class ExamplesIT {
     return code.replaceAll("(?m)^ +", "");
   }
 
-  /** Returns the standard output of a JVM that must succeed. */
-  String java(String... arguments) throws Exception {
+  ProcessBuilder command(String... arguments) {
     String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
     var builder = new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC");
     builder.command().addAll(List.of(arguments));
     builder.environment().put("FAIRLOCK_SERVERS", server.address());
+    return builder;
+  }
+
+  /** Returns the standard output of a JVM that must succeed. */
+  String java(String... arguments) throws Exception {
     Path output = directory.resolve("output");
     Path errors = directory.resolve("errors");
     Process process =
-        builder.redirectOutput(output.toFile()).redirectError(errors.toFile()).start();
+        command(arguments).redirectOutput(output.toFile()).redirectError(errors.toFile()).start();
     try {
       boolean succeeded = process.waitFor(60, TimeUnit.SECONDS) && process.exitValue() == 0;
       assertTrue(succeeded, Files.readString(output) + Files.readString(errors));

@@ -1,6 +1,5 @@
 package io.fairlock;
 
-import io.fairlock.Calls.Scope;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.Objects;
@@ -21,7 +20,7 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  *
  * <p>Completing a returned future yourself, as {@code cancel} and {@code orTimeout} do, cancels its
- * call. An acquire leaves the queue, and a grant in flight is released. <b>That does not apply to a
+ * call. An acquire leaves the queue, and a grant in flight is undone. <b>That does not apply to a
  * dependent stage</b>, such as the result of {@code thenApply}: Java does not pass its cancellation
  * on. Use {@link #withLock(String, Function) withLock} for a chain of stages.
  *
@@ -57,7 +56,7 @@ public final class AsyncClient {
   /** Like {@link #withLock(String, LockOptions, Function)}, for a binary key. */
   public <T extends @Nullable Object> CompletableFuture<T> withLock(
       Bytes key, LockOptions options, Function<LockHandle, ? extends CompletionStage<T>> body) {
-    return scope(calls.acquire(key, options, Scope.ENTER), body);
+    return scope(calls.lock(key, options), body);
   }
 
   /** Like {@link #withLock(String, LockOptions, Function)}, for a set of keys. */
@@ -65,7 +64,7 @@ public final class AsyncClient {
       Collection<String> keys,
       LockOptions options,
       Function<LockHandle, ? extends CompletionStage<T>> body) {
-    return scope(calls.acquireAll(Calls.keys(keys), options, Scope.ENTER), body);
+    return scope(calls.lockAll(Calls.keys(keys), options), body);
   }
 
   /** See {@link FairlockClient#lock(String)}. */
@@ -80,7 +79,7 @@ public final class AsyncClient {
 
   /** See {@link FairlockClient#lock(Bytes, LockOptions)}. */
   public CompletableFuture<LockHandle> lock(Bytes key, LockOptions options) {
-    return start(calls.acquire(key, options, Scope.ENTER));
+    return start(calls.lock(key, options));
   }
 
   /** See {@link FairlockClient#tryLock(String)}. */
@@ -95,7 +94,7 @@ public final class AsyncClient {
 
   /** See {@link FairlockClient#tryLock(Bytes, LockOptions)}. */
   public CompletableFuture<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
-    return start(calls.tryAcquire(key, options, Scope.ENTER));
+    return start(calls.tryLock(key, options));
   }
 
   /** See {@link FairlockClient#lockAll(Collection)}. */
@@ -110,68 +109,23 @@ public final class AsyncClient {
 
   /** See {@link FairlockClient#lockAll(Bytes[], LockOptions)}. */
   public CompletableFuture<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
-    return start(calls.acquireAll(keys, options, Scope.ENTER));
+    return start(calls.lockAll(keys, options));
   }
 
-  /** See {@link FairlockClient#acquire(String)}. */
-  public CompletableFuture<LockHandle> acquire(String key) {
-    return acquire(key, LockOptions.defaults());
+  /** See {@link FairlockClient#tryLockAll(Collection)}. */
+  public CompletableFuture<Optional<LockHandle>> tryLockAll(Collection<String> keys) {
+    return tryLockAll(keys, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#acquire(String, LockOptions)}. */
-  public CompletableFuture<LockHandle> acquire(String key, LockOptions options) {
-    return acquire(Bytes.of(key), options);
-  }
-
-  /** See {@link FairlockClient#acquire(Bytes, LockOptions)}. */
-  public CompletableFuture<LockHandle> acquire(Bytes key, LockOptions options) {
-    return start(calls.acquire(key, options, Scope.NONE));
-  }
-
-  /** See {@link FairlockClient#tryAcquire(String)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquire(String key) {
-    return tryAcquire(key, LockOptions.defaults());
-  }
-
-  /** See {@link FairlockClient#tryAcquire(String, LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquire(String key, LockOptions options) {
-    return tryAcquire(Bytes.of(key), options);
-  }
-
-  /** See {@link FairlockClient#tryAcquire(Bytes, LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquire(Bytes key, LockOptions options) {
-    return start(calls.tryAcquire(key, options, Scope.NONE));
-  }
-
-  /** See {@link FairlockClient#acquireAll(Collection)}. */
-  public CompletableFuture<LockHandle> acquireAll(Collection<String> keys) {
-    return acquireAll(keys, LockOptions.defaults());
-  }
-
-  /** See {@link FairlockClient#acquireAll(Collection, LockOptions)}. */
-  public CompletableFuture<LockHandle> acquireAll(Collection<String> keys, LockOptions options) {
-    return acquireAll(Calls.keys(keys), options);
-  }
-
-  /** See {@link FairlockClient#acquireAll(Bytes[], LockOptions)}. */
-  public CompletableFuture<LockHandle> acquireAll(Bytes[] keys, LockOptions options) {
-    return start(calls.acquireAll(keys, options, Scope.NONE));
-  }
-
-  /** See {@link FairlockClient#tryAcquireAll(Collection)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquireAll(Collection<String> keys) {
-    return tryAcquireAll(keys, LockOptions.defaults());
-  }
-
-  /** See {@link FairlockClient#tryAcquireAll(Collection, LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquireAll(
+  /** See {@link FairlockClient#tryLockAll(Collection, LockOptions)}. */
+  public CompletableFuture<Optional<LockHandle>> tryLockAll(
       Collection<String> keys, LockOptions options) {
-    return tryAcquireAll(Calls.keys(keys), options);
+    return tryLockAll(Calls.keys(keys), options);
   }
 
-  /** See {@link FairlockClient#tryAcquireAll(Bytes[], LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryAcquireAll(Bytes[] keys, LockOptions options) {
-    return start(calls.tryAcquireAll(keys, options));
+  /** See {@link FairlockClient#tryLockAll(Bytes[], LockOptions)}. */
+  public CompletableFuture<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
+    return start(calls.tryLockAll(keys, options));
   }
 
   /** See {@link FairlockClient#attach(String, long)}. */
@@ -312,18 +266,14 @@ public final class AsyncClient {
       LockHandle lock,
       Function<LockHandle, ? extends CompletionStage<T>> body,
       CompletableFuture<T> result) {
-    CompletableFuture<T> work =
-        CompletableFuture.completedFuture(lock)
-            .thenCompose(
-                held -> {
-                  // The caller's own stages run before the one that cancels the acquire.
-                  if (result.isDone()) {
-                    throw new CancellationException();
-                  }
-                  // The executor may have been busy since the grant.
-                  held.check();
-                  return body.apply(held);
-                });
+    // The caller's own stages run before the one that cancels the acquire.
+    if (result.isDone()) {
+      lock.discard();
+      throw new CancellationException();
+    }
+    // The executor may have been busy since the grant.
+    lock.checkOrDiscard();
+    CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
     // A failure of the body takes precedence over a lost lock.
     return work.handle(
             (value, failure) ->

@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.Optional;
 import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
@@ -18,6 +19,8 @@ final class Calls {
   final Executor executor;
   private final long number;
   private final Cleaner.Cleanable cleanable;
+  private final AtomicInteger locks = new AtomicInteger();
+  private volatile boolean closeCompleted;
 
   Calls(long number, ClientLog log, Executor executor) {
     this.number = number;
@@ -26,38 +29,32 @@ final class Calls {
     cleanable = Threads.CLEANER.register(this, new Request("client.free").add(number)::call);
   }
 
-  /** Whether a grant is the lock of a scope, which closing the client leaves alone. */
-  enum Scope {
-    ENTER,
-    NONE
-  }
-
   static Bytes[] keys(Collection<String> keys) {
     return keys.stream().map(Bytes::of).toArray(Bytes[]::new);
   }
 
-  Call<LockHandle> acquire(Bytes key, LockOptions options, Scope scope) {
-    return grant(request("client.acquire").add(key), options, scope);
+  Call<LockHandle> lock(Bytes key, LockOptions options) {
+    return grant(request("client.acquire").add(key), options);
   }
 
-  Call<Optional<LockHandle>> tryAcquire(Bytes key, LockOptions options, Scope scope) {
-    return optionalGrant(request("client.try_acquire").add(key), options, scope);
+  Call<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
+    return optionalGrant(request("client.try_acquire").add(key), options);
   }
 
-  Call<LockHandle> acquireAll(Bytes[] keys, LockOptions options, Scope scope) {
-    return grant(request("client.acquire_all").add(keys), options, scope);
+  Call<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
+    return grant(request("client.acquire_all").add(keys), options);
   }
 
-  Call<Optional<LockHandle>> tryAcquireAll(Bytes[] keys, LockOptions options) {
-    return optionalGrant(request("client.try_acquire_all").add(keys), options, Scope.NONE);
+  Call<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
+    return optionalGrant(request("client.try_acquire_all").add(keys), options);
   }
 
   Call<LockHandle> attach(Bytes key, long token, LockOptions options) {
-    return grant(request("client.attach").add(key).add(token), options, Scope.ENTER);
+    return grant(request("client.attach").add(key).add(token), options);
   }
 
   Call<LockHandle> campaign(Bytes key, Bytes value, LockOptions options) {
-    return grant(request("client.campaign").add(key).add(value), options, Scope.ENTER);
+    return grant(request("client.campaign").add(key).add(value), options);
   }
 
   Call<Optional<Leader>> leader(Bytes key) {
@@ -119,9 +116,22 @@ final class Calls {
     return call(
         request("client.close"),
         reply -> {
-          cleanable.clean();
+          closeCompleted = true;
+          freeIfFinished();
           return null;
         });
+  }
+
+  void onLockFreed() {
+    locks.decrementAndGet();
+    freeIfFinished();
+  }
+
+  /** The cleaner would never run for a client in a static field, and so pin its class loader. */
+  private void freeIfFinished() {
+    if (closeCompleted && locks.get() == 0) {
+      cleanable.clean();
+    }
   }
 
   private Request request(String operation) {
@@ -138,31 +148,29 @@ final class Calls {
         });
   }
 
-  private Call<LockHandle> grant(Request request, LockOptions options, Scope scope) {
+  private Call<LockHandle> grant(Request request, LockOptions options) {
     return new Call<>(
         options.addTo(request.add(log.logsLocks())),
-        reply -> readGrant(reply, options, scope).orElseThrow(),
+        reply -> readGrant(reply, options).orElseThrow(),
         LockHandle::discardGrant,
         LockHandle::discard);
   }
 
-  private Call<Optional<LockHandle>> optionalGrant(
-      Request request, LockOptions options, Scope scope) {
+  private Call<Optional<LockHandle>> optionalGrant(Request request, LockOptions options) {
     return new Call<>(
         options.addTo(request.add(log.logsLocks())),
-        reply -> readGrant(reply, options, scope),
+        reply -> readGrant(reply, options),
         LockHandle::discardGrant,
         lock -> lock.ifPresent(LockHandle::discard));
   }
 
-  private Optional<LockHandle> readGrant(Reply reply, LockOptions options, Scope scope) {
+  private Optional<LockHandle> readGrant(Reply reply, LockOptions options) {
     if (!reply.flag()) {
       return Optional.empty();
     }
+    locks.incrementAndGet();
     var lock = new LockHandle(this, reply);
-    if (scope == Scope.ENTER) {
-      lock.enterScope();
-    }
+    lock.checkOrDiscard();
     options.lossListener().ifPresent(lock::onLost);
     return Optional.of(lock);
   }

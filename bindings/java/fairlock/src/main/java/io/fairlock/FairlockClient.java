@@ -1,6 +1,5 @@
 package io.fairlock;
 
-import io.fairlock.Calls.Scope;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Collection;
@@ -95,7 +94,7 @@ public final class FairlockClient implements AutoCloseable {
    * }</pre>
    *
    * @throws InterruptedException if the thread is interrupted, which removes the request from the
-   *     queue and releases a grant that is in flight
+   *     queue and undoes a grant that is in flight
    */
   public LockHandle lock(String key) throws InterruptedException {
     return lock(key, LockOptions.defaults());
@@ -112,7 +111,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #lock(String, LockOptions)}, for a binary key. */
   public LockHandle lock(Bytes key, LockOptions options) throws InterruptedException {
-    return calls.acquire(key, options, Scope.ENTER).await();
+    return calls.lock(key, options).await();
   }
 
   /**
@@ -138,7 +137,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #tryLock(String, LockOptions)}, for a binary key. */
   public Optional<LockHandle> tryLock(Bytes key, LockOptions options) {
-    return calls.tryAcquire(key, options, Scope.ENTER).join();
+    return calls.tryLock(key, options).join();
   }
 
   /**
@@ -162,84 +161,28 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #lockAll(Collection, LockOptions)}, for binary keys. */
   public LockHandle lockAll(Bytes[] keys, LockOptions options) throws InterruptedException {
-    return calls.acquireAll(keys, options, Scope.ENTER).await();
+    return calls.lockAll(keys, options).await();
   }
 
-  /**
-   * Like {@link #lock(String)}, for a lock that no block of code owns: {@link #close} releases it.
-   */
-  public LockHandle acquire(String key) throws InterruptedException {
-    return acquire(key, LockOptions.defaults());
+  /** Like {@link #lockAll(Collection)}, but returns nothing instead of waiting in a queue. */
+  public Optional<LockHandle> tryLockAll(Collection<String> keys) {
+    return tryLockAll(keys, LockOptions.defaults());
   }
 
-  /**
-   * Like {@link #acquire(String)}, with options.
-   *
-   * @throws WaitTimeoutException if the wait limit or deadline passes first
-   */
-  public LockHandle acquire(String key, LockOptions options) throws InterruptedException {
-    return acquire(Bytes.of(key), options);
+  /** Like {@link #tryLockAll(Collection)}, with options. */
+  public Optional<LockHandle> tryLockAll(Collection<String> keys, LockOptions options) {
+    return tryLockAll(Calls.keys(keys), options);
   }
 
-  /** Like {@link #acquire(String, LockOptions)}, for a binary key. */
-  public LockHandle acquire(Bytes key, LockOptions options) throws InterruptedException {
-    return calls.acquire(key, options, Scope.NONE).await();
-  }
-
-  /** Like {@link #acquire(String)}, but returns nothing instead of waiting in the queue. */
-  public Optional<LockHandle> tryAcquire(String key) {
-    return tryAcquire(key, LockOptions.defaults());
-  }
-
-  /** Like {@link #tryAcquire(String)}, with options. */
-  public Optional<LockHandle> tryAcquire(String key, LockOptions options) {
-    return tryAcquire(Bytes.of(key), options);
-  }
-
-  /** Like {@link #tryAcquire(String, LockOptions)}, for a binary key. */
-  public Optional<LockHandle> tryAcquire(Bytes key, LockOptions options) {
-    return calls.tryAcquire(key, options, Scope.NONE).join();
-  }
-
-  /** Like {@link #acquire(String)}, for a set of keys. See {@link #lockAll(Collection)}. */
-  public LockHandle acquireAll(Collection<String> keys) throws InterruptedException {
-    return acquireAll(keys, LockOptions.defaults());
-  }
-
-  /**
-   * Like {@link #acquireAll(Collection)}, with options.
-   *
-   * @throws WaitTimeoutException if the wait limit or deadline passes first
-   */
-  public LockHandle acquireAll(Collection<String> keys, LockOptions options)
-      throws InterruptedException {
-    return acquireAll(Calls.keys(keys), options);
-  }
-
-  /** Like {@link #acquireAll(Collection, LockOptions)}, for binary keys. */
-  public LockHandle acquireAll(Bytes[] keys, LockOptions options) throws InterruptedException {
-    return calls.acquireAll(keys, options, Scope.NONE).await();
-  }
-
-  /** Like {@link #acquireAll(Collection)}, but returns nothing instead of waiting in a queue. */
-  public Optional<LockHandle> tryAcquireAll(Collection<String> keys) {
-    return tryAcquireAll(keys, LockOptions.defaults());
-  }
-
-  /** Like {@link #tryAcquireAll(Collection)}, with options. */
-  public Optional<LockHandle> tryAcquireAll(Collection<String> keys, LockOptions options) {
-    return tryAcquireAll(Calls.keys(keys), options);
-  }
-
-  /** Like {@link #tryAcquireAll(Collection, LockOptions)}, for binary keys. */
-  public Optional<LockHandle> tryAcquireAll(Bytes[] keys, LockOptions options) {
-    return calls.tryAcquireAll(keys, options).join();
+  /** Like {@link #tryLockAll(Collection, LockOptions)}, for binary keys. */
+  public Optional<LockHandle> tryLockAll(Bytes[] keys, LockOptions options) {
+    return calls.tryLockAll(keys, options).join();
   }
 
   /**
    * Takes over a lock that was detached, usually by another process, with a new lease and a new,
-   * higher token. Only one attach of a token succeeds. The result is a scope, as with {@link
-   * #lock(String)}. See "Detach and attach" in docs/semantics.md.
+   * higher token. Only one attach of a token succeeds. See "Detach and attach" in
+   * docs/semantics.md.
    *
    * @throws LockLostException if {@code token} no longer holds {@code key}
    */
@@ -368,10 +311,10 @@ public final class FairlockClient implements AutoCloseable {
   }
 
   /**
-   * Closes the client. Pending and later calls fail with {@link ClientClosedException}. The locks
-   * from {@code acquire} and its variants are reported as lost and released, which takes at most a
-   * second. All other locks are scopes, which stay held and usable until they are closed. This is
-   * idempotent. See "Scopes" in docs/semantics.md.
+   * Closes the client. Pending and later calls fail with {@link ClientClosedException}. Held locks
+   * stay held and usable until they are released. Leaders are notified of the loss {@link
+   * LostReason#CLOSED}, and this waits at most a second for them to resign and for releases in
+   * flight. It is idempotent. See "Close" in docs/semantics.md.
    */
   @Override
   public void close() {
@@ -503,8 +446,8 @@ public final class FairlockClient implements AutoCloseable {
 
     /**
      * Sets the executor that completes futures, and so runs their dependent stages. If it rejects a
-     * task, the future fails and its lock is released. Default: daemon threads that start as
-     * needed, so a stage may block.
+     * task, the future fails and its grant is undone. Default: daemon threads that start as needed,
+     * so a stage may block.
      */
     public Builder executor(Executor executor) {
       this.executor = Objects.requireNonNull(executor);

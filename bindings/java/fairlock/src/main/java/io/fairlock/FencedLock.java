@@ -22,9 +22,8 @@ import java.util.concurrent.locks.Lock;
  * }
  * }</pre>
  *
- * <p>Instances with the same client, key and mode are interchangeable. A held lock is a scope: it
- * stays held and renewed if the client is closed or the instance is garbage collected. See "Scopes"
- * in docs/semantics.md.
+ * <p>Instances with the same client, key and mode are interchangeable. A held lock stays held and
+ * renewed if the client is closed or the instance is garbage collected.
  *
  * <p>Every method that locks throws {@link LockLostException} if the thread is re-entering a lock
  * that was lost, and leaves the hold count unchanged. A method that waits throws {@link
@@ -72,7 +71,7 @@ public final class FencedLock implements Lock {
   @Override
   public void lock() {
     if (!reenter()) {
-      enter(client.acquire(key, options, Calls.Scope.ENTER).join());
+      enter(client.lock(key, options).join());
     }
   }
 
@@ -89,7 +88,7 @@ public final class FencedLock implements Lock {
     if (hold != null) {
       return hold.mode.equals(mode) && reenter();
     }
-    Optional<LockHandle> lock = client.tryAcquire(key, options, Calls.Scope.ENTER).join();
+    Optional<LockHandle> lock = client.tryLock(key, options).join();
     lock.ifPresent(this::enter);
     return lock.isPresent();
   }
@@ -166,7 +165,7 @@ public final class FencedLock implements Lock {
       throw new InterruptedException();
     }
     if (!reenter()) {
-      enter(client.acquire(key, options, Calls.Scope.ENTER).await());
+      enter(client.lock(key, options).await());
     }
   }
 

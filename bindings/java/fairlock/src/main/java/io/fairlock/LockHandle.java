@@ -19,9 +19,9 @@ import org.jspecify.annotations.Nullable;
  * }
  * }</pre>
  *
- * <p>It is held until it is released or lost, or until the JVM exits, after its shutdown hooks.
- * Garbage collection never releases it, but logs a warning and stops a renewal that was not
- * requested explicitly.
+ * <p>It is held until it is released or lost. Neither closing the client nor the exit of the JVM
+ * releases it: see "Close" and "Exit" in docs/semantics.md. Nor does garbage collection, which logs
+ * a warning and stops a renewal that was not requested explicitly.
  *
  * <p>After a forced release, lost server state or split brain, another client may hold the lock
  * before you are notified. Protect the resource with the fencing {@link #token}. See "Leases" in
@@ -42,7 +42,7 @@ public final class LockHandle implements AutoCloseable {
     this.client = client;
     number = grant.number();
     grants = grant.list(reply -> new Grant(reply.bytes(), reply.number()));
-    cleanable = Threads.CLEANER.register(this, free(number, client.log));
+    cleanable = Threads.CLEANER.register(this, free(number, client));
   }
 
   /** Returns the key, without the client's namespace. For a set, this is the first key. */
@@ -170,8 +170,7 @@ public final class LockHandle implements AutoCloseable {
 
   /**
    * Stops renewing the lock and returns its token for {@link FairlockClient#attach(String, long)}.
-   * The key stays locked until the lease expires, even if this JVM exits. See "Detach and attach"
-   * in docs/semantics.md.
+   * The key stays locked until the lease expires. See "Detach and attach" in docs/semantics.md.
    */
   public long detach() {
     call("lock.detach");
@@ -198,10 +197,10 @@ public final class LockHandle implements AutoCloseable {
     return "LockHandle[key=" + key() + ", token=" + token() + "]";
   }
 
-  /** Protects the lock from {@link FairlockClient#close}, or throws if it is no longer held. */
-  void enterScope() {
+  /** Checks a lock that is about to be passed to the application, which gets it only if held. */
+  void checkOrDiscard() {
     try {
-      call("lock.enter_scope");
+      check();
     } catch (RuntimeException e) {
       discard();
       throw e;
@@ -221,6 +220,7 @@ public final class LockHandle implements AutoCloseable {
   /** Undoes the acquire or attach of a lock that the application never received. */
   void discard() {
     call("lock.discard");
+    cleanable.clean();
   }
 
   /** Like {@link #discard}, for a reply that has not become a handle. */
@@ -291,12 +291,13 @@ public final class LockHandle implements AutoCloseable {
     }
   }
 
-  private static Runnable free(long number, ClientLog log) {
+  private static Runnable free(long number, Calls client) {
     return () -> {
       LogRecord warning = new Request("lock.free").add(number).call().optional(LogRecord::read);
       if (warning != null) {
-        log.publishLater(warning);
+        client.log.publishLater(warning);
       }
+      client.onLockFreed();
     };
   }
 }

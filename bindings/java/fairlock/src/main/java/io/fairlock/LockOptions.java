@@ -39,11 +39,12 @@ public final class LockOptions {
   }
 
   /**
-   * Sets how long to wait for the lock, including reconnects and retries, in place of a {@link
-   * #deadline}. <b>Zero, the default, waits without limit</b>, as in {@link Object#wait(long)}.
+   * Sets how long to wait for the lock, including reconnects and retries. It cannot be combined
+   * with a {@link #deadline}. <b>Zero, the default, waits without limit</b>, as in {@link
+   * Object#wait(long)}.
    */
   public LockOptions maxWait(Duration maxWait) {
-    return new LockOptions(with("maxWait", maxWait).values, null, onLost);
+    return with("maxWait", maxWait);
   }
 
   /**
@@ -141,7 +142,6 @@ public final class LockOptions {
 
   Request addTo(Request request) {
     request.addOptions(values);
-    // It comes last, and so replaces `maxWait`.
     if (deadline != null) {
       request.add("deadline").add(Math.max(0, deadline - System.nanoTime()));
     }

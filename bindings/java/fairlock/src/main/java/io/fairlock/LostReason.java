@@ -8,6 +8,6 @@ public enum LostReason {
   UNCONFIRMED,
   /** The server no longer has the grant, for example after a forced release. */
   TAKEN,
-  /** The client was closed. */
+  /** The client of a leader was closed. The key stays held until the leader resigns. */
   CLOSED
 }

@@ -1,6 +1,6 @@
 package io.fairlock;
 
-/** No server confirmed a release within 5 s. The key may stay locked until the lease expires. */
+/** No server confirmed a release within 5 s. The client sends it again once it reaches a server. */
 public final class ReleaseUnconfirmedException extends FairlockException {
   private static final long serialVersionUID = 1;
 

@@ -19,6 +19,9 @@ import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
 
 class AsyncClientTest extends Fixture {
+  /** Only undoing the grant frees the key in time. A release does not. */
+  private static final LockOptions RETAINED = DEFAULTS.minHold(Duration.ofHours(1));
+
   @Test
   void orTimeoutLeavesTheQueue() throws Exception {
     try (var held = other.lock("k")) {
@@ -33,7 +36,7 @@ class AsyncClientTest extends Fixture {
   void grantThatWaitsForTheExecutorIsReleasedAfterACancel() throws Exception {
     var tasks = new LinkedBlockingQueue<Runnable>();
     try (var stalled = builder().executor(tasks::add).build()) {
-      CompletableFuture<Optional<LockHandle>> future = stalled.async().tryLock("k");
+      CompletableFuture<Optional<LockHandle>> future = stalled.async().tryLock("k", RETAINED);
       Runnable completion = tasks.take();
       assertTrue(future.cancel(false));
       completion.run();
@@ -46,7 +49,7 @@ class AsyncClientTest extends Fixture {
     ExecutorService executor = Executors.newSingleThreadExecutor();
     executor.shutdown();
     try (var rejecting = builder().executor(executor).build()) {
-      assertFails(RejectedExecutionException.class, rejecting.async().lock("k"));
+      assertFails(RejectedExecutionException.class, rejecting.async().lock("k", RETAINED));
       other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
     }
   }
@@ -103,15 +106,30 @@ class AsyncClientTest extends Fixture {
     CompletableFuture<Boolean> result =
         client
             .async()
-            .withLock("k", lock -> CompletableFuture.completedFuture(started.complete(lock)));
+            .withLock(
+                "k", RETAINED, lock -> CompletableFuture.completedFuture(started.complete(lock)));
     awaitWaiters("k", 1);
-    // The fallback returns once the request has been granted and released.
+    // The fallback returns once the request has been granted and undone.
     CompletableFuture<Boolean> fallback =
-        result.exceptionally(
-            failure -> held.release() && other.async().acquire("k").join().release());
+        result.exceptionally(failure -> held.release() && other.async().lock("k").join().release());
     result.cancel(false);
     assertTrue(fallback.get());
     assertFalse(started.isDone());
+  }
+
+  @Test
+  void withLockUndoesAGrantThatIsLostBeforeTheBodyStarts() throws Exception {
+    var tasks = new LinkedBlockingQueue<Runnable>();
+    var lost = new CompletableFuture<LostReason>();
+    LockOptions options = RETAINED.lease(Duration.ofSeconds(8)).onLost(lost::complete);
+    try (var stalled = builder().executor(tasks::add).build()) {
+      var result = stalled.async().withLock("k", options, lock -> fail("the body ran"));
+      Runnable completion = tasks.take();
+      lost.get();
+      completion.run();
+      assertFails(LockLostException.class, result);
+      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+    }
   }
 
   @Test

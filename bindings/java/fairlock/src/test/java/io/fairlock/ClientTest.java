@@ -28,8 +28,8 @@ import org.junit.jupiter.api.Test;
 class ClientTest extends Fixture {
   @Test
   void queriesDescribeHoldersAndWaiters() throws Exception {
-    LockHandle lock = client.acquire("gpu", DEFAULTS.limit(5).weight(4));
-    other.async().acquire("gpu", DEFAULTS.limit(5).weight(2));
+    LockHandle lock = client.lock("gpu", DEFAULTS.limit(5).weight(4));
+    other.async().lock("gpu", DEFAULTS.limit(5).weight(2));
     awaitWaiters("gpu", 1);
 
     KeyState state = client.inspect("gpu");
@@ -71,7 +71,7 @@ class ClientTest extends Fixture {
   @Test
   void listingHasPagesAndBinaryKeys() throws Exception {
     Bytes binary = Bytes.of(new byte[] {'a', (byte) 0xff});
-    LockHandle set = client.acquireAll(new Bytes[] {Bytes.of("b"), binary}, DEFAULTS);
+    LockHandle set = client.lockAll(new Bytes[] {Bytes.of("b"), binary}, DEFAULTS);
     assertEquals(List.of("a\uFFFD", "b"), set.keys());
 
     LockPage page = client.locks(Bytes.of(""), null, 1);
@@ -80,7 +80,7 @@ class ClientTest extends Fixture {
     assertEquals(
         Map.of(binary, set.tokenFor(binary), Bytes.of("b"), set.tokenFor("b")),
         Map.of(first.keyBytes(), first.token(), second.keyBytes(), second.token()));
-    assertEquals(Optional.empty(), other.tryAcquireAll(List.of("b", "c")));
+    assertEquals(Optional.empty(), other.tryLockAll(List.of("b", "c")));
   }
 
   @Test
@@ -100,8 +100,10 @@ class ClientTest extends Fixture {
             "lease must not be negative", () -> DEFAULTS.lease(Duration.ofSeconds(-1)),
             "maxHold requires keepAlive",
                 () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(Duration.ofSeconds(1))),
-            "maxWait does not apply",
+            "maxWait and deadline do not apply",
                 () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
+            "maxWait and deadline cannot",
+                () -> client.lock("k", DEFAULTS.deadline(0).maxWait(Duration.ofSeconds(1))),
             "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
             "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
             "token must be positive", () -> client.release("k", -1),
@@ -171,22 +173,14 @@ class ClientTest extends Fixture {
   }
 
   @Test
-  void closeLeavesScopesHeld() throws Exception {
-    LockHandle acquired = client.acquire("acquired");
-    LockHandle leadership = client.election("leader").campaign("me");
-    List<LockHandle> scopes =
-        List.of(
-            client.tryLock("try").orElseThrow(),
-            client.lockAll(List.of("set")),
-            client.attach("attached", other.lock("attached").detach()));
+  void everyCloseWaitsForTheLeaderToResign() throws Exception {
+    LockHandle leadership = client.election("k").campaign("me");
     client.close();
-
-    assertEquals(Optional.of(LostReason.CLOSED), acquired.waitLost());
-    assertEquals(Optional.of(LostReason.CLOSED), leadership.waitLost());
-    assertEquals(4, other.status().held());
+    long start = System.nanoTime();
+    client.close();
+    assertTrue(System.nanoTime() - start > Duration.ofMillis(900).toNanos());
     assertThrows(LockLostException.class, leadership::close);
-    scopes.forEach(LockHandle::close);
-    await(() -> other.status().held() == 0);
+    assertFalse(other.locked("k"));
   }
 
   @Test
@@ -204,9 +198,6 @@ class ClientTest extends Fixture {
                       running.countDown();
                       lock.remaining();
                       lock.releaseAsync();
-                    } catch (LockLostException e) {
-                      // The client closed between the grant and the start of the scope.
-                      assertEquals(LostReason.CLOSED, e.reason());
                     }
                   }
                 }));
@@ -238,7 +229,7 @@ class ClientTest extends Fixture {
   @Test
   void lockOutlivesItsCollectedClient() throws Exception {
     FairlockClient temporary = builder().build();
-    LockHandle lock = temporary.acquire("k");
+    LockHandle lock = temporary.lock("k");
     var reference = new WeakReference<>(temporary);
     temporary = null;
     awaitCollection(reference);

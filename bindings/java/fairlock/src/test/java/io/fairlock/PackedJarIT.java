@@ -104,7 +104,7 @@ class PackedJarIT extends Fixture {
 
   @ParameterizedTest
   @ValueSource(strings = {"return", "exit", "signal"})
-  void locksAreReleasedOnlyAfterShutdownHooks(String how) throws Exception {
+  void exitSendsTheReleasesOfShutdownHooksAndNoOthers(String how) throws Exception {
     Process exiting = start(ShutdownHook.class, "-Dhow=" + how);
     assertEquals("held", exiting.inputReader().readLine());
     if (how.equals("signal")) {
@@ -114,7 +114,7 @@ class PackedJarIT extends Fixture {
     assertEquals(2, client.status().held());
     exiting.getOutputStream().close();
     exiting.waitFor();
-    assertEquals(0, client.status().held());
+    assertEquals(List.of(true, false), List.of(client.locked("main"), client.locked("hook")));
   }
 
   @Test

@@ -10,6 +10,8 @@ import java.nio.file.Path;
 /** Deploys an application twice, as a servlet container does, and undeploys one of them. */
 public final class ClassLoaders {
   public static void main(String[] arguments) throws Exception {
+    // Closing a client before its lock logs a warning.
+    System.setProperty("java.util.logging.config.file", "/dev/null");
     AutoCloseable staying = deploy("staying");
     AutoCloseable leaving = deploy("leaving");
     var loader = new WeakReference<>(leaving.getClass().getClassLoader());
@@ -46,8 +48,8 @@ public final class ClassLoaders {
 
     @Override
     public void close() {
-      lock.close();
       CLIENT.close();
+      lock.close();
     }
   }
 }

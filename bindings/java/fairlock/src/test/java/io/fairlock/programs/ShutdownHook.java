@@ -3,7 +3,7 @@ package io.fairlock.programs;
 import io.fairlock.FairlockClient;
 import java.util.concurrent.FutureTask;
 
-/** Exits with a held lock, and takes another in a hook that runs until its input ends. */
+/** Exits with a held lock. A hook holds another until the input ends, and starts its release. */
 public final class ShutdownHook {
   public static void main(String[] arguments) throws Exception {
     var client = FairlockClient.builder().build();
@@ -15,7 +15,7 @@ public final class ShutdownHook {
               lock.renew();
               System.out.println("locked in the hook");
               System.in.read();
-              return second;
+              return second.releaseAsync();
             });
     Runtime.getRuntime().addShutdownHook(new Thread(hook));
     System.out.println("held");
