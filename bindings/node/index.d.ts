@@ -12,7 +12,7 @@ export type Key = string | Uint8Array
  * - `expired`: at most an eighth of the lease is left.
  * - `unconfirmed`: no renewal was confirmed in time.
  * - `taken`: the server no longer accepts the token, for example after a forced release.
- * - `closed`: the client was closed.
+ * - `closed`: the client of a leadership was closed. The key stays locked until it resigns.
  */
 export type LostReason = 'expired' | 'unconfirmed' | 'taken' | 'closed'
 
@@ -289,17 +289,15 @@ export class Client implements AsyncDisposable {
   renew(key: Key, token: Token, options: CallOptions & { leaseMs: number }): Promise<boolean>
 
   /**
-   * Closes the client. Pending calls reject with {@link ClientClosed}. Held locks are reported as
-   * lost and released; the call waits at most one second for confirmation. Idempotent.
-   *
-   * The lock of a running {@link Client.withLock} stays held and usable until its body ends, and
-   * this call does not wait for that. `await using` has no such protection, so prefer `withLock` if
-   * a shutdown hook closes the client. See docs/semantics.md, "Scopes".
+   * Closes the client. Pending and new calls reject with {@link ClientClosed}, but held locks stay
+   * held, renewed and usable until they are released. A leadership is lost with the reason `closed`,
+   * and must still resign. Waits at most one second for resignations, and for cancellations and
+   * releases in flight. Idempotent. See docs/semantics.md, "Close".
    */
   close(): Promise<void>
 
   /** Describes the client, without its secret. */
-  toJSON(): { servers: string[]; name?: string; namespace?: string; closed: boolean }
+  toJSON(): { servers: string[]; name?: string; namespace?: string }
 
   /** Calls {@link Client.close}. */
   [Symbol.asyncDispose](): Promise<void>
@@ -361,9 +359,10 @@ export interface Leader {
 /**
  * An acquired lock, permit, lock set or leadership.
  *
- * It is held until it is released or lost, or the process exits. Garbage collection logs a warning
- * and stops its renewal, unless it has `keepAlive: true` or is a leadership. A blocked event loop
- * delays {@link Lock.lostSignal}, but not {@link Lock.held}. See docs/semantics.md, "Leases".
+ * It is held until it is released or lost; closing the client or exiting does not release it.
+ * Garbage collection logs a warning and stops its renewal, unless its client is open and it has
+ * `keepAlive: true` or is a leadership. A blocked event loop delays {@link Lock.lostSignal}, but not
+ * {@link Lock.held}. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
   private constructor()
@@ -455,7 +454,7 @@ export class Lock implements AsyncDisposable {
 
 /**
  * A message on the `fairlock` diagnostics channel. While the channel has no subscriber, warnings
- * that concern a lock are passed to `process.emitWarning`. Those of the final release at exit are
+ * that concern a lock are passed to `process.emitWarning`. Those that follow the `exit` event are
  * written to stderr. If 1,024 records are waiting, further ones are counted in `log_dropped`.
  *
  * @example
@@ -474,6 +473,7 @@ export interface LogRecord {
     | 'cluster_changed'
     | 'outage'
     | 'lock_lost'
+    | 'locks_held'
     | 'lock_discarded'
     | 'renew_failed'
     | 'release_failed'

@@ -59,5 +59,6 @@ app.use((error, request, response, next) => {
 })
 
 const server = app.listen(process.env.PORT)
-// Let the requests finish first. process.exit() would release their locks in mid-transaction.
-process.once('SIGTERM', () => server.close(() => Promise.all([client.close(), pool.end()])))
+// Let the requests finish and release their locks. After process.exit(), they would only expire.
+const shutDown = () => server.close(() => Promise.all([client.close(), pool.end()]))
+for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, shutDown)

@@ -4,8 +4,8 @@ const { isGeneratorObject } = require('node:util').types
 const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
 const { convertErrors, typeError } = require('./errors')
-const { enterScope, Lock, RENEW_OPTIONS } = require('./lock')
-const { flushLogs, logsLocks } = require('./log')
+const { RENEW_OPTIONS, requestLock } = require('./lock')
+const { flushLogs } = require('./log')
 const native = require('./native')
 const { packOptions } = require('./options')
 const { call, getQueue } = require('./queue')
@@ -28,26 +28,6 @@ const CLIENT_OPTIONS = {
   serverName: validate.string,
 }
 const CALL_OPTIONS = { signal: validate.signal }
-const ATTACH_OPTIONS = {
-  ...CALL_OPTIONS,
-  leaseMs: validate.number,
-  keepAlive: validate.boolean,
-  maxHoldMs: validate.number,
-  onLost: validate.callback,
-}
-const TRY_ACQUIRE_OPTIONS = {
-  ...ATTACH_OPTIONS,
-  minHoldMs: validate.number,
-  releaseAfterDisconnectMs: validate.number,
-  shared: validate.boolean,
-  limit: validate.number,
-  weight: validate.number,
-}
-const ACQUIRE_OPTIONS = {
-  ...TRY_ACQUIRE_OPTIONS,
-  waitMs: validate.number,
-  deadline: validate.number,
-}
 const LISTING_OPTIONS = { ...CALL_OPTIONS, limit: validate.number }
 const LOCKS_OPTIONS = { ...LISTING_OPTIONS, prefix: validate.bytes, after: validate.bytes }
 
@@ -83,8 +63,6 @@ class Client {
   #native
   /** The options that `toJSON` and `util.inspect` show. Never add a secret. */
   #summary
-  /** Shared with the locks and elections. */
-  #state = { closed: false }
 
   constructor(config, unexpected) {
     if (unexpected !== undefined) {
@@ -126,12 +104,9 @@ class Client {
     return this.#acquire(validate.keys, keys, options)
   }
 
-  async #acquire(validateKey, key, options = {}) {
-    key = validateKey(key)
-    const { onLost, signal } = validate.options(options, ACQUIRE_OPTIONS)
-    const timeLeft = validate.timeLeft(options)
-    const start = (id) => this.#native.acquire(id, key, packOptions(options), timeLeft, logsLocks())
-    return new Lock(internal, this.#state, await call(start, signal), onLost, signal)
+  #acquire(validateKey, key, options) {
+    const start = (id) => this.#native.acquire(id, validateKey(key), packOptions(options))
+    return requestLock(options, start)
   }
 
   tryAcquire(key, options) {
@@ -142,20 +117,16 @@ class Client {
     return this.#tryAcquire(validate.keys, keys, options)
   }
 
-  async #tryAcquire(validateKey, key, options = {}) {
-    key = validateKey(key)
-    const { onLost, signal } = validate.options(options, TRY_ACQUIRE_OPTIONS)
-    const start = (id) => this.#native.tryAcquire(id, key, packOptions(options), logsLocks())
-    const grant = await call(start, signal)
-    return grant && new Lock(internal, this.#state, grant, onLost, signal)
+  #tryAcquire(validateKey, key, options) {
+    const start = (id) => this.#native.tryAcquire(id, validateKey(key), packOptions(options))
+    return requestLock(options, start)
   }
 
-  async attach(key, token, options = {}) {
-    validate.bytes(key, 'key')
-    token = validate.token(token)
-    const { onLost, signal } = validate.options(options, ATTACH_OPTIONS)
-    const start = (id) => this.#native.attach(id, key, token, packOptions(options), logsLocks())
-    return new Lock(internal, this.#state, await call(start, signal), onLost, signal)
+  attach(key, token, options) {
+    return requestLock(options, (id) => {
+      validate.bytes(key, 'key')
+      this.#native.attach(id, key, validate.token(token), packOptions(options))
+    })
   }
 
   withLock(key, options, body) {
@@ -175,8 +146,7 @@ class Client {
     const lock = await this.#acquire(validateKey, key, options)
     let result
     try {
-      enterScope(lock)
-      // Since the grant, the client may have closed or the event loop may have been blocked.
+      // The event loop may have been blocked since the grant.
       lock.check()
       result = await body(lock)
       if (isGeneratorObject(result)) {
@@ -194,7 +164,7 @@ class Client {
   }
 
   election(key) {
-    return new Election(internal, this.#native, this.#state, validate.key(key))
+    return new Election(internal, this.#native, validate.key(key))
   }
 
   async inspect(key, options) {
@@ -259,7 +229,6 @@ class Client {
   }
 
   async close() {
-    this.#state.closed = true
     await call((id) => this.#native.close(id))
     flushLogs(getQueue(), false)
   }
@@ -269,7 +238,7 @@ class Client {
   }
 
   toJSON() {
-    return { ...this.#summary, closed: this.#state.closed }
+    return { ...this.#summary }
   }
 
   [customInspect](...args) {

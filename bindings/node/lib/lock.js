@@ -6,6 +6,7 @@ const { setTimeout } = require('node:timers')
 const { throwIfAborted } = require('./abort')
 const { fromNative, rangeError, typeError } = require('./errors')
 const native = require('./native')
+const { LOCK_OPTIONS } = require('./options')
 const { call, getQueue, submit } = require('./queue')
 const { asyncDispose, customInspect, formatObject, internal, toJSON } = require('./util')
 const validate = require('./validate')
@@ -29,29 +30,19 @@ function registerRecent() {
   recent.clear()
 }
 
-/** Protects a lock from `Client.close` until it is released. */
-let enterScope
-
 /** Documented in index.d.ts. */
 class Lock {
   /** Identifies the lock to the addon, until `#released`. */
   #handle
   /** `[key, token, ...]`, with each byte of a key as one Latin-1 character. */
   #keysAndTokens
-  /** `{ closed }`, shared with the client. */
-  #clientState
   #released = false
   #leaseMsAtRelease
   /** Created on first use, because most locks are never watched. */
   #lostController
 
-  static {
-    enterScope = (lock) => locks().enterScope(lock.#handle)
-  }
-
-  constructor(guard, clientState, grant, onLost, acquireSignal) {
+  constructor(guard, grant, onLost, acquireSignal) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
-    this.#clientState = clientState
     this.#handle = grant.shift()
     // The batch that delivered the grant may also have aborted the signal, if it is a `lostSignal`.
     if (acquireSignal?.aborted) locks().discard(this.#handle)
@@ -131,10 +122,6 @@ class Lock {
   async renew(options) {
     const { leaseMs, signal } = validate.options(options, RENEW_OPTIONS)
     throwIfAborted(signal)
-    // Without a handle, the core cannot report these errors.
-    if (this.#released && this.#clientState.closed) {
-      throw fromNative({ code: 'ERR_CLOSED', message: 'client is closed', keyBytes: this.keyBytes })
-    }
     if (this.#released) throw rangeError('cannot renew a released lock')
     await call((id) => locks().renew(id, this.#handle, leaseMs), signal)
   }
@@ -175,6 +162,13 @@ class Lock {
   }
 }
 
+/** Makes the call that `start(id)` starts. Resolves to its lock, or to `null` if a try fails. */
+async function requestLock(options, start) {
+  const { onLost, signal } = validate.options(options, LOCK_OPTIONS)
+  const grant = await call(start, signal)
+  return grant && new Lock(internal, grant, onLost, signal)
+}
+
 const toText = (key) => Buffer.from(key, 'latin1').toString()
 
 /** Defined outside the class so that the callback does not keep a discarded `Lock` reachable. */
@@ -187,4 +181,4 @@ function abortOnLoss(handle, controller) {
   submit((id) => locks().waitLost(id, handle), onEnd)
 }
 
-module.exports = { enterScope, Lock, RENEW_OPTIONS }
+module.exports = { Lock, RENEW_OPTIONS, requestLock }

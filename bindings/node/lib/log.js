@@ -32,7 +32,8 @@ function flushLogs(queue, exiting) {
 function publish(record, exiting) {
   if (record.outcome !== undefined) return locksChannel.publish(record)
   if (channel.hasSubscribers) return channel.publish(record)
-  if (record.level !== 'warn' || record.key === undefined) return
+  const concernsLock = record.key !== undefined || record.event === 'locks_held'
+  if (record.level !== 'warn' || !concernsLock) return
   const warning = new Error(record.message)
   warning.name = 'FairlockWarning'
   warning.code = `FAIRLOCK_${record.event.toUpperCase()}`

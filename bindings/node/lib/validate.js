@@ -80,16 +80,13 @@ function token(value) {
   return number
 }
 
-/** Checks the options that limit a wait. Returns the milliseconds until `deadline`, if it is set. */
-function timeLeft({ deadline, waitMs }) {
-  if (waitMs < 0) {
+function wait(value, name) {
+  if (typeof value !== 'number') throw invalidType(value, name, 'a number')
+  if (value < 0) {
     throw rangeError(
-      `waitMs must not be negative, got ${waitMs}; for a computed wait, use deadline`,
+      `${name} must not be negative, got ${value}; for a computed wait, use deadline`,
     )
   }
-  if (deadline === undefined) return undefined
-  if (waitMs !== undefined) throw rangeError('waitMs cannot be combined with deadline')
-  return deadline - performance.now()
 }
 
 function scalar(value, name) {
@@ -141,6 +138,6 @@ module.exports = {
   scalar,
   signal,
   string,
-  timeLeft,
   token,
+  wait,
 }

@@ -6,13 +6,14 @@ use crate::convert::{
 use crate::error::{ErrorInfo, Result, option_name};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::{HeldLock, Holders, Leader, LockPage, Status, Waiters};
-use fairlock::__internal::spell_options_with;
-use fairlock::{Acquire, FollowRedirects, KeyState};
+use fairlock::__internal::{self, AcquireOptions, TlsOptions, spell_options_with};
+use fairlock::{FollowRedirects, KeyState};
 use napi::bindgen_prelude::{BigInt, Either, Null, Uint8Array};
 use napi_derive::napi;
 use std::collections::HashMap;
 use std::convert::identity;
-use std::time::Instant;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Documented in `index.d.ts`. The core supplies the defaults.
 #[napi(object, object_to_js = false)]
@@ -47,10 +48,15 @@ impl Client {
         environment: HashMap<String, String>,
     ) -> Result<Self> {
         spell_options_with(option_name);
-        Ok(Self {
-            inner: build_client(options, environment, queue.clone())?,
-            queue: queue.clone(),
-        })
+        let logs = queue.inner.clone();
+        let inner = fairlock::Client::builder()
+            .options(options.try_into()?)
+            .environment(environment)
+            .group(queue.inner.clients())
+            .on_log_inline(move |record| logs.log(record))
+            .build()?;
+        let queue = queue.clone();
+        Ok(Self { inner, queue })
     }
 
     #[napi(catch_unwind)]
@@ -64,64 +70,36 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn acquire(
-        &self,
-        id: CallId,
-        keys: Keys<'_>,
-        options: &[f64],
-        time_left_ms: Option<f64>,
-        log: bool,
-    ) -> Result<()> {
-        let options = PackedOptions::unpack(options);
-        let acquire = options.apply_with_wait(
-            time_left_ms,
-            match &keys {
-                Keys::A(text) => self.inner.acquire(text),
-                Keys::B(bytes) => self.inner.acquire(&bytes[..]),
-                Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
-            },
-        )?;
-        self.queue
-            .submit_with(id, acquire.log_locks(log).into(), CallValue::grant);
+    pub fn acquire(&self, id: CallId, keys: Keys<'_>, options: &[f64]) -> Result<()> {
+        let acquire = match &keys {
+            Keys::A(text) => self.inner.acquire(text),
+            Keys::B(bytes) => self.inner.acquire(&bytes[..]),
+            Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
+        };
+        let call = acquire.options(unpack_options(options)?).into();
+        self.queue.submit_with(id, call, CallValue::grant);
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn try_acquire(
-        &self,
-        id: CallId,
-        keys: Keys<'_>,
-        options: &[f64],
-        log: bool,
-    ) -> Result<()> {
-        let acquire = PackedOptions::unpack(options).apply(match &keys {
+    pub fn try_acquire(&self, id: CallId, keys: Keys<'_>, options: &[f64]) -> Result<()> {
+        let acquire = match &keys {
             Keys::A(text) => self.inner.try_acquire(text),
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
             Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
-        })?;
-        self.queue
-            .submit_with(id, acquire.log_locks(log).into(), |lock: Option<_>| {
-                lock.map_or_else(|| CallValue::new(|| Null), CallValue::grant)
-            });
+        };
+        let call = acquire.options(unpack_options(options)?).into();
+        self.queue.submit_with(id, call, |lock: Option<_>| {
+            lock.map_or_else(|| CallValue::new(|| Null), CallValue::grant)
+        });
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn attach(
-        &self,
-        id: CallId,
-        key: Key<'_>,
-        token: BigInt,
-        options: &[f64],
-        log: bool,
-    ) -> Result<()> {
-        let attach = PackedOptions::unpack(options).apply(
-            self.inner
-                .attach(key_bytes(&key), to_token(&token)?)
-                .into_acquire(),
-        )?;
-        self.queue
-            .submit_with(id, attach.log_locks(log).into(), CallValue::grant);
+    pub fn attach(&self, id: CallId, key: Key<'_>, token: BigInt, options: &[f64]) -> Result<()> {
+        let attach = self.inner.attach(key_bytes(&key), to_token(&token)?);
+        let call = attach.into_acquire().options(unpack_options(options)?);
+        self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
 
@@ -132,15 +110,12 @@ impl Client {
         key: Key<'_>,
         value: Key<'_>,
         options: &[f64],
-        time_left_ms: Option<f64>,
-        log: bool,
     ) -> Result<()> {
-        let options = PackedOptions::unpack(options);
-        let election = self.inner.election(key_bytes(&key));
-        let campaign =
-            options.apply_with_wait(time_left_ms, election.campaign(key_bytes(&value)))?;
-        self.queue
-            .submit_with(id, campaign.log_locks(log).into(), CallValue::grant);
+        let campaign = self.inner.election(key_bytes(&key)).campaign([]);
+        let call = campaign
+            .options(unpack_options(options)?)
+            .value(key_bytes(&value));
+        self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
 
@@ -239,141 +214,69 @@ impl Client {
     }
 }
 
-/// Documented in `index.d.ts`.
-struct PackedOptions {
-    lease_ms: Option<f64>,
-    keep_alive: Option<bool>,
-    min_hold_ms: Option<f64>,
-    max_hold_ms: Option<f64>,
-    release_after_disconnect_ms: Option<f64>,
-    wait_ms: Option<f64>,
-    shared: Option<bool>,
-    limit: Option<f64>,
-    weight: Option<f64>,
-}
-
-impl PackedOptions {
-    /// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
-    fn unpack(packed: &[f64]) -> Self {
-        let mut pairs = packed.chunks_exact(2);
-        let mut next = || {
-            pairs
-                .next()
-                .filter(|pair| pair[0] != 0.0)
-                .map(|pair| pair[1])
-        };
-        Self {
-            lease_ms: next(),
-            keep_alive: next().map(|flag| flag != 0.0),
-            min_hold_ms: next(),
-            max_hold_ms: next(),
-            release_after_disconnect_ms: next(),
-            wait_ms: next(),
-            shared: next().map(|flag| flag != 0.0),
-            limit: next(),
-            weight: next(),
-        }
-    }
-
-    /// `time_left_ms` is the time until `deadline`, whose clock only JavaScript can read.
-    fn apply_with_wait(&self, time_left_ms: Option<f64>, mut acquire: Acquire) -> Result<Acquire> {
-        if let Some(millis) = self.wait_ms.filter(|millis| *millis != f64::INFINITY) {
-            acquire = acquire.wait(to_duration("waitMs", millis)?);
-        }
-        if let Some(millis) = time_left_ms.filter(|millis| *millis != f64::INFINITY) {
+/// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
+fn unpack_options(packed: &[f64]) -> Result<AcquireOptions> {
+    let mut pairs = packed.chunks_exact(2);
+    let mut next = || (pairs.next()).and_then(|pair| (pair[0] != 0.0).then_some(pair[1]));
+    let count = |name, value: Option<f64>| value.map(|value| to_count(name, value)).transpose();
+    Ok(AcquireOptions {
+        lease: duration("leaseMs", next())?,
+        wait: match next() {
+            Some(f64::INFINITY) => Some(Duration::MAX),
+            millis => duration("waitMs", millis)?,
+        },
+        deadline: match next() {
+            Some(f64::INFINITY) => None,
             // The upper bound prevents an overflow. The core rejects it.
-            let time_left = to_duration("deadline", millis.clamp(0.0, 1e12))?;
-            acquire = acquire.deadline(Instant::now() + time_left);
-        }
-        self.apply(acquire)
-    }
-
-    /// Applies the options that do not concern waiting.
-    fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> Result<Acquire<T>> {
-        if let Some(millis) = self.lease_ms {
-            acquire = acquire.lease(to_duration("leaseMs", millis)?);
-        }
-        if self.shared == Some(true) {
-            acquire = acquire.shared();
-        }
-        if let Some(limit) = self.limit {
-            acquire = acquire.limit(to_count("limit", limit)?);
-        }
-        if let Some(weight) = self.weight {
-            acquire = acquire.weight(to_count("weight", weight)?);
-        }
-        acquire = acquire.set_keep_alive(self.keep_alive);
-        if let Some(millis) = self.min_hold_ms {
-            acquire = acquire.min_hold(to_duration("minHoldMs", millis)?);
-        }
-        if let Some(millis) = self.release_after_disconnect_ms {
-            let delay = to_duration("releaseAfterDisconnectMs", millis)?;
-            acquire = acquire.release_after_disconnect(delay);
-        }
-        if let Some(millis) = self.max_hold_ms {
-            acquire = acquire.max_hold(to_duration("maxHoldMs", millis)?);
-        }
-        Ok(acquire)
-    }
+            millis => duration("deadline", millis.map(|millis| millis.clamp(0.0, 1e12)))?,
+        },
+        keep_alive: next().map(|flag| flag != 0.0),
+        shared: next() == Some(1.0),
+        limit: count("limit", next())?,
+        weight: count("weight", next())?,
+        min_hold: duration("minHoldMs", next())?.unwrap_or_default(),
+        release_after_disconnect: duration("releaseAfterDisconnectMs", next())?,
+        max_hold: duration("maxHoldMs", next())?,
+        log: packed.last() == Some(&1.0),
+        ..AcquireOptions::default()
+    })
 }
 
-fn build_client(
-    options: ClientOptions,
-    environment: HashMap<String, String>,
-    queue: CompletionQueue,
-) -> Result<fairlock::Client> {
-    let mut builder = fairlock::Client::builder()
-        .environment(environment)
-        .on_log_inline(move |record| queue.inner.log(record));
-    builder = match options.servers {
-        None => builder,
-        Some(Either::A(server)) => builder.servers(server),
-        Some(Either::B(servers)) => builder.servers(servers),
-    };
-    if let Some(name) = options.name {
-        builder = builder.name(name);
+fn duration(name: &str, millis: Option<f64>) -> Result<Option<Duration>> {
+    millis.map(|millis| to_duration(name, millis)).transpose()
+}
+
+impl TryFrom<ClientOptions> for __internal::ClientOptions {
+    type Error = ErrorInfo;
+
+    fn try_from(options: ClientOptions) -> Result<Self> {
+        Ok(Self {
+            servers: options.servers.map(|servers| match servers {
+                Either::A(server) => vec![server],
+                Either::B(servers) => servers,
+            }),
+            name: options.name.map(String::into_bytes),
+            namespace: options.namespace.map(String::into_bytes),
+            secret: (options.secret).map(|secret| owned_key_bytes(&secret).to_vec()),
+            secret_file: options.secret_file.map(PathBuf::from),
+            connect_timeout: duration("connectTimeoutMs", options.connect_timeout_ms)?,
+            retry_for: duration("retryForMs", options.retry_for_ms)?,
+            follow_redirects: match options.follow_redirects.as_deref() {
+                None | Some("any") => FollowRedirects::Any,
+                Some("listed") => FollowRedirects::Listed,
+                Some(other) => {
+                    return Err(ErrorInfo::range_error(format!(
+                        "followRedirects must be 'any' or 'listed', got {other:?}"
+                    )));
+                }
+            },
+            tls: TlsOptions {
+                enabled: options.tls,
+                ca_file: options.ca_file.map(PathBuf::from),
+                cert_file: options.cert_file.map(PathBuf::from),
+                key_file: options.key_file.map(PathBuf::from),
+                server_name: options.server_name,
+            },
+        })
     }
-    if let Some(namespace) = options.namespace {
-        builder = builder.namespace(namespace);
-    }
-    builder = match options.secret {
-        None => builder,
-        Some(Either::A(text)) => builder.secret(text),
-        Some(Either::B(bytes)) => builder.secret(&bytes[..]),
-    };
-    if let Some(path) = options.secret_file {
-        builder = builder.secret_file(path);
-    }
-    if let Some(enabled) = options.tls {
-        builder = builder.tls(enabled);
-    }
-    if let Some(path) = options.ca_file {
-        builder = builder.ca_file(path);
-    }
-    if let Some(path) = options.cert_file {
-        builder = builder.cert_file(path);
-    }
-    if let Some(path) = options.key_file {
-        builder = builder.key_file(path);
-    }
-    if let Some(name) = options.server_name {
-        builder = builder.server_name(name);
-    }
-    if let Some(millis) = options.connect_timeout_ms {
-        builder = builder.connect_timeout(to_duration("connectTimeoutMs", millis)?);
-    }
-    if let Some(millis) = options.retry_for_ms {
-        builder = builder.retry_for(to_duration("retryForMs", millis)?);
-    }
-    builder = match options.follow_redirects.as_deref() {
-        None => builder,
-        Some("any") => builder.follow_redirects(FollowRedirects::Any),
-        Some("listed") => builder.follow_redirects(FollowRedirects::Listed),
-        Some(other) => {
-            return Err(ErrorInfo::range_error(format!(
-                "followRedirects must be 'any' or 'listed', got {other:?}"
-            )));
-        }
-    };
-    Ok(builder.build()?)
 }

@@ -48,12 +48,6 @@ impl Locks {
             .map(ErrorInfo::from))
     }
 
-    #[napi(catch_unwind)]
-    pub fn enter_scope(&self, handle: Handle) -> Result<()> {
-        self.get(handle)?.enter_scope();
-        Ok(())
-    }
-
     /// Returns an error unless the lock is held.
     #[napi(catch_unwind)]
     pub fn check(&self, handle: Handle) -> Result<Option<ErrorInfo>> {

@@ -199,8 +199,8 @@ impl CompletionQueue {
     }
 }
 
-/// Releases the locks of an environment that can no longer run JavaScript. An `exit` listener would
-/// release them before the application's later listeners have finished.
+/// Ends the clients of an environment that can no longer run JavaScript. An `exit` listener would
+/// stop renewal before the application's later listeners have finished.
 fn close(queue: &Queue) {
     queue.close();
     while let Some(record) = queue.next_log() {

@@ -94,7 +94,7 @@ function* invalidAcquires(client) {
       yield ['TypeError', `${name} option ${option}`, () => method('k', { [option]: 1 })]
     }
     if (name === 'tryAcquire')
-      yield ['TypeError', 'tryAcquire waitMs', () => method('k', { waitMs: 1 })]
+      yield ['RangeError', 'tryAcquire waitMs', () => method('k', { waitMs: 1 })]
     else {
       for (const waitMs of [...invalidDurations.filter((ms) => ms !== Infinity), 366 * 86_400_000])
         yield ['RangeError', `${name} waitMs ${waitMs}`, () => method('k', { waitMs })]

@@ -111,8 +111,6 @@ test('a released lock retains its properties', async (t) => {
   await first[Symbol.asyncDispose]()
   for (const lock of later) assert.equal(lock.held, true)
   for (const lock of later) assert.equal(await lock.release(), true)
-  await client.close()
-  await assert.rejects(first.renew(), { name: 'ClientClosed', key: first.key })
 })
 
 test('a released set retains its keys and tokens, byte for byte', async (t) => {
@@ -153,15 +151,7 @@ test('util.inspect omits secrets', async (t) => {
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: true }`)
   await lock.release()
   assert.equal(inspect(lock), `Lock { key: 'order:42', token: ${lock.token}n, held: false }`)
-  assert.equal(
-    inspect(client),
-    `Client { servers: [ '${server.address}' ], name: 'me', closed: false }`,
-  )
-  await client.close()
-  assert.equal(
-    inspect(client),
-    `Client { servers: [ '${server.address}' ], name: 'me', closed: true }`,
-  )
+  assert.equal(inspect(client), `Client { servers: [ '${server.address}' ], name: 'me' }`)
   assert.equal(
     inspect({ one: { lock } }, { breakLength: Infinity }),
     `{ one: { lock: Lock { key: 'order:42', token: ${lock.token}n, held: false } } }`,
@@ -360,7 +350,6 @@ test('waitLost tells a loss from a release, and can be aborted', async (t) => {
     ['released', (lock) => lock.release()],
     ['released', (lock) => lock.detach()],
     ['taken', (lock) => client.forceRelease(lock.key).then(() => rejection(lock.renew()))],
-    ['closed', () => client.close()],
   ]) {
     const lock = await client.acquire(newKey())
     const waiting = lock.waitLost()
@@ -435,17 +424,29 @@ test('lostSignal reflects an earlier loss', async (t) => {
   assert.equal(lock.lostSignal.reason.reason, 'expired')
 })
 
-test('close notifies and releases locks', async (t) => {
-  const client = newClient(t, server)
-  const other = newClient(t, server)
-  const key = newKey()
-  const lock = await client.acquire(key)
-  const { lostSignal } = lock
+test('close warns about a held lock, which stays usable', async (t) => {
+  const [client, other] = [newClient(t, server), newClient(t, server)]
+  const lock = await client.acquire(newKey())
+  const warnings = []
+  const onWarning = ({ code, message }) => message.includes(lock.key) && warnings.push(code)
+  process.on('warning', onWarning)
+  t.after(() => process.off('warning', onWarning))
   await client.close()
-  await eventually(() => lostSignal.aborted)
-  assert.equal(lostSignal.reason.reason, 'closed')
-  assert.equal((await other.inspect(key)).held, false)
-  assert.equal(lock.held, false)
+  await eventually(() => warnings.includes('FAIRLOCK_LOCKS_HELD'))
+  await lock.renew()
+  await lock[Symbol.asyncDispose]()
+  assert.deepEqual([lock.lostSignal.aborted, await other.locked(lock.key)], [false, false])
+})
+
+test('close tells a leader to resign', async (t) => {
+  const [client, other] = [newClient(t, server), newClient(t, server)]
+  const lock = await client.election(newKey()).campaign('me')
+  const closing = client.close()
+  assert.equal(await lock.waitLost(), 'closed')
+  assert.equal(lock.lostSignal.reason.reason, 'closed')
+  assert.equal(await other.locked(lock.key), true)
+  await Promise.all([lock.resign(), closing])
+  assert.equal(await other.locked(lock.key), false)
 })
 
 test('a released lock is never lost', async (t) => {

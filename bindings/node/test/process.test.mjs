@@ -45,32 +45,29 @@ test('an idle client allows exit', async () => {
   await assertCleanExit(`import { Client } from '../index.mjs'; new Client('127.0.0.1:1')`)
 })
 
-test('a held lock is released at exit', async (t) => {
+test('a held lock neither prevents exit nor is released by it', async (t) => {
   const client = newClient(t, server)
-  const key = newKey()
-  await assertCleanExit(`${prelude} globalThis.lock = await client.acquire('${key}', { keepAlive: true })
-    globalThis.signal = lock.lostSignal`)
-  await eventually(async () => !(await client.inspect(key)).held)
-})
-
-test('process.exit releases all but detached locks', async (t) => {
-  const client = newClient(t, server)
-  const [held, detached] = [newKey(), newKey()]
-  await assertCleanExit(`${prelude} globalThis.lock = await client.acquire('${held}')
-    ;(await client.acquire('${detached}')).detach()
-    process.exit()`)
-  assert.deepEqual([await client.locked(held), await client.locked(detached)], [false, true])
-})
-
-test('locks are released after all exit listeners', async (t) => {
-  const client = newClient(t, server)
-  for (const ending of ['', 'process.exit()', 'throw new Error()']) {
+  for (const ending of ['', 'process.exit()', 'await client.close()', 'throw new Error()']) {
     const key = newKey()
-    const { output } = await runScript(`${prelude} const lock = await client.acquire('${key}')
+    const { output, signal } = await runScript(`${prelude}
+      const lock = await client.acquire('${key}', { keepAlive: true })
+      lock.lostSignal
       process.on('exit', () => console.log(lock.held))
       ${ending}`)
-    assert.deepEqual([output, await client.locked(key)], ['true\n', false], ending)
+    assert.deepEqual([output, signal, await client.locked(key)], ['true\n', null, true], ending)
   }
+})
+
+test('exit finishes releases and undoes undelivered grants', async (t) => {
+  const client = newClient(t, server)
+  const prefix = `${newKey()}/`
+  await assertCleanExit(`${prelude}
+    const locks = await Promise.all([...'abcdefgh'].map((key) => client.acquire('${prefix}' + key)))
+    client.acquire('${prefix}undelivered', { minHoldMs: 60_000 })
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200)
+    for (const lock of locks) lock.release()
+    process.exit()`)
+  assert.deepEqual((await client.locks({ prefix })).locks, [])
 })
 
 test('waitLost prevents exit', async () => {
@@ -97,9 +94,10 @@ test('log subscribers do not inherit the context of the first client', async () 
 })
 
 test('a loss that is found at exit causes a warning', async () => {
-  const { errors } =
-    await runScript(`${prelude} globalThis.lock = await client.acquire('${newKey()}')
-    await client.forceRelease(lock.key)`)
+  const { errors } = await runScript(`${prelude} const lock = await client.acquire('${newKey()}')
+    await client.forceRelease(lock.key)
+    lock[Symbol.asyncDispose]()
+    process.exit()`)
   assert.match(errors, /FairlockWarning: lock lost/)
 })
 

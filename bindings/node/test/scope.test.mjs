@@ -26,8 +26,9 @@ test('a scope reports a loss unless the body threw or released', async (t) => {
 
   const lock = await client.acquire(key)
   lock.check()
-  await client.close()
-  assert.throws(() => lock.check(), { name: 'LockLost', reason: 'closed', key })
+  await client.forceRelease(key)
+  await rejection(lock.renew())
+  assert.throws(() => lock.check(), { name: 'LockLost', reason: 'taken', key })
   await assert.rejects(lock[Symbol.asyncDispose](), { name: 'LockLost' })
 })
 
@@ -101,7 +102,7 @@ test('a URL authenticates and its secret is not shown', async (t) => {
     namespace: 'app:',
   })
   assert.equal(await client.locked('k'), false)
-  assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:', closed: false })
+  assert.deepEqual(roundTrip(client), { servers: [address], namespace: 'app:' })
   assert.doesNotMatch(inspect(client), /hunter2/)
 })
 

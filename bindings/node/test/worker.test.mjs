@@ -73,27 +73,26 @@ test('workers exclude each other', async (t) => {
   assert.equal(counter[0], 250)
 })
 
-test('a worker releases its locks after all exit listeners', async (t) => {
+test('the end of a worker releases no lock', async (t) => {
   const client = newClient(t, server)
   for (const ending of ['', 'process.exit()']) {
     const [key, held] = [newKey(), new Int32Array(new SharedArrayBuffer(4))]
     const code = `const lock = await client.acquire(workerData.key)
       process.on('exit', () => (workerData.held[0] = lock.held)); ${ending}`
     await once(startWorker(code, { key, held }), 'exit')
-    assert.deepEqual([held[0], await client.locked(key)], [1, false], ending)
+    assert.deepEqual([held[0], await client.locked(key)], [1, true], ending)
   }
 })
 
-test('worker exit releases its locks', async (t) => {
+test('the end of a worker stops renewal and closes its connections', async (t) => {
   const client = newClient(t, server)
-  const key = newKey()
-  const worker = startWorker(
-    `globalThis.lock = await client.acquire(workerData.key, { keepAlive: true }); lock.lostSignal`,
-    { key },
-  )
-  const [code] = await once(worker, 'exit')
-  assert.equal(code, 0)
-  await eventually(async () => !(await client.inspect(key)).held)
+  for (const options of [{ leaseMs: 1_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
+    const key = newKey()
+    const code = `globalThis.lock = await client.acquire(workerData.key, workerData.options)
+      lock.lostSignal`
+    assert.deepEqual(await once(startWorker(code, { key, options }), 'exit'), [0])
+    await eventually(async () => !(await client.locked(key)))
+  }
 })
 
 test('termination cancels a pending acquire', async (t) => {
@@ -112,24 +111,21 @@ test('termination cancels a pending acquire', async (t) => {
   assert.equal((await client.inspect(key)).held, false)
 })
 
-test('termination of a blocked worker releases its locks', async (t) => {
+test('termination undoes a grant that a blocked worker never received', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
-  const worker = startWorker(
-    `await client.acquire(workerData.key); parentPort.postMessage('holding'); for (;;);`,
-    { key },
-  )
-  await once(worker, 'message')
-  const waiting = client.acquire(key)
+  const code = `client.acquire(workerData.key, { minHoldMs: 60_000 }); for (;;);`
+  const worker = startWorker(code, { key })
+  await eventually(() => client.locked(key))
   await worker.terminate()
-  await (await waiting).release()
+  await eventually(async () => !(await client.locked(key)))
 })
 
 test('workers leak no file descriptors', async () => {
   const openFiles = () => readdirSync('/proc/self/fd').length
   const runWorker = () =>
     once(
-      startWorker('await client.withLock(workerData.key, () => {}); await client.close()', {
+      startWorker('await client.acquire(workerData.key, { keepAlive: true })', {
         key: newKey(),
       }),
       'exit',
@@ -171,18 +167,19 @@ test(`${rounds} workers exit at different stages`, async (t) => {
   assert.equal((await client.status()).waiting, 0)
 })
 
-test('termination under load leaks no lock', async (t) => {
+test('termination under load leaves no lock that is renewed', async (t) => {
   const client = newClient(t, server)
   const prefix = `${newKey()}/`
   const source = `
-    const loop = async (key) => { for (;;) await client.withLock(key, (lock) => lock.lostSignal) }
+    const options = { leaseMs: 2_000, keepAlive: true }
+    const loop = async (key) => { for (;;) await client.withLock(key, options, (lock) => lock.lostSignal) }
     await client.status()
     for (let index = 0; index < 64; index++) loop(workerData.prefix + index)
     setTimeout(() => parentPort.postMessage('busy'), 10)`
   for (let round = 0; round < 20; round++) {
-    const worker = startWorker(source, { prefix })
+    const worker = startWorker(source, { prefix: `${prefix}${round}/` })
     await once(worker, 'message')
     await worker.terminate()
-    await eventually(async () => (await client.locks({ prefix })).locks.length === 0)
   }
+  await eventually(async () => (await client.locks({ prefix })).locks.length === 0)
 })

@@ -271,8 +271,10 @@ const contexts = new Map()
 report('ready')
 for await (const line of createInterface({ input: process.stdin })) {
   const [runId, verb, op, ...words] = line.split(' ')
+  if (verb === 'exit') process.exit(0)
   if (verb === 'end') {
-    // Close the client so that it stops reconnecting.
+    // A client stops reconnecting once it is closed and holds no lock.
+    contexts.get(runId)?.locks.forEach((lock) => lock.detach())
     contexts.get(runId)?.client?.close()
     contexts.delete(runId)
     continue
