@@ -33,7 +33,7 @@ static fairlock_lock *campaign(fairlock_client *client, const char *name)
     fairlock_lock *lock;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     /* If the leader crashes, the next candidate takes over when the lease expires. */
-    options.lease_ms = 1000;
+    options.lease_ms = 10000;
     check(fairlock_campaign(client, "leader", strlen("leader"), name, strlen(name), &options,
                             &lock));
     return lock;
@@ -65,7 +65,8 @@ int main(void)
 
     /* Let alpha win, so that the output is deterministic. */
     fairlock_lock *lock = campaign(alpha, "alpha");
-    /* By default SIGTERM kills the process, which leaves no leader until the lease expires. */
+    /* By default these kill the process, which leaves no leader until the lease expires. */
+    signal(SIGINT, request_stop);
     signal(SIGTERM, request_stop);
     pthread_t thread;
     if (pthread_create(&thread, NULL, run_beta, beta) != 0)

@@ -71,8 +71,11 @@
  *   exits if the callback returns.
  *
  * Exit
- *   Exiting does not release locks; they expire. To release them, close the client. All functions
- *   work in atexit handlers and thread-local destructors.
+ *   Neither closing a client nor exiting releases a lock. See "Exit" in docs/semantics.md. All
+ *   functions work in atexit handlers and thread-local destructors.
+ *
+ *   The call that frees the process's last client or lock also waits up to 1 s for the library's
+ *   threads to finish their releases and stop, unless it is asynchronous or made in a callback.
  *
  * Compatibility
  *   Later versions may append fields to structs and values to enums. Options carry their size. All
@@ -170,7 +173,7 @@ typedef enum fairlock_lost_reason {
    */
   FAIRLOCK_LOST_UNCONFIRMED = 3,
   /**
-   * The client was closed.
+   * The client of a leadership was closed. The key stays locked until fairlock_resign().
    */
   FAIRLOCK_LOST_CLOSED = 4,
   /**
@@ -287,7 +290,7 @@ typedef struct fairlock_fence fairlock_fence;
 /**
  * An acquired lock. It is not tied to a thread or connection.
  *
- * The handle stays valid after the lock is lost or its client is closed. Free it with
+ * The lock outlives its client, and the handle stays valid after the lock is lost. Free it with
  * fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
  */
 typedef struct fairlock_lock fairlock_lock;
@@ -379,7 +382,7 @@ typedef struct fairlock_log_record {
   enum fairlock_log_level level;
   /**
    * One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
-   * "lock_lost", "renew_failed", "release_failed", "detach_failed",
+   * "lock_lost", "renew_failed", "release_failed", "detach_failed", "locks_held",
    * "self_wait", "reload_failed", "cluster_mismatch", "cluster_changed", or
    * "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
    * "acquire" and "release".
@@ -807,12 +810,13 @@ enum fairlock_status fairlock_client_wait_connected(const struct fairlock_client
 /**
  * Closes a client and frees the handle. NULL is ignored.
  *
- * Pending calls fail with FAIRLOCK_CLOSED, including those already blocked in other threads. Held
- * locks are reported as lost and released, waiting at most 1 s. Their handles must still be freed.
+ * Pending calls that take the client fail with FAIRLOCK_CLOSED, including those already blocked in
+ * other threads. Held locks stay held, renewed and usable. A leadership is lost with
+ * FAIRLOCK_LOST_CLOSED, and must still resign. Waits at most 1 s for resignations, and for
+ * cancellations and releases in flight. See "Close" in docs/semantics.md.
  *
- * Blocks until `on_log` and the callbacks of all the client's asynchronous calls have returned.
- * Closing the last client also stops the background threads. In a callback this function does
- * neither, and the remaining callbacks run later; they must not use the client.
+ * Also blocks until `on_log` and the callbacks of the calls that take the client have returned. In
+ * a callback it does not, and the remaining callbacks run later; they must not use the client.
  */
 void fairlock_client_close(struct fairlock_client *client);
 
@@ -844,7 +848,8 @@ void fairlock_cancel_token_free(struct fairlock_cancel_token *token);
  * Acquires the lock on `key`, blocking in FIFO order if it is held. `options` may be NULL. Free
  * the lock with fairlock_release(). See "Locks" in docs/semantics.md.
  *
- * If it is cancelled, the request leaves the queue, and a grant that is in flight is released.
+ * If it is cancelled, the request leaves the queue, and a grant that is in flight is released
+ * without its `min_hold_ms`.
  *
  * Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
  */
@@ -855,7 +860,7 @@ enum fairlock_status fairlock_acquire(const struct fairlock_client *client,
                                       struct fairlock_lock **lock);
 
 /**
- * Like fairlock_acquire(), but does not queue and ignores `wait_ms` and `deadline_ms`.
+ * Like fairlock_acquire(), but does not queue. `wait_ms` and `deadline_ms` must be 0.
  *
  * Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
  * header.

@@ -5,12 +5,13 @@ use crate::callback::{LossListener, UserData, WaitGroup, block_on, split, submit
 use crate::client::fairlock_client;
 use crate::error::{Error, Result, catch};
 use crate::lock::fairlock_lock;
-use crate::options::{fairlock_now_ms, fairlock_options, nonzero_millis, read_versioned};
+use crate::options::{fairlock_options, read_versioned};
 use crate::types::fairlock_status;
-use fairlock::{Acquire, Client};
+use fairlock::__internal::AcquireOptions;
+use fairlock::{Acquire, Call, Client, Lock};
 use std::ffi::c_void;
 use std::ptr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Receives the result of an asynchronous acquire, and takes ownership of `lock`.
 ///
@@ -22,7 +23,8 @@ pub type fairlock_acquire_callback = Option<
 /// Acquires the lock on `key`, blocking in FIFO order if it is held. `options` may be NULL. Free
 /// the lock with fairlock_release(). See "Locks" in docs/semantics.md.
 ///
-/// If it is cancelled, the request leaves the queue, and a grant that is in flight is released.
+/// If it is cancelled, the request leaves the queue, and a grant that is in flight is released
+/// without its `min_hold_ms`.
 ///
 /// Errors: FAIRLOCK_WAIT_TIMEOUT and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]
@@ -36,12 +38,17 @@ pub unsafe extern "C" fn fairlock_acquire(
     // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
     // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, waiting);
+        let request = LockRequest::new(
+            client,
+            bytes(key, key_length, "key"),
+            options,
+            Client::acquire,
+        );
         acquire_blocking(request, output(lock))
     })
 }
 
-/// Like fairlock_acquire(), but does not queue and ignores `wait_ms` and `deadline_ms`.
+/// Like fairlock_acquire(), but does not queue. `wait_ms` and `deadline_ms` must be 0.
 ///
 /// Errors: FAIRLOCK_WOULD_BLOCK if the key is held, and the "Request errors" at the top of this
 /// header.
@@ -55,8 +62,13 @@ pub unsafe extern "C" fn fairlock_try_acquire(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, unlimited)
-            .map(LockRequest::without_waiting);
+        let request = LockRequest::new(
+            client,
+            bytes(key, key_length, "key"),
+            options,
+            Client::acquire,
+        )
+        .and_then(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -82,9 +94,7 @@ pub unsafe extern "C" fn fairlock_attach(
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
         let (lock, token) = (output(lock), args::token(token)?);
-        let attach = |client: &Client, key, options: &_| {
-            limit_wait(client.attach(key, token).into_acquire(), options)
-        };
+        let attach = |client: &Client, key| client.attach(key, token).into_acquire();
         let request = LockRequest::new(client, bytes(key, key_length, "key"), options, attach);
         acquire_blocking(request, lock)
     })
@@ -102,7 +112,12 @@ pub unsafe extern "C" fn fairlock_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, waiting);
+        let request = LockRequest::new(
+            client,
+            bytes(key, key_length, "key"),
+            options,
+            Client::acquire,
+        );
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -119,8 +134,13 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, unlimited)
-            .map(LockRequest::without_waiting);
+        let request = LockRequest::new(
+            client,
+            bytes(key, key_length, "key"),
+            options,
+            Client::acquire,
+        )
+        .and_then(LockRequest::without_waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -128,19 +148,25 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 /// An acquire that has not started yet.
 pub(crate) struct LockRequest {
     acquire: Acquire,
-    convert_error: fn(Error) -> Error,
+    options: AcquireOptions,
     listener: LossListener,
     callbacks: WaitGroup,
 }
 
 impl LockRequest {
-    /// Makes one attempt. Unlike `try_acquire`, a deadline yields an error that names the holder.
-    pub(crate) fn without_waiting(self) -> Self {
-        Self {
-            acquire: self.acquire.deadline(Instant::now()),
-            convert_error: Error::would_block,
-            ..self
+    /// Makes one attempt. Unlike `Client::try_acquire`, this yields an error that names the holder.
+    pub(crate) fn without_waiting(mut self) -> Result<Self> {
+        if self.options.wait.or(self.options.deadline).is_some() {
+            let message = "wait_ms and deadline_ms do not apply to a call that does not wait";
+            return Err(Error::invalid_argument(message));
         }
+        (self.options.is_try, self.options.deadline) = (true, Some(Duration::ZERO));
+        Ok(self)
+    }
+
+    pub(crate) fn with_value(mut self, value: &[u8]) -> Self {
+        self.options.value = value.to_vec();
+        self
     }
 
     /// # Safety
@@ -150,36 +176,12 @@ impl LockRequest {
         client: *const fairlock_client,
         key: Result<K>,
         options: *const fairlock_options,
-        build: impl FnOnce(&Client, K, &fairlock_options) -> Result<Acquire>,
+        build: impl FnOnce(&Client, K) -> Acquire,
     ) -> Result<Self> {
         // SAFETY: guaranteed by the caller.
         let (client, options) = unsafe { (client.as_ref(), read_versioned(options)?) };
         let client = required(client, "client")?;
-        let mut acquire = build(&client.inner, key?, &options)?
-            .min_hold(Duration::from_millis(options.min_hold_ms));
-        if let Some(lease) = nonzero_millis(options.lease_ms) {
-            acquire = acquire.lease(lease);
-        }
-        if let Some(max_hold) = nonzero_millis(options.max_hold_ms) {
-            acquire = acquire.max_hold(max_hold);
-        }
-        if let Some(delay) = nonzero_millis(options.release_after_disconnect_ms) {
-            acquire = acquire.release_after_disconnect(delay);
-        }
-        if options.keep_alive != 0 {
-            acquire = acquire.keep_alive();
-        }
-        if options.shared != 0 {
-            acquire = acquire.shared();
-        }
-        if options.limit != 0 {
-            let invalid = |_| Error::invalid_argument(format!("invalid limit {}", options.limit));
-            acquire = acquire.limit(options.limit.try_into().map_err(invalid)?);
-        }
-        if options.weight != 0 {
-            let invalid = |_| Error::invalid_argument(format!("invalid weight {}", options.weight));
-            acquire = acquire.weight(options.weight.try_into().map_err(invalid)?);
-        }
+        let mut acquire = build(&client.inner, key?);
         let listener = LossListener::default();
         if options.on_lost.is_some() {
             listener.set(options.on_lost, options.on_lost_data);
@@ -187,33 +189,27 @@ impl LockRequest {
         }
         Ok(Self {
             acquire,
-            convert_error: std::convert::identity,
+            options: options.to_acquire_options()?,
             listener,
             callbacks: client.callbacks.clone(),
         })
     }
-}
 
-/// Applies `wait_ms` or `deadline_ms`.
-pub(crate) fn limit_wait(acquire: Acquire, options: &fairlock_options) -> Result<Acquire> {
-    match (options.wait_ms, options.deadline_ms) {
-        (wait, 0) => Ok(acquire.wait(Duration::from_millis(wait))),
-        (0, deadline) => {
-            let remaining = Duration::from_millis(deadline.saturating_sub(fairlock_now_ms()));
-            Ok(acquire.deadline(Instant::now() + remaining))
-        }
-        _ => Err(Error::invalid_argument(
-            "wait_ms conflicts with deadline_ms",
-        )),
+    /// Returns the call, and the function that converts its result.
+    fn into_call(
+        mut self,
+    ) -> (
+        Call<Lock>,
+        impl FnOnce(Result<Lock>) -> Result<*mut fairlock_lock>,
+    ) {
+        let is_try = std::mem::take(&mut self.options.is_try);
+        let convert = move |result: Result<Lock>| match result {
+            Ok(lock) => Ok(fairlock_lock::new(lock, self.listener)),
+            Err(error) if is_try => Err(error.would_block()),
+            Err(error) => Err(error),
+        };
+        (self.acquire.options(self.options).into(), convert)
     }
-}
-
-fn waiting(client: &Client, key: &[u8], options: &fairlock_options) -> Result<Acquire> {
-    limit_wait(client.acquire(key), options)
-}
-
-fn unlimited(client: &Client, key: &[u8], _: &fairlock_options) -> Result<Acquire> {
-    Ok(client.acquire(key))
 }
 
 pub(crate) fn acquire_blocking(
@@ -221,8 +217,8 @@ pub(crate) fn acquire_blocking(
     out: Option<&mut *mut fairlock_lock>,
 ) -> Result<()> {
     let (request, out) = (request?, required(out, "lock")?);
-    let lock = block_on(request.acquire.into()).map_err(request.convert_error)?;
-    *out = fairlock_lock::new(lock, request.listener, request.callbacks);
+    let (call, convert) = request.into_call();
+    *out = convert(block_on(call))?;
     Ok(())
 }
 
@@ -235,11 +231,12 @@ pub(crate) unsafe fn acquire_async(
     data: UserData,
 ) -> Result<()> {
     let (request, callback) = (request?, required(callback, "callback")?);
-    let callbacks = request.callbacks.clone();
-    submit(request.acquire.into(), &request.callbacks, move |result| {
-        let (status, lock) = split(result.map_err(request.convert_error));
-        let wrap = |lock| fairlock_lock::new(lock, request.listener, callbacks);
+    let pending = request.callbacks.add();
+    let (call, convert) = request.into_call();
+    submit(call, move |result| {
+        let (status, lock) = split(convert(result));
         // SAFETY: guaranteed by the caller.
-        unsafe { callback(data.get(), status, lock.map_or(ptr::null_mut(), wrap)) };
+        unsafe { callback(data.get(), status, lock.unwrap_or(ptr::null_mut())) };
+        drop(pending);
     })
 }

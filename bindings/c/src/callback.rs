@@ -30,14 +30,13 @@ pub(crate) fn block_on<T: Send + 'static>(call: Call<T>) -> Result<T> {
 /// Starts a call that this thread's token can cancel. `complete` receives its result.
 pub(crate) fn submit<T: Send + 'static>(
     call: Call<T>,
-    group: &WaitGroup,
     complete: impl FnOnce(Result<T>) + Send + 'static,
 ) -> Result<()> {
     let cancellation = Cancellation::register()?;
-    let (registered, pending) = (cancellation.clone(), group.add());
+    let registered = cancellation.clone();
     cancellation.attach(call.submit(move |result| {
         drop(registered);
-        pending.run(|| complete(result.map_err(Error::into)));
+        invoke(|| complete(result.map_err(Error::into)));
     }));
     Ok(())
 }
@@ -50,7 +49,7 @@ pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
     }
 }
 
-fn invoke(callback: impl FnOnce()) {
+pub(crate) fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
     // SAFETY: NULL and the previous token are both valid.
     unsafe {
@@ -104,12 +103,6 @@ impl WaitGroup {
 pub(crate) struct PendingCallback {
     group: WaitGroup,
     fork_generation: u32,
-}
-
-impl PendingCallback {
-    pub(crate) fn run(self, callback: impl FnOnce()) {
-        invoke(callback);
-    }
 }
 
 impl Drop for PendingCallback {

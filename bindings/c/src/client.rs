@@ -12,11 +12,37 @@ use std::ffi::{c_char, c_void};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// How long closing the last client waits for the background threads to stop.
+/// How long freeing the last handle waits for the background threads to stop.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Includes handles inherited through fork, because the child can use and close them.
-static OPEN_CLIENTS: AtomicUsize = AtomicUsize::new(0);
+/// The number of client and lock handles. Includes those inherited through fork, because the child
+/// can free them.
+static OPEN_HANDLES: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts in [`OPEN_HANDLES`] until it is dropped.
+pub(crate) struct OpenHandle(());
+
+impl OpenHandle {
+    pub(crate) fn new() -> Self {
+        OPEN_HANDLES.fetch_add(1, SeqCst);
+        Self(())
+    }
+}
+
+impl Drop for OpenHandle {
+    fn drop(&mut self) {
+        OPEN_HANDLES.fetch_sub(1, SeqCst);
+    }
+}
+
+/// Waits for the background threads if no handle needs them, because the process may exit next.
+pub(crate) fn join_if_unused() {
+    let is_unused = || OPEN_HANDLES.load(SeqCst) == 0;
+    if is_unused() && !in_callback() {
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        join_background_thread(|| is_unused() && Instant::now() < deadline);
+    }
+}
 
 /// A client for a server or cluster. It reconnects and follows failovers in the background, and
 /// one client can serve all threads of a process. See "Clients" in docs/semantics.md.
@@ -24,6 +50,7 @@ pub struct fairlock_client {
     pub(crate) inner: Client,
     pub(crate) callbacks: WaitGroup,
     logger: Logger,
+    _open: OpenHandle,
 }
 
 /// The arguments that most requests start with.
@@ -66,8 +93,8 @@ pub unsafe extern "C" fn fairlock_client_open(
             inner: builder.build()?,
             callbacks,
             logger,
+            _open: OpenHandle::new(),
         }));
-        OPEN_CLIENTS.fetch_add(1, SeqCst);
         Ok(())
     })
 }
@@ -89,12 +116,13 @@ pub unsafe extern "C" fn fairlock_client_wait_connected(
 
 /// Closes a client and frees the handle. NULL is ignored.
 ///
-/// Pending calls fail with FAIRLOCK_CLOSED, including those already blocked in other threads. Held
-/// locks are reported as lost and released, waiting at most 1 s. Their handles must still be freed.
+/// Pending calls that take the client fail with FAIRLOCK_CLOSED, including those already blocked in
+/// other threads. Held locks stay held, renewed and usable. A leadership is lost with
+/// FAIRLOCK_LOST_CLOSED, and must still resign. Waits at most 1 s for resignations, and for
+/// cancellations and releases in flight. See "Close" in docs/semantics.md.
 ///
-/// Blocks until `on_log` and the callbacks of all the client's asynchronous calls have returned.
-/// Closing the last client also stops the background threads. In a callback this function does
-/// neither, and the remaining callbacks run later; they must not use the client.
+/// Also blocks until `on_log` and the callbacks of the calls that take the client have returned. In
+/// a callback it does not, and the remaining callbacks run later; they must not use the client.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
     catch_or_default(|| {
@@ -110,10 +138,7 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
         }
         // SAFETY: the caller has passed ownership.
         drop(unsafe { Box::from_raw(client) });
-        if OPEN_CLIENTS.fetch_sub(1, SeqCst) == 1 && !in_callback() {
-            let deadline = Instant::now() + JOIN_TIMEOUT;
-            join_background_thread(|| OPEN_CLIENTS.load(SeqCst) == 0 && Instant::now() < deadline);
-        }
+        join_if_unused();
         Ok(result?)
     });
 }

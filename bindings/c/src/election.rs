@@ -1,8 +1,6 @@
 //! Leader election.
 
-use crate::acquire::{
-    LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
-};
+use crate::acquire::{LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback};
 use crate::admin::query;
 use crate::args::{self, bytes, output, required};
 use crate::callback::{UserData, block_on, split, submit};
@@ -45,9 +43,8 @@ pub unsafe extern "C" fn fairlock_campaign(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `value` is read like `key`.
     catch(|| unsafe {
-        let key = bytes(key, key_length, "key");
-        let entry = key.and_then(|key| Ok((key, bytes(value, value_length, "value")?)));
-        let request = LockRequest::new(client, entry, options, campaign);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, campaign)
+            .and_then(|request| Ok(request.with_value(bytes(value, value_length, "value")?)));
         acquire_blocking(request, output(lock))
     })
 }
@@ -66,9 +63,8 @@ pub unsafe extern "C" fn fairlock_campaign_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire_async`; `value` is read like `key`.
     catch(|| unsafe {
-        let key = bytes(key, key_length, "key");
-        let entry = key.and_then(|key| Ok((key, bytes(value, value_length, "value")?)));
-        let request = LockRequest::new(client, entry, options, campaign);
+        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, campaign)
+            .and_then(|request| Ok(request.with_value(bytes(value, value_length, "value")?)));
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -132,22 +128,20 @@ pub unsafe extern "C" fn fairlock_observe_async(
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
         let (callback, data) = (required(callback, "callback")?, UserData(data));
         let call = changed(client, key, known_token)?;
-        submit(call, &client.callbacks, move |leader| {
+        let pending = client.callbacks.add();
+        submit(call, move |leader| {
             let (status, leader) = split(leader);
             let mut result = fairlock_result::default();
             result.set_leader(leader.flatten());
             // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
             unsafe { callback(data.get(), status, result.leader.as_ref()) };
+            drop(pending);
         })
     })
 }
 
-fn campaign(
-    client: &Client,
-    (key, value): (&[u8], &[u8]),
-    options: &fairlock_options,
-) -> Result<Acquire> {
-    limit_wait(client.election(key).campaign(value), options)
+fn campaign(client: &Client, key: &[u8]) -> Acquire {
+    client.election(key).campaign([])
 }
 
 fn changed(client: &fairlock_client, key: &[u8], known: u64) -> Result<Call<Option<Leader>>> {

@@ -1,8 +1,9 @@
 //! The lock handle: accessors, renewal, loss notification and release.
 
 use crate::args::{bytes, output, required};
-use crate::callback::{LossListener, UserData, WaitGroup, block_on, split, submit};
+use crate::callback::{LossListener, UserData, block_on, invoke, split, submit};
 use crate::cancel::Cancellation;
+use crate::client::{OpenHandle, join_if_unused};
 use crate::error::{Error, Result, catch, catch_or_default};
 use crate::options::nonzero_millis;
 use crate::types::{
@@ -19,25 +20,25 @@ use std::time::Duration;
 
 /// An acquired lock. It is not tied to a thread or connection.
 ///
-/// The handle stays valid after the lock is lost or its client is closed. Free it with
+/// The lock outlives its client, and the handle stays valid after the lock is lost. Free it with
 /// fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
 pub struct fairlock_lock {
     /// Shared with calls that outlive the handle.
     inner: Arc<Lock>,
     key: Vec<u8>,
     listener: LossListener,
-    callbacks: WaitGroup,
     references: AtomicUsize,
+    _open: OpenHandle,
 }
 
 impl fairlock_lock {
-    pub(crate) fn new(inner: Lock, listener: LossListener, callbacks: WaitGroup) -> *mut Self {
+    pub(crate) fn new(inner: Lock, listener: LossListener) -> *mut Self {
         Box::into_raw(Box::new(Self {
             key: nul_terminated(inner.key_bytes()),
             inner: Arc::new(inner),
             listener,
-            callbacks,
             references: AtomicUsize::new(1),
+            _open: OpenHandle::new(),
         }))
     }
 
@@ -46,14 +47,30 @@ impl fairlock_lock {
     /// # Safety
     ///
     /// `lock` must be NULL or a live handle. The caller passes ownership of one reference.
-    unsafe fn take(lock: *mut Self) -> Option<(Arc<Lock>, WaitGroup)> {
+    unsafe fn take(lock: *mut Self) -> Option<Arc<Lock>> {
         // SAFETY: guaranteed by the caller.
         unsafe {
             let handle = lock.as_ref()?;
             handle.listener.set(None, ptr::null_mut());
-            let parts = (handle.inner.clone(), handle.callbacks.clone());
-            fairlock_lock_free(lock);
-            Some(parts)
+            let inner = handle.inner.clone();
+            Self::unref(lock);
+            Some(inner)
+        }
+    }
+
+    /// # Safety
+    ///
+    /// As for [`Self::take`].
+    unsafe fn unref(lock: *mut Self) {
+        // SAFETY: guaranteed by the caller. The handle is only borrowed until a running `on_lost`
+        // callback, which may still use it, has returned.
+        unsafe {
+            if let Some(handle) = lock.as_ref()
+                && handle.references.fetch_sub(1, AcqRel) == 1
+            {
+                handle.listener.set(None, ptr::null_mut());
+                drop(Box::from_raw(lock));
+            }
         }
     }
 
@@ -179,7 +196,7 @@ pub unsafe extern "C" fn fairlock_lock_renew_async(
         let (callback, data) = (required(callback, "callback")?, UserData(data));
         // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
         let complete = move |result| unsafe { callback(data.get(), split(result).0) };
-        submit(lock.renew(lease_ms), &lock.callbacks, complete)
+        submit(lock.renew(lease_ms), complete)
     })
 }
 
@@ -266,9 +283,9 @@ pub unsafe extern "C" fn fairlock_lock_on_lost(
 /// process, which keeps it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_status {
-    catch(|| {
+    let status = catch(|| {
         // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
-        let Some((lock, _)) = (unsafe { fairlock_lock::take(lock) }) else {
+        let Some(lock) = (unsafe { fairlock_lock::take(lock) }) else {
             return Ok(());
         };
         // Unlike other calls, a release starts even if the token is already cancelled.
@@ -277,7 +294,9 @@ pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_
         let cancellation = Cancellation::register()?;
         cancellation.attach(handle);
         check_held(&lock, future.block()?)
-    })
+    });
+    join_if_unused();
+    status
 }
 
 /// The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not. It
@@ -290,17 +309,17 @@ pub unsafe extern "C" fn fairlock_release_async(
 ) -> fairlock_status {
     catch(|| {
         // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
-        let (lock, callbacks) = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
+        let lock = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
         let Some(callback) = callback else {
             lock.release().submit_inline(drop);
             return Ok(());
         };
-        let (data, pending) = (UserData(data), callbacks.add());
+        let data = UserData(data);
         lock.release().submit(move |result| {
             let result = result.map_err(Error::from);
             let (status, _) = split(result.and_then(|held| check_held(&lock, held)));
             // SAFETY: the caller keeps `data` valid until the callback has run, on any thread.
-            pending.run(|| unsafe { callback(data.get(), status) });
+            invoke(|| unsafe { callback(data.get(), status) });
         });
         Ok(())
     })
@@ -314,8 +333,9 @@ pub unsafe extern "C" fn fairlock_release_async(
 pub unsafe extern "C" fn fairlock_lock_detach(lock: *mut fairlock_lock) -> u64 {
     catch_or_default(|| {
         // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
-        let (lock, _) = required(unsafe { fairlock_lock::take(lock) }, "lock")?;
-        Ok(lock.detach().get())
+        let token = required(unsafe { fairlock_lock::take(lock) }, "lock")?.detach();
+        join_if_unused();
+        Ok(token.get())
     })
 }
 
@@ -335,16 +355,9 @@ pub unsafe extern "C" fn fairlock_lock_retain(lock: *mut fairlock_lock) -> *mut 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_lock_free(lock: *mut fairlock_lock) {
     catch_or_default(|| {
-        // SAFETY: `lock` is NULL or a live handle, which the caller gives up. It is only borrowed
-        // until a running `on_lost` callback, which may still use it, has returned.
-        unsafe {
-            if let Some(handle) = lock.as_ref()
-                && handle.references.fetch_sub(1, AcqRel) == 1
-            {
-                handle.listener.set(None, ptr::null_mut());
-                drop(Box::from_raw(lock));
-            }
-        }
+        // SAFETY: `lock` is NULL or a live handle, which the caller gives up.
+        unsafe { fairlock_lock::unref(lock) };
+        join_if_unused();
         Ok(())
     });
 }

@@ -1,6 +1,6 @@
 //! The log callback of a client.
 
-use crate::callback::{UserData, WaitGroup};
+use crate::callback::{UserData, WaitGroup, invoke};
 use crate::types::nul_terminated;
 use fairlock::{ClientBuilder, LogLevel, Token};
 use std::ffi::{c_char, c_void};
@@ -26,7 +26,7 @@ pub struct fairlock_log_record {
     /// The severity.
     pub level: fairlock_log_level,
     /// One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
-    /// "lock_lost", "renew_failed", "release_failed", "detach_failed",
+    /// "lock_lost", "renew_failed", "release_failed", "detach_failed", "locks_held",
     /// "self_wait", "reload_failed", "cluster_mismatch", "cluster_changed", or
     /// "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
     /// "acquire" and "release".
@@ -95,7 +95,8 @@ impl Logger {
                 duration_ms: record.duration.unwrap_or_default().as_secs_f64() * 1e3,
                 outcome: outcome.as_ptr().cast(),
             };
-            self.callbacks.add().run(|| {
+            let _pending = self.callbacks.add();
+            invoke(|| {
                 if !self.stopped.load(SeqCst) {
                     // SAFETY: `data` is valid as long as `on_log_data` requires. Closing stops the
                     // logger and then, unless it runs in a callback, waits for `callbacks`.

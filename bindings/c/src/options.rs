@@ -8,9 +8,10 @@ use crate::callback::UserData;
 use crate::error::{Error, Result};
 use crate::log::{Logger, fairlock_log_callback};
 use crate::types::fairlock_lost_callback;
-use fairlock::__internal::lease_clock;
+use fairlock::__internal::{AcquireOptions, ClientOptions, TlsOptions, lease_clock};
 use fairlock::{Client, ClientBuilder, FollowRedirects};
 use std::ffi::{c_char, c_int, c_void};
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{ptr, slice};
 
@@ -128,6 +129,30 @@ pub struct fairlock_options {
     pub on_lost_data: *mut c_void,
 }
 
+impl fairlock_options {
+    pub(crate) fn to_acquire_options(self) -> Result<AcquireOptions> {
+        let count = |name, value: u64| match u32::try_from(value) {
+            Ok(count) => Ok((count != 0).then_some(count)),
+            Err(_) => Err(Error::invalid_argument(format!("invalid {name} {value}"))),
+        };
+        let time_left =
+            || Duration::from_millis(self.deadline_ms.saturating_sub(fairlock_now_ms()));
+        Ok(AcquireOptions {
+            lease: nonzero_millis(self.lease_ms),
+            wait: nonzero_millis(self.wait_ms),
+            deadline: (self.deadline_ms != 0).then(time_left),
+            keep_alive: (self.keep_alive != 0).then_some(true),
+            shared: self.shared != 0,
+            limit: count("limit", self.limit)?,
+            weight: count("weight", self.weight)?,
+            min_hold: Duration::from_millis(self.min_hold_ms),
+            release_after_disconnect: nonzero_millis(self.release_after_disconnect_ms),
+            max_hold: nonzero_millis(self.max_hold_ms),
+            ..AcquireOptions::default()
+        })
+    }
+}
+
 /// Returns the time in milliseconds on a monotonic clock, for `deadline_ms`.
 ///
 /// The clock starts far above 0, so that adding a negative duration yields a deadline in the past.
@@ -152,49 +177,41 @@ pub(crate) unsafe fn client_builder(
     let options = unsafe { read_versioned(options) }?;
     let invalid =
         |name, value: i64| Error::invalid_argument(format!("invalid {name} value {value}"));
+    // SAFETY: guaranteed by the caller.
+    let string = |pointer, name| unsafe { args::string(pointer, name) };
 
-    let data = UserData(options.on_log_data);
-    let mut builder = logger
-        .install(Client::builder(), options.on_log, data)
-        .log_locks(options.log_locks != 0)
-        .follow_redirects(match options.follow_redirects {
+    let builder = Client::builder().options(ClientOptions {
+        servers: string(servers, "servers")?.map(|servers| vec![servers.to_owned()]),
+        name: string(options.name, "name")?.map(Vec::from),
+        namespace: string(options.key_namespace, "key_namespace")?.map(Vec::from),
+        secret: string(options.secret, "secret")?.map(Vec::from),
+        secret_file: string(options.secret_file, "secret_file")?.map(PathBuf::from),
+        connect_timeout: nonzero_millis(options.connect_timeout_ms),
+        retry_for: match options.retry_for_ms {
+            FAIRLOCK_NO_RETRY => Some(Duration::ZERO),
+            millis @ 0.. => nonzero_millis(millis.unsigned_abs()),
+            other => return Err(invalid("retry_for_ms", other)),
+        },
+        follow_redirects: match options.follow_redirects {
             FAIRLOCK_FOLLOW_ANY => FollowRedirects::Any,
             FAIRLOCK_FOLLOW_LISTED => FollowRedirects::Listed,
             other => return Err(invalid("follow_redirects", other.into())),
-        });
-    if let Some(timeout) = nonzero_millis(options.connect_timeout_ms) {
-        builder = builder.connect_timeout(timeout);
-    }
-    builder = match options.retry_for_ms {
-        0 => builder,
-        FAIRLOCK_NO_RETRY => builder.retry_for(Duration::ZERO),
-        millis @ 1.. => builder.retry_for(Duration::from_millis(millis.unsigned_abs())),
-        other => return Err(invalid("retry_for_ms", other)),
-    };
-    use ClientBuilder as B;
-    let strings: [(_, _, fn(_, _) -> _); 9] = [
-        ("servers", servers, B::servers),
-        ("name", options.name, B::name),
-        ("key_namespace", options.key_namespace, B::namespace),
-        ("secret", options.secret, B::secret),
-        ("secret_file", options.secret_file, B::secret_file),
-        ("ca_file", options.ca_file, B::ca_file),
-        ("cert_file", options.cert_file, B::cert_file),
-        ("key_file", options.key_file, B::key_file),
-        ("server_name", options.server_name, B::server_name),
-    ];
-    for (name, pointer, set) in strings {
-        // SAFETY: guaranteed by the caller.
-        if let Some(value) = unsafe { args::string(pointer, name) }? {
-            builder = set(builder, value);
-        }
-    }
-    match options.tls {
-        FAIRLOCK_TLS_AUTO => Ok(builder),
-        FAIRLOCK_TLS_ON => Ok(builder.tls(true)),
-        FAIRLOCK_TLS_OFF => Ok(builder.tls(false)),
-        other => Err(invalid("tls", other.into())),
-    }
+        },
+        tls: TlsOptions {
+            enabled: match options.tls {
+                FAIRLOCK_TLS_AUTO => None,
+                FAIRLOCK_TLS_ON => Some(true),
+                FAIRLOCK_TLS_OFF => Some(false),
+                other => return Err(invalid("tls", other.into())),
+            },
+            ca_file: string(options.ca_file, "ca_file")?.map(PathBuf::from),
+            cert_file: string(options.cert_file, "cert_file")?.map(PathBuf::from),
+            key_file: string(options.key_file, "key_file")?.map(PathBuf::from),
+            server_name: string(options.server_name, "server_name")?.map(String::from),
+        },
+    });
+    let builder = builder.log_locks(options.log_locks != 0);
+    Ok(logger.install(builder, options.on_log, UserData(options.on_log_data)))
 }
 
 /// Copies the caller's struct. Fields that an older caller lacks are zero, and a newer caller's

@@ -1,8 +1,6 @@
 //! Lock sets.
 
-use crate::acquire::{
-    LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback, limit_wait,
-};
+use crate::acquire::{LockRequest, acquire_async, acquire_blocking, fairlock_acquire_callback};
 use crate::args::{NUL_TERMINATED, bytes, output, required};
 use crate::callback::UserData;
 use crate::client::fairlock_client;
@@ -10,7 +8,7 @@ use crate::error::{Result, catch};
 use crate::lock::fairlock_lock;
 use crate::options::fairlock_options;
 use crate::types::fairlock_status;
-use fairlock::{Acquire, Client};
+use fairlock::Client;
 use std::ffi::{c_char, c_void};
 use std::ptr::NonNull;
 
@@ -38,7 +36,7 @@ pub unsafe extern "C" fn fairlock_acquire_all(
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
         acquire_blocking(
-            LockRequest::new(client, keys, options, waiting),
+            LockRequest::new(client, keys, options, Client::acquire_all),
             output(lock),
         )
     })
@@ -56,10 +54,9 @@ pub unsafe extern "C" fn fairlock_try_acquire_all(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
-        let unlimited = |client: &Client, keys: Vec<_>, _: &_| Ok(client.acquire_all(keys));
         let keys = read_keys(keys, key_lengths, count);
-        let request =
-            LockRequest::new(client, keys, options, unlimited).map(LockRequest::without_waiting);
+        let request = LockRequest::new(client, keys, options, Client::acquire_all)
+            .and_then(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -78,13 +75,9 @@ pub unsafe extern "C" fn fairlock_acquire_all_async(
     // SAFETY: as in `fairlock_acquire_async`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
-        let request = LockRequest::new(client, keys, options, waiting);
+        let request = LockRequest::new(client, keys, options, Client::acquire_all);
         acquire_async(request, callback, UserData(data))
     })
-}
-
-fn waiting(client: &Client, keys: Vec<&[u8]>, options: &fairlock_options) -> Result<Acquire> {
-    limit_wait(client.acquire_all(keys), options)
 }
 
 /// # Safety

@@ -53,7 +53,7 @@ pub enum fairlock_lost_reason {
     FAIRLOCK_LOST_TAKEN = 2,
     /// No server confirmed a renewal before the last eighth of the lease.
     FAIRLOCK_LOST_UNCONFIRMED = 3,
-    /// The client was closed.
+    /// The client of a leadership was closed. The key stays locked until fairlock_resign().
     FAIRLOCK_LOST_CLOSED = 4,
     /// The lock was released, resigned or detached. Only fairlock_lock_wait_lost() reports this.
     FAIRLOCK_LOST_RELEASED = 5,

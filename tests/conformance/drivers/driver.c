@@ -358,8 +358,10 @@ static void execute(struct command *command) {
             command->context->fence, key, length, token);
         report_result(operation, status, "passed");
     } else if (is(command, "close")) {
+        pthread_mutex_lock(&mutex);
         fairlock_client *client = command->context->client;
         command->context->client = NULL;
+        pthread_mutex_unlock(&mutex);
         fairlock_client_close(client);
         report(operation, "closed");
     } else {
@@ -390,7 +392,14 @@ static void end(struct context *context) {
     fairlock_client *client = context->blocking == 0 ? context->client : NULL;
     context->client = NULL;
     pthread_mutex_unlock(&mutex);
-    /* Stop the client from reconnecting. Closing can block for a second, so use a thread. */
+    /* A client stops reconnecting once it is closed and holds no lock. */
+    for (int at = 0; at < context->count; at++) {
+        pthread_mutex_lock(&mutex);
+        fairlock_lock *lock = context->operations[at].lock;
+        pthread_mutex_unlock(&mutex);
+        if (lock != NULL) fairlock_lock_detach(fairlock_lock_retain(lock));
+    }
+    /* Closing can block for a second, so use a thread. */
     pthread_t thread;
     if (client != NULL && pthread_create(&thread, NULL, close_on_thread, client) == 0) pthread_detach(thread);
 }
@@ -421,6 +430,7 @@ int main(void) {
         }
         command->context = context;
         const char *verb = command->words[0];
+        if (strcmp(verb, "exit") == 0) exit(0);
         if (strcmp(verb, "end") == 0) {
             end(context);
         } else {

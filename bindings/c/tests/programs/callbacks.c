@@ -223,7 +223,7 @@ static void close_races_grants(void)
         for (int i = 0; i < CALLS; i++) {
             CHECK(event_count(&outcomes[i].event) == 1);
             if (outcomes[i].status == FAIRLOCK_OK)
-                CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(outcomes[i].lock));
+                OK(fairlock_release(outcomes[i].lock));
             else
                 CHECK(outcomes[i].status == FAIRLOCK_CLOSED);
             char key[2] = {(char)('a' + i), 0};

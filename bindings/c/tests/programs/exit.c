@@ -5,7 +5,7 @@
 
 static fairlock_server *server;
 static fairlock_client *client;
-static fairlock_lock *held;
+static fairlock_lock *held, *leadership;
 static struct event callbacks = EVENT_INIT;
 
 static void on_done(void *data, fairlock_status status)
@@ -31,6 +31,7 @@ static void on_cancelled(void *data, fairlock_status status, fairlock_lock *lock
 static void on_lost(void *data, fairlock_lost_reason reason)
 {
     CHECK_STR("closed", fairlock_lost_reason_string(reason));
+    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_resign(leadership));
     event_signal(data);
 }
 
@@ -125,14 +126,15 @@ static void cleanup(void)
 
     int before = event_count(&callbacks);
     fairlock_client *observer = open_client(server);
-    OK(fairlock_lock_on_lost(held, on_lost, &callbacks));
+    OK(fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &leadership));
+    OK(fairlock_lock_on_lost(leadership, on_lost, &callbacks));
     fairlock_client_close(client);
     /* A failure in close would have replaced the last error. */
     CHECK(strstr(fairlock_last_error(), "NULL") != NULL);
-    CHECK(event_count(&callbacks) == before + 1);
+    event_wait(&callbacks, before + 1);
+    CHECK(is_free(observer, KEY("leader")));
+    OK(fairlock_release(held));
     CHECK(is_free(observer, KEY("held")));
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(held));
-    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_CLOSED);
     fairlock_client_close(observer);
     OK(fairlock_server_stop(server));
 

@@ -96,6 +96,7 @@ static void deadline(void)
     CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_acquire(client, KEY("k"), &options, &none));
     CHECK(fairlock_now_ms() >= options.deadline_ms);
 
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_try_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 1;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &none));
     options.wait_ms = 0;
@@ -276,30 +277,39 @@ static void on_lost_is_replaceable(void)
     OK(fairlock_server_stop(server));
 }
 
-static void close_reports_loss(void)
+static void lock_outlives_client(void)
 {
     fairlock_server *server = start_server();
-    fairlock_client *client = open_client(server), *other = open_client(server);
-    struct loss loss = {EVENT_INIT, 0};
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    double elapsed = 1;
+
+    /* Waiting for the threads, which the lock still needs, would take 1 s in every attempt. */
+    for (int attempt = 0; attempt < 5 && elapsed >= 1; attempt++) {
+        fairlock_client *client = open_client(server);
+        fairlock_lock *lock;
+        OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+        double started = seconds_now();
+        fairlock_client_close(client);
+        elapsed = seconds_now() - started;
+        OK(fairlock_lock_renew(lock, 0));
+        OK(fairlock_release(lock));
+    }
+    CHECK(elapsed < 1);
+    OK(fairlock_server_stop(server));
+}
+
+/* Runs last, so that valgrind reports the library's threads if the free does not stop them. */
+static void last_free_releases_after_close(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
     fairlock_lock *lock;
 
-    options.on_lost = record_loss;
-    options.on_lost_data = &loss;
-    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
-    fairlock_client_close(client);
-    event_wait(&loss.event, 1);
-    CHECK(loss.reason == FAIRLOCK_LOST_CLOSED);
-    CHECK(!fairlock_lock_held(lock));
-    wait_until_free(other, KEY("k"));
-    /* The handle outlives its client. */
-    CHECK_STR("k", fairlock_lock_key(lock, NULL));
-    CHECK(fairlock_lock_token(lock) != 0);
-    CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
-    CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_CLOSED);
-    CHECK(event_count(&loss.event) == 1);
-
-    fairlock_client_close(other);
+    for (int round = 0; round < 2; round++) {
+        OK(fairlock_try_acquire(client, KEY("k"), NULL, &lock));
+        fairlock_client_close(client);
+        fairlock_lock_free(lock);
+        client = round == 0 ? open_client(server) : NULL;
+    }
     OK(fairlock_server_stop(server));
 }
 
@@ -600,7 +610,7 @@ int main(int argc, char **argv)
         TEST(manual_renewal),
         TEST(on_lost_runs_once),
         TEST(on_lost_is_replaceable),
-        TEST(close_reports_loss),
+        TEST(lock_outlives_client),
         TEST(detach),
         TEST(attach_in_namespace),
         TEST(min_hold),
@@ -609,6 +619,7 @@ int main(int argc, char **argv)
         TEST(election),
         TEST(queries),
         TEST(fence_rejects_stale_tokens),
+        TEST(last_free_releases_after_close),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -108,7 +108,7 @@ static void *open_and_close(void *server)
             OK(fairlock_release(lock));
         fairlock_client_close(client);
         if (i % 2 != 0)
-            CHECK_STATUS(FAIRLOCK_LOCK_LOST, fairlock_release(lock));
+            OK(fairlock_release(lock));
     }
     return NULL;
 }
