@@ -290,9 +290,9 @@ export class Client implements AsyncDisposable {
 
   /**
    * Closes the client. Pending and new calls reject with {@link ClientClosed}, but held locks stay
-   * held, renewed and usable until they are released. A leadership is lost with the reason `closed`,
-   * and must still resign. Waits at most one second for resignations, and for cancellations and
-   * releases in flight. Idempotent. See docs/semantics.md, "Close".
+   * held, renewed and usable until they are released. A leadership is lost with the reason
+   * `closed`, and must still resign. Waits at most one second for resignations, and for
+   * cancellations and releases in flight. Idempotent. See docs/semantics.md, "Close".
    */
   close(): Promise<void>
 
@@ -361,8 +361,8 @@ export interface Leader {
  *
  * It is held until it is released or lost; closing the client or exiting does not release it.
  * Garbage collection logs a warning and stops its renewal, unless its client is open and it has
- * `keepAlive: true` or is a leadership. A blocked event loop delays {@link Lock.lostSignal}, but not
- * {@link Lock.held}. See docs/semantics.md, "Leases".
+ * `keepAlive: true` or is a leadership. A blocked event loop delays {@link Lock.lostSignal}, but
+ * not {@link Lock.held}. See docs/semantics.md, "Leases".
  */
 export class Lock implements AsyncDisposable {
   private constructor()
