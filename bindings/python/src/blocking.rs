@@ -2,7 +2,6 @@
 
 use crate::error;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use std::time::Duration;
 
 pub(crate) const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,9 +29,8 @@ pub(crate) fn run<T: Send>(
 }
 
 fn check_interrupts(py: Python<'_>) -> PyResult<()> {
-    // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
-    static NO_OP: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     py.check_signals()?;
-    let no_op = NO_OP.import(py, "fairlock._owner", "check_interrupts")?;
-    no_op.call0().map(drop)
+    // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
+    let errors = error::exceptions(py)?;
+    errors.call_method0("check_interrupts").map(drop)
 }

@@ -4,13 +4,27 @@ use crate::call::Call;
 use crate::convert::{self, duration};
 use crate::lock::Lock;
 use crate::{error, log};
-use fairlock::{Acquire, ClientBuilder, FollowRedirects};
+use fairlock::__internal::queue::ClientGroup;
+use fairlock::__internal::{AcquireOptions, ClientOptions, TlsOptions, at_exit};
+use fairlock::FollowRedirects;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyDict};
 use std::convert::identity;
-use std::path::PathBuf;
-use std::time::Instant;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
+
+/// Stops all clients at exit. C's `atexit` runs after all Python code that could release a lock.
+pub(crate) fn stop_at_exit() {
+    extern "C" fn stop() {
+        CLIENTS.exit();
+    }
+    // A fork during a later initialization would leave the child waiting for it forever.
+    LazyLock::force(&CLIENTS);
+    at_exit(stop);
+}
 
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Client(fairlock::Client);
@@ -18,8 +32,11 @@ pub(crate) struct Client(fairlock::Client);
 #[pymethods]
 impl Client {
     #[new]
-    fn new(py: Python<'_>, options: ClientOptions) -> PyResult<Self> {
-        let builder = options.into_builder()?;
+    fn new(py: Python<'_>, options: &Bound<'_, PyDict>) -> PyResult<Self> {
+        let builder = fairlock::Client::builder()
+            .options(client_options(options)?)
+            .on_log_inline(log::push)
+            .group(&CLIENTS);
         error::catch_panic(py, || builder.build())?
             .map(Self)
             .map_err(|error| error::from_client(py, &error))
@@ -39,55 +56,40 @@ impl Client {
         Call::new(self.0.connected(), identity)
     }
 
-    fn acquire(
-        &self,
-        keys: KeysArgument<'_>,
-        options: AcquireArguments,
-        time_left: Option<f64>,
-        log: bool,
-    ) -> PyResult<Call> {
-        let mut acquire = options.apply(match (keys, &options.value) {
-            (KeysArgument::One(key), None) => self.0.acquire(key.as_bytes()),
-            (KeysArgument::One(key), Some(value)) => {
-                self.0.election(key.as_bytes()).campaign(value)
-            }
-            (KeysArgument::Set(keys), _) => self.0.acquire_all(keys),
-        })?;
-        if let Some(seconds) = time_left {
-            let deadline = Instant::now().checked_add(duration(seconds)?);
-            let out_of_range = || PyValueError::new_err("deadline is out of range");
-            acquire = acquire.deadline(deadline.ok_or_else(out_of_range)?);
-        } else if let Some(wait) = options.wait {
-            acquire = acquire.wait(duration(wait)?);
-        }
-        Ok(Call::new(acquire.log_locks(log).into(), Lock::new))
+    /// `keys` is one key, or a list of them for a lock set.
+    fn acquire(&self, keys: &Bound<'_, PyAny>, options: OptionTuple) -> PyResult<Call> {
+        let acquire = match keys.cast::<PyBytes>() {
+            Ok(key) => self.0.acquire(key.as_bytes()),
+            Err(_) => self.0.acquire_all(keys.extract::<Vec<Vec<u8>>>()?),
+        };
+        let acquire = acquire.options(acquire_options(options)?);
+        Ok(Call::new(acquire.into(), Lock::new))
     }
 
-    fn try_acquire(
-        &self,
-        keys: KeysArgument<'_>,
-        options: AcquireArguments,
-        log: bool,
-    ) -> PyResult<Call> {
-        let acquire = options.apply(match keys {
-            KeysArgument::One(key) => self.0.try_acquire(key.as_bytes()),
-            KeysArgument::Set(keys) => self.0.try_acquire_all(keys),
-        })?;
-        Ok(Call::new(
-            acquire.log_locks(log).into(),
-            |lock: Option<_>| lock.map(Lock::new),
-        ))
+    fn try_acquire(&self, keys: &Bound<'_, PyAny>, options: OptionTuple) -> PyResult<Call> {
+        let acquire = match keys.cast::<PyBytes>() {
+            Ok(key) => self.0.try_acquire(key.as_bytes()),
+            Err(_) => self.0.try_acquire_all(keys.extract::<Vec<Vec<u8>>>()?),
+        };
+        let acquire = acquire.options(acquire_options(options)?);
+        Ok(Call::new(acquire.into(), |lock: Option<_>| {
+            lock.map(Lock::new)
+        }))
     }
 
-    fn attach(
-        &self,
-        key: &[u8],
-        token: u64,
-        options: AcquireArguments,
-        log: bool,
-    ) -> PyResult<Call> {
-        let attach = options.apply(self.0.attach(key, convert::token(token)?).into_acquire())?;
-        Ok(Call::new(attach.log_locks(log).into(), Lock::new))
+    fn campaign(&self, key: &[u8], value: Vec<u8>, options: OptionTuple) -> PyResult<Call> {
+        let campaign = self.0.election(key).campaign(&value);
+        let options = AcquireOptions {
+            value,
+            ..acquire_options(options)?
+        };
+        Ok(Call::new(campaign.options(options).into(), Lock::new))
+    }
+
+    fn attach(&self, key: &[u8], token: u64, options: OptionTuple) -> PyResult<Call> {
+        let attach = self.0.attach(key, convert::token(token)?).into_acquire();
+        let attach = attach.options(acquire_options(options)?);
+        Ok(Call::new(attach.into(), Lock::new))
     }
 
     fn locked(&self, key: &[u8]) -> Call {
@@ -143,126 +145,68 @@ impl Client {
     }
 }
 
-#[derive(FromPyObject)]
-enum KeysArgument<'py> {
-    One(Bound<'py, PyBytes>),
-    Set(Vec<Vec<u8>>),
+/// The result of `fairlock._options.Options.native`: the mode, the durations and the flags.
+type OptionTuple = (
+    (bool, Option<u32>, Option<u32>),
+    (Seconds, Seconds, Seconds, Seconds, Seconds, Seconds),
+    (Option<bool>, bool),
+);
+
+type Seconds = Option<f64>;
+
+fn acquire_options((mode, durations, flags): OptionTuple) -> PyResult<AcquireOptions> {
+    let (shared, limit, weight) = mode;
+    let (lease, wait, deadline, min_hold, max_hold, release_after_disconnect) = durations;
+    let (keep_alive, log) = flags;
+    Ok(AcquireOptions {
+        shared,
+        limit,
+        weight,
+        lease: optional_duration(lease)?,
+        wait: optional_duration(wait)?,
+        deadline: optional_duration(deadline)?,
+        min_hold: optional_duration(min_hold)?.unwrap_or_default(),
+        max_hold: optional_duration(max_hold)?,
+        release_after_disconnect: optional_duration(release_after_disconnect)?,
+        keep_alive,
+        log,
+        ..AcquireOptions::default()
+    })
 }
 
-/// The attributes of `fairlock._options.Options`.
-#[derive(FromPyObject)]
-struct AcquireArguments {
-    shared: bool,
-    limit: Option<u32>,
-    weight: Option<u32>,
-    value: Option<Vec<u8>>,
-    lease: Option<f64>,
-    wait: Option<f64>,
-    keep_alive: Option<bool>,
-    min_hold: Option<f64>,
-    max_hold: Option<f64>,
-    release_after_disconnect: Option<f64>,
+/// Converts the arguments of `fairlock.Client`.
+fn client_options(options: &Bound<'_, PyDict>) -> PyResult<ClientOptions> {
+    let get = |name| options.call_method1("get", (name,));
+    let redirects: Option<String> = get("follow_redirects")?.extract()?;
+    Ok(ClientOptions {
+        servers: get("servers")?.extract()?,
+        name: get("name")?.extract::<Option<String>>()?.map(Vec::from),
+        namespace: get("namespace")?.extract()?,
+        secret: get("secret")?.extract()?,
+        secret_file: get("secret_file")?.extract()?,
+        connect_timeout: optional_duration(get("connect_timeout")?.extract()?)?,
+        retry_for: optional_duration(get("retry_for")?.extract()?)?,
+        follow_redirects: redirect_policy(redirects.as_deref())?,
+        tls: TlsOptions {
+            enabled: get("tls")?.extract()?,
+            ca_file: get("ca_file")?.extract()?,
+            cert_file: get("cert_file")?.extract()?,
+            key_file: get("key_file")?.extract()?,
+            server_name: get("server_name")?.extract()?,
+        },
+    })
 }
 
-impl AcquireArguments {
-    /// Applies all options except `value` and `wait`.
-    fn apply<T: Send + 'static>(&self, mut acquire: Acquire<T>) -> PyResult<Acquire<T>> {
-        if let Some(lease) = self.lease {
-            acquire = acquire.lease(duration(lease)?);
-        }
-        acquire = acquire.set_keep_alive(self.keep_alive);
-        if let Some(min_hold) = self.min_hold {
-            acquire = acquire.min_hold(duration(min_hold)?);
-        }
-        if let Some(max_hold) = self.max_hold {
-            acquire = acquire.max_hold(duration(max_hold)?);
-        }
-        if let Some(delay) = self.release_after_disconnect {
-            acquire = acquire.release_after_disconnect(duration(delay)?);
-        }
-        if self.shared {
-            acquire = acquire.shared();
-        }
-        if let Some(limit) = self.limit {
-            acquire = acquire.limit(limit);
-        }
-        if let Some(weight) = self.weight {
-            acquire = acquire.weight(weight);
-        }
-        Ok(acquire)
-    }
+fn optional_duration(seconds: Seconds) -> PyResult<Option<Duration>> {
+    seconds.map(duration).transpose()
 }
 
-/// The arguments of `fairlock.Client` as a dict. `None` selects the Rust client's default.
-#[derive(FromPyObject)]
-#[pyo3(from_item_all)]
-struct ClientOptions {
-    servers: Option<Vec<String>>,
-    namespace: Option<Vec<u8>>,
-    name: Option<String>,
-    secret: Option<Vec<u8>>,
-    secret_file: Option<PathBuf>,
-    connect_timeout: Option<f64>,
-    retry_for: Option<f64>,
-    follow_redirects: Option<String>,
-    tls: Option<bool>,
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
-    server_name: Option<String>,
-}
-
-impl ClientOptions {
-    fn into_builder(self) -> PyResult<ClientBuilder> {
-        let mut builder = fairlock::Client::builder().on_log_inline(log::push);
-        if let Some(servers) = self.servers {
-            builder = builder.servers(servers);
-        }
-        if let Some(namespace) = self.namespace {
-            builder = builder.namespace(namespace);
-        }
-        if let Some(name) = self.name {
-            builder = builder.name(name);
-        }
-        if let Some(secret) = self.secret {
-            builder = builder.secret(secret);
-        }
-        if let Some(path) = self.secret_file {
-            builder = builder.secret_file(path);
-        }
-        if let Some(seconds) = self.connect_timeout {
-            builder = builder.connect_timeout(duration(seconds)?);
-        }
-        if let Some(seconds) = self.retry_for {
-            builder = builder.retry_for(duration(seconds)?);
-        }
-        if let Some(policy) = self.follow_redirects {
-            builder = builder.follow_redirects(redirect_policy(&policy)?);
-        }
-        if let Some(enabled) = self.tls {
-            builder = builder.tls(enabled);
-        }
-        if let Some(path) = self.ca_file {
-            builder = builder.ca_file(path);
-        }
-        if let Some(path) = self.cert_file {
-            builder = builder.cert_file(path);
-        }
-        if let Some(path) = self.key_file {
-            builder = builder.key_file(path);
-        }
-        if let Some(name) = self.server_name {
-            builder = builder.server_name(name);
-        }
-        Ok(builder)
-    }
-}
-
-fn redirect_policy(name: &str) -> PyResult<FollowRedirects> {
+fn redirect_policy(name: Option<&str>) -> PyResult<FollowRedirects> {
     match name {
-        "any" => Ok(FollowRedirects::Any),
-        "listed" => Ok(FollowRedirects::Listed),
-        _ => Err(PyValueError::new_err(format!(
+        None => Ok(FollowRedirects::default()),
+        Some("any") => Ok(FollowRedirects::Any),
+        Some("listed") => Ok(FollowRedirects::Listed),
+        Some(name) => Err(PyValueError::new_err(format!(
             "follow_redirects must be 'any' or 'listed', got '{name}'"
         ))),
     }

@@ -41,9 +41,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call, client::Client, fence::Fence, lock::Lock, lock::release_all_except,
-        log::drain_log, log::notify_log, queue::CompletionQueue, scope::Scope, scope::ScopeEntry,
-        scope::current_task, server::Server,
+        call::Call, client::Client, fence::Fence, lock::Lock, log::drain_log, log::notify_log,
+        queue::CompletionQueue, scope::Scope, scope::ScopeEntry, scope::current_task,
+        server::Server,
     };
 
     #[pymodule_export]
@@ -54,6 +54,7 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        crate::client::stop_at_exit();
         // An import can run Python code, so it must not be left until the first error.
         crate::error::exceptions(module.py()).map(drop)
     }

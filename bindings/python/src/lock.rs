@@ -2,24 +2,11 @@
 
 use crate::call::Call;
 use crate::{convert, error};
-use fairlock::__internal::queue::LockRegistry;
 use fairlock::{LockEnd, LostReason};
 use pyo3::prelude::*;
-use std::collections::HashSet;
 use std::convert::identity;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-
-/// Keeps locks held after their Python objects are garbage collected.
-static REGISTRY: LockRegistry = LockRegistry::new();
-
-/// Releases the retained locks of all other owners, waiting at most 1 s.
-#[pyfunction]
-pub(crate) fn release_all_except(py: Python<'_>, owners: HashSet<u64>) -> PyResult<()> {
-    error::catch_panic(py, || {
-        py.detach(|| REGISTRY.release_all(|owner| !owners.contains(&owner)));
-    })
-}
 
 /// A granted lock. Until `retain` is called, dropping it has the effect of `abandon`.
 #[pyclass(frozen, module = "fairlock._native")]
@@ -27,7 +14,7 @@ pub(crate) struct Lock {
     pub(crate) inner: fairlock::Lock,
     retained: AtomicBool,
     /// The number of `with` blocks that are using the lock.
-    scopes: AtomicUsize,
+    blocks: AtomicUsize,
 }
 
 impl Lock {
@@ -35,26 +22,27 @@ impl Lock {
         Self {
             inner,
             retained: AtomicBool::new(false),
-            scopes: AtomicUsize::new(0),
+            blocks: AtomicUsize::new(0),
         }
     }
 
-    pub(crate) fn enter_scope(&self, owner: u64) {
-        if self.scopes.fetch_add(1, Relaxed) == 0 {
-            self.inner.enter_scope();
-            self.retain(owner);
-        }
+    pub(crate) fn begin_block(&self) {
+        self.blocks.fetch_add(1, Relaxed);
+        self.retain();
     }
 
     /// Returns whether the last block has ended.
-    pub(crate) fn leave_scope(&self) -> bool {
-        self.scopes.fetch_sub(1, Relaxed) == 1
+    pub(crate) fn end_block(&self) -> bool {
+        self.blocks.fetch_sub(1, Relaxed) == 1
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if !*self.retained.get_mut() {
+        if *self.retained.get_mut() {
+            // Otherwise dropping `inner` would release the key.
+            self.inner.handle_collected();
+        } else {
             self.inner.discard();
         }
     }
@@ -118,10 +106,9 @@ impl Lock {
         self.inner.detach().get()
     }
 
-    /// Keeps the lock held for the thread or greenlet `owner`, even if this object is dropped.
-    fn retain(&self, owner: u64) {
+    /// Records that the application has received the lock, so that a drop leaves it held.
+    fn retain(&self) {
         self.retained.store(true, Relaxed);
-        REGISTRY.insert(&self.inner, owner);
     }
 
     /// Reports that the application's object is gone. Returns the end of a warning if it is held.

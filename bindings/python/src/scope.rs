@@ -102,7 +102,7 @@ impl ActiveEntry {
         } else {
             |_| Ok(())
         };
-        if handle.leave_scope() {
+        if handle.end_block() {
             let release = Call::recovering(handle.inner.finish(), identity, ignore);
             return Ok(Some(release));
         }
@@ -172,8 +172,8 @@ impl Scope {
         Self::default()
     }
 
-    /// Begins a block in the thread or greenlet `owner`.
-    fn _enter(slf: &Bound<'_, Self>, block: Py<ScopeEntry>, owner: u64) -> PyResult<()> {
+    /// Begins a block.
+    fn _enter(slf: &Bound<'_, Self>, block: Py<ScopeEntry>) -> PyResult<()> {
         let py = slf.py();
         // Exit may run in another context, so ended blocks are removed from the variable here.
         let variable = slf.getattr(intern!(py, "_enclosing"))?;
@@ -190,7 +190,7 @@ impl Scope {
         });
         if let Some((open, handle, task)) = active {
             open.bind(py).set_item(&block, task)?;
-            handle.get().enter_scope(owner);
+            handle.get().begin_block();
         }
         guard(&slf.get().blocks).push(block);
         Ok(())
@@ -211,8 +211,14 @@ impl Scope {
     }
 
     /// Ends a block for `__aexit__` and returns the release that it must run, if any.
-    fn _leave(slf: &Bound<'_, Self>, body_failed: bool) -> PyResult<Option<Call>> {
-        Self::pop(slf)?.map_or(Ok(None), |block| block.leave(slf.py(), body_failed))
+    ///
+    /// The caller must keep the lock until then, or the session would forget that it was lost.
+    fn _leave(slf: &Bound<'_, Self>, body_failed: bool) -> PyResult<Option<(Call, Py<Lock>)>> {
+        let Some(block) = Self::pop(slf)? else {
+            return Ok(None);
+        };
+        let release = block.leave(slf.py(), body_failed)?;
+        Ok(release.map(|release| (release, block.handle)))
     }
 
     #[pyo3(signature = (exc_type, _exc, _traceback, /))]

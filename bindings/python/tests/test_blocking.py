@@ -268,15 +268,15 @@ def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
     assert not lock.held
 
 
-def test_close_releases_and_notifies(address: str, other: fairlock.Client) -> None:
-    reasons: list[str] = []
-    client = fairlock.Client(address)
-    lock = client.acquire("key", on_lost=reasons.append)
+def test_close_releases_no_lock(client: fairlock.Client, other: fairlock.Client) -> None:
+    outside = client.acquire("outside")
+    with client.acquire_all(["a", "b"]) as inside:
+        client.close()
+        inside.renew()
+        assert {lock.key for lock in other.locks().locks} == {"a", "b", "outside"}
     client.close()
-    until(lambda: reasons == ["closed"])
-    assert lock.lost_reason == "closed" and not lock.held
-    assert not other.inspect("key").held
-    client.close()
+    assert outside.release()
+    assert not other.locks().locks
 
 
 def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
@@ -378,17 +378,18 @@ def test_callbacks_share_one_thread(address: str) -> None:
 
     client = fairlock.Client(address)
     locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(100)]
-    client.close()
+    assert all(client.force_release(lock.key) for lock in locks)
     assert first.wait(20)
-    assert all(lock.lost_reason == "closed" for lock in locks)
+    until(lambda: all(lock.lost_reason == "taken" for lock in locks))
     assert (callback_threads(), reasons) == (1, [])
     resume.set()
-    until(lambda: reasons == ["closed"] * 100)
+    until(lambda: reasons == ["taken"] * 100)
     with fairlock.Client(address) as second:
         lock = second.acquire("key", on_lost=on_lost)
-    until(lambda: len(reasons) == 101)
+        second.force_release("key")
+        until(lambda: len(reasons) == 101)
     assert callback_threads() == 1
-    assert lock.lost_reason == "closed"
+    assert lock.lost_reason == "taken"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
@@ -404,12 +405,13 @@ def test_on_lost_when_threads_are_exhausted(address: str) -> None:
         pages = int(statm.read().split()[0])
     # Leave too little address space for another thread stack.
     resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + (1 << 20),) * 2)
-    client.close()
+    for lock in locks:
+        client.force_release(lock.key)
     deadline = time.monotonic() + 20
     while len(reasons) < 3:
         assert time.monotonic() < deadline, reasons
         time.sleep(0.01)
-    assert reasons == ["closed"] * 3, reasons
+    assert reasons == ["taken"] * 3, reasons
     print("done")
     """
     result = run(source, address)

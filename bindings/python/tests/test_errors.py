@@ -161,7 +161,7 @@ def test_client_closed(address: str) -> None:
             await client.close()
             with pytest.raises(fairlock.ClientClosed):
                 await waiting
-            assert await held.wait_lost() == "closed"
+            assert await held.release()
             state = await other.inspect("key")
             assert (state.held, state.waiters) == (False, 0)
 

@@ -2,12 +2,13 @@
 
 import os
 import signal
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import fairlock
-from conftest import run, start, until
+from conftest import FakeServer, run, start, until
 
 PREAMBLE = "import asyncio, os, sys, threading, time, fairlock\n"
 
@@ -182,22 +183,12 @@ def test_exit_during_endless_callback(address: str) -> None:
         assert (result.returncode, without_losses(result.stderr)) == (0, [])
 
 
-@pytest.mark.parametrize("on_lost", ["None", "lambda reason: None"])
-def test_exit_releases_locks(address: str, client: fairlock.Client, on_lost: str) -> None:
-    source = f"lock = fairlock.Client().acquire('key', lease=600, on_lost={on_lost})"
-    result = run(PREAMBLE + source, address)
-    assert (result.returncode, result.stderr) == (0, "")
-    with client.lock("key", wait=10):
-        pass
-
-
-def test_exit_keeps_locks_in_use(address: str, client: fairlock.Client) -> None:
+def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
     source = """
 client = fairlock.Client()
+lock = client.acquire("acquired")
 client.acquire("discarded", keep_alive=True)
-client.acquire("detached").detach()
-finished = threading.Thread(target=client.acquire, args=["finished"])
-finished.start(); finished.join()
+client.lock("entered").__enter__()
 entered = threading.Event()
 def work():
     with client.lock("running"):
@@ -208,18 +199,50 @@ entered.wait()
 """
     result = run(PREAMBLE + source, address, strict=False)
     assert "RuntimeWarning: lock 'discarded' was discarded" in result.stderr
-    assert {lock.key for lock in client.locks().locks} == {"detached", "running"}
+    held = {lock.key for lock in client.locks().locks}
+    assert held == {"acquired", "discarded", "entered", "running"}
 
 
-def test_exit_releases_a_leadership_after_close(address: str, client: fairlock.Client) -> None:
+def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None:
     source = """
-client = fairlock.Client()
-campaign = client.election("key").campaign("value")
-campaign.__enter__()
-client.close()
+        import atexit
+        atexit.register(lambda: print(lock.release()))  # Runs after any handler of the package.
+        import fairlock
+        lock = fairlock.Client().acquire("key")
+    """
+    assert run(source, address).stdout == "True\n"
+    assert not client.locked("key")
+
+
+def test_exit_finishes_a_started_release(fake_server: Callable[..., FakeServer]) -> None:
+    def respond(fields: list[str]) -> str | None:
+        return f"A {fields[1]} 7 {fields[-1]}" if fields[0] == "A" else None
+
+    source = """
+async def main():
+    lock = await fairlock.AsyncClient().acquire("key")
+    release = asyncio.create_task(lock.release())
+    await asyncio.sleep(0)
+asyncio.run(main())
 """
-    run(PREAMBLE + source, address)
-    client.acquire("key", wait=10).release()
+    server = fake_server(respond)
+    assert run(PREAMBLE + source, server.address).returncode == 0
+    # The server never replies, so only a process that waits repeats its request.
+    until(lambda: sum(line.startswith("R key 7") for line in server.lines) > 1)
+
+
+def test_exit_undoes_an_undelivered_grant(address: str, client: fairlock.Client) -> None:
+    source = """
+loop, client = asyncio.new_event_loop(), fairlock.Client()
+held = client.acquire("key")
+task = loop.create_task(fairlock.AsyncClient().acquire("key", min_hold=600))
+task._log_destroy_pending = False
+while not client.inspect("key").waiters: loop.run_until_complete(asyncio.sleep(0.002))
+held.release()
+assert client.locked("key")
+"""
+    assert run(PREAMBLE + source, address, strict=False).returncode == 0
+    assert not client.locked("key")
 
 
 def test_exit_flushes_log(address: str) -> None:

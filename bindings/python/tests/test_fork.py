@@ -12,7 +12,7 @@ import fairlock
 from conftest import expect_line, run, start, until
 
 PREAMBLE = """
-import asyncio, gc, multiprocessing, os, sys, threading, time, warnings
+import asyncio, gc, logging, multiprocessing, os, sys, threading, time, warnings
 import fairlock
 warnings.simplefilter("ignore", DeprecationWarning)
 
@@ -102,28 +102,30 @@ with client.lock("child"): pass
 def test_child_has_own_callback_thread(address: str) -> None:
     check(
         """
+logging.disable()
 reasons, resume = [], threading.Event()
 def on_lost(reason):
     reasons.append((reason, os.getpid()))
     assert resume.wait(10)
 
 def lose(count):
-    with fairlock.Client() as client:
-        locks = [client.acquire(f"{os.getpid()}:{n}", on_lost=on_lost) for n in range(count)]
+    client = fairlock.Client()
+    locks = [client.acquire(f"{os.getpid()}:{n}", on_lost=on_lost) for n in range(count)]
+    for lock in locks: client.force_release(lock.key)
     return locks
 
 def work():
     resume.set()
     reasons.clear()
     own = lose(2)
-    until(lambda: reasons == [("closed", os.getpid())] * 2)
+    until(lambda: reasons == [("taken", os.getpid())] * 2)
 
 locks = lose(2)
 until(lambda: reasons)
 join(fork(work))
 assert len(reasons) == 1
 resume.set()
-until(lambda: reasons == [("closed", os.getpid())] * 2)
+until(lambda: reasons == [("taken", os.getpid())] * 2)
 """,
         address,
     )
@@ -383,8 +385,10 @@ def on_lost(reason):
         threading.Timer(0.3, os._exit, [0]).start()
     children.append(pid)
 
-with fairlock.Client() as client:
-    locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(4)]
+logging.disable()
+client = fairlock.Client()
+locks = [client.acquire(f"key:{n}", on_lost=on_lost) for n in range(4)]
+for lock in locks: client.force_release(lock.key)
 until(lambda: len(children) == 4)
 for pid in children: join(pid)
 """,

@@ -98,11 +98,22 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
 def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
     (tmp_path / "conftest.py").write_text("import fairlock\nclient = fairlock.Client()")
-    (tmp_path / "test_user.py").write_text(
-        "from conftest import client\ndef test(): client.acquire('key', lease=600).detach()"
-    )
+    (tmp_path / "test_user.py").write_text("""
+import pytest
+from conftest import client
+
+@pytest.fixture(scope="module")
+def long_lived():
+    with client.lock("long-lived") as lock:
+        yield lock
+
+@pytest.mark.parametrize("attempt", range(2))
+def test(long_lived, attempt):
+    long_lived.renew()
+    client.acquire("key", lease=600, blocking=False).detach()
+""")
     environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
-    assert "1 passed" in run_python("-m", "pytest", cwd=tmp_path, env=environment)
+    assert "2 passed" in run_python("-m", "pytest", cwd=tmp_path, env=environment)
     assert not client.locked("key")
 
 

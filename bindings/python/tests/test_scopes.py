@@ -8,6 +8,7 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -55,18 +56,6 @@ def test_renews_without_lease(client: fairlock.Client) -> None:
         assert 0 < (client.inspect("forgotten").remaining or 0) < 21
 
 
-def test_close_spares_a_block_around_a_lock(
-    client: fairlock.Client, other: fairlock.Client
-) -> None:
-    outside = client.acquire("outside")
-    with client.acquire_all(["a", "b"]) as inside:
-        client.close()
-        assert outside.lost_reason == "closed"
-        inside.renew()
-        assert {lock.key for lock in other.locks().locks} == {"a", "b"}
-    assert not other.locks().locks
-
-
 def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Client) -> None:
     with pytest.raises(fairlock.LockLost, match="closed"):
         with client.election("key").campaign("value") as leadership:
@@ -112,6 +101,14 @@ async def test_exit_raises_after_forced_release(scope: Any, other: fairlock.Clie
         async with scope("key"):
             assert other.force_release("key")
     assert error.value.reason == "taken"
+
+
+@both
+async def test_exit_reports_loss_of_unnamed_lock(scope: Any, other: fairlock.Client) -> None:
+    with pytest.raises(fairlock.LockLost, match="expired"):
+        async with scope("key", lease=0.2):
+            while fairlock.current_lock().held:
+                await asyncio.sleep(0.005)
 
 
 @both
@@ -299,6 +296,15 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
                     pytest.fail("ran without the lock")
 
     asyncio.run(main())
+
+
+@both
+async def test_interrupted_entry_ends_min_hold(scope: Any, other: fairlock.Client) -> None:
+    with mock.patch("fairlock._base.BaseLock._listen", side_effect=KeyboardInterrupt):
+        with pytest.raises(KeyboardInterrupt):
+            async with scope("key", min_hold=600, on_lost=print):
+                pytest.fail("ran after the interrupt")
+    other.acquire("key", wait=10).release()
 
 
 def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> None:

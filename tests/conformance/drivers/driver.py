@@ -105,6 +105,12 @@ class Context:
             op, "none" if lock is None else f"granted {encode(lock.key_bytes)} {lock.token}"
         )
 
+    def end(self) -> None:
+        """Stops renewing the run's locks, which would keep its closed client connected."""
+        for lock in list(self.locks.values()):
+            if lock is not None:
+                lock.detach()
+
     def on_lost(self, op: str) -> Callable[[str], None]:
         return lambda reason: self.report(op, f"lost {reason}")
 
@@ -271,17 +277,21 @@ def sync_call(context: Context, command: Command) -> None:
 def run_sync() -> None:
     """Runs each call on a thread. Cancellable calls use the main thread, which handles SIGINT."""
     main_queue: queue.SimpleQueue[tuple[Context, Command] | None] = queue.SimpleQueue()
+    contexts: dict[str, Context] = {}
 
     def read() -> None:
-        contexts: dict[str, Context] = {}
         for line in sys.stdin:
             command = Command(line.rstrip("\n"))
             context = contexts.setdefault(command.run_id, Context(command.run_id))
             if command.verb == "end":
                 # Close the client so that it stops reconnecting.
                 finished = contexts.pop(command.run_id)
+                finished.end()
                 if finished.client is not None:
                     threading.Thread(target=finished.client.close, daemon=True).start()
+            elif command.verb == "exit":
+                main_queue.put(None)
+                return
             elif command.verb == "cancel":
                 # If the call has finished, the signal could interrupt the next one.
                 if command.op not in context.completed:
@@ -292,7 +302,8 @@ def run_sync() -> None:
                 main_queue.put((context, command))
             elif not context.execute_immediate(command):
                 threading.Thread(target=sync_call, args=(context, command), daemon=True).start()
-        main_queue.put(None)
+        # Exit without waiting for blocked calls.
+        os._exit(0)
 
     threading.Thread(target=read, daemon=True).start()
     while True:
@@ -304,8 +315,6 @@ def run_sync() -> None:
         except KeyboardInterrupt:
             # The call finished before the signal arrived.
             continue
-    # Exit without waiting for blocked calls.
-    os._exit(0)
 
 
 async def async_call(context: Context, command: Command) -> None:
@@ -369,6 +378,9 @@ async def run_asyncio() -> None:
     def read() -> None:
         for line in sys.stdin:
             loop.call_soon_threadsafe(lines.put_nowait, line.rstrip("\n"))
+            # A thread that is reading stdin would abort the interpreter's shutdown.
+            if Command(line.rstrip("\n")).verb == "exit":
+                return
         loop.call_soon_threadsafe(lines.put_nowait, None)
 
     threading.Thread(target=read, daemon=True).start()
@@ -382,9 +394,14 @@ async def run_asyncio() -> None:
             finished.report = lambda op, text: None  # type: ignore[method-assign]
             for task in finished.tasks.values():
                 task.cancel()
+            finished.end()
             if finished.client is not None:
                 # Close the client so that it stops reconnecting.
                 finished.tasks["end"] = loop.create_task(finished.client.close())
+        elif command.verb == "exit":
+            # asyncio.run() cancels the remaining tasks, which is not a result.
+            context.report = lambda op, text: None  # type: ignore[method-assign]
+            return
         elif command.verb == "cancel":
             context.tasks[command.op].cancel()
         elif not context.execute_immediate(command):

@@ -5,12 +5,11 @@ from __future__ import annotations
 from asyncio import get_running_loop
 from types import TracebackType
 
-from . import _convert, _native, _owner
+from . import _convert, _native
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
 from ._event_loop import get_dispatcher, run
-from ._owner import Owner
-from ._scope import BaseLockScope, Scope
+from ._scope import BaseLockScope, Scope, open_blocks
 from ._types import Duration, LockEnd, OnLost
 
 
@@ -20,17 +19,19 @@ class _AsyncBlocks(Scope):
     _is_async = True
 
     def _begin(
-        self, lock: AsyncLock, raise_on_lost: bool, on_lost: OnLost | None, owner: Owner, task: int
+        self, lock: AsyncLock, task: int, raise_on_lost: bool, on_lost: OnLost | None, is_new: bool
     ) -> AsyncLock:
         handle = lock._handle
-        block = _native.ScopeEntry(lock, handle, raise_on_lost, None, owner.blocks, task)
+        block = _native.ScopeEntry(lock, handle, raise_on_lost, None, open_blocks(), task)
         try:
-            self._enter(block, owner.id)
+            self._enter(block)
             if on_lost is not None:
                 lock._listen(on_lost)
             handle.check()  # The loop may have been blocked since the grant.
             return lock
         except BaseException:
+            if is_new:
+                handle.abandon()  # Comes first, because a release would keep `min_hold`.
             self._abort(block)
             raise
 
@@ -40,7 +41,8 @@ class _AsyncBlocks(Scope):
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if release := self._leave(exc_type is not None):
+        if ending := self._leave(exc_type is not None):
+            release, _lock = ending
             try:
                 await run(release)
             except BaseException:
@@ -79,7 +81,7 @@ class AsyncLock(BaseLock, _AsyncBlocks):
         return await run(self._handle.wait_lost())
 
     async def __aenter__(self) -> AsyncLock:
-        return self._begin(self, True, None, _owner.current(), _native.current_task())
+        return self._begin(self, _native.current_task(), True, None, is_new=False)
 
     def _get_dispatcher(self) -> Dispatcher:
         return get_dispatcher(get_running_loop())
@@ -87,8 +89,8 @@ class AsyncLock(BaseLock, _AsyncBlocks):
 
 class AsyncScope(BaseLockScope, _AsyncBlocks):
     async def __aenter__(self) -> AsyncLock:
-        owner, task, options = _owner.current(), _native.current_task(), self._options
-        if (outer := self._outer_lock(owner, task)) is not None:
-            return self._begin(outer, options.raise_on_lost, None, owner, task)
+        task, options = _native.current_task(), self._options
+        if (outer := self._outer_lock(task)) is not None:
+            return self._begin(outer, task, options.raise_on_lost, None, is_new=False)
         lock = AsyncLock(self._client, await run(self._acquire()), options)
-        return self._begin(lock, options.raise_on_lost, options.on_lost, owner, task)
+        return self._begin(lock, task, options.raise_on_lost, options.on_lost, is_new=True)

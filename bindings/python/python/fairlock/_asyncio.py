@@ -19,7 +19,6 @@ from ._options import (
     SemaphoreOptions,
     TryAcquireOptions,
     Unpack,
-    logs_locks,
     parse,
 )
 from ._types import (
@@ -145,17 +144,15 @@ class AsyncClient(BaseClient):
     async def attach(self, key: Key, token: int, **options: Unpack[AttachOptions]) -> AsyncLock:
         """Take over a detached lock, or raise `LockLost`. See `Client.attach`."""
         parsed = parse(options, AttachOptions)
-        call = self._handle.attach(
-            _convert.encode(key), _convert.token(token), parsed, logs_locks()
-        )
+        call = self._handle.attach(_convert.encode(key), _convert.token(token), parsed.native())
         return AsyncLock(self, await run(call), parsed)._retain(parsed.on_lost)
 
     async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
-        handle = await run(self._handle.acquire(keys, options, options.time_left(), logs_locks()))
+        handle = await run(self._handle.acquire(keys, options.native()))
         return AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
-        handle = await run(self._handle.try_acquire(keys, options, logs_locks()))
+        handle = await run(self._handle.try_acquire(keys, options.native()))
         return None if handle is None else AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def locked(self, key: Key) -> bool:
@@ -207,7 +204,7 @@ class AsyncClient(BaseClient):
         return _convert.status(await run(self._handle.status()))
 
     async def close(self) -> None:
-        """Release held locks, fail pending calls and disconnect. See `Client.close`."""
+        """Fail pending and new calls. This releases no lock. See `Client.close`."""
         await run(self._handle.close())
 
     async def __aenter__(self) -> AsyncClient:

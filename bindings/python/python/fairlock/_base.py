@@ -7,7 +7,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NoReturn, TypeVar, cast
 
-from . import _callbacks, _convert, _native, _options, _owner
+from . import _callbacks, _convert, _native, _options
 from ._dispatcher import Dispatcher
 from ._options import ClientOptions, Options, Unpack
 from ._scope import Scope
@@ -57,8 +57,7 @@ class BaseClient:
         self._options["servers"] = (
             None if servers is None else _convert.addresses(servers, "servers")
         )
-        defaults = dict.fromkeys(ClientOptions.__optional_keys__)
-        self._handle = _native.Client(defaults | self._options)
+        self._handle = _native.Client(self._options)
         _callbacks.start_logging()
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -137,7 +136,7 @@ class BaseLock(Scope):
         if on_lost is not None:
             self._listen(on_lost)
         self._warning = _DiscardWarning(self._handle)
-        self._handle.retain(_owner.current().id)
+        self._handle.retain()
         return self
 
     def check(self) -> None:
@@ -155,9 +154,9 @@ class BaseLock(Scope):
     def detach(self) -> int:
         """Stop managing the lock without releasing it, and return its token.
 
-        Renewal stops, and neither scope exit, `close()` nor process exit releases the lock. Pass
-        the token to `Client.attach`, in any process, before the lease expires. The keys of a set
-        are attached one by one, each with `token_for(key)`.
+        Renewal stops, and leaving a `with` block no longer releases the lock. Pass the token to
+        `Client.attach`, in any process, before the lease expires. The keys of a set are attached
+        one by one, each with `token_for(key)`.
         """
         return self._handle.detach()
 
@@ -210,7 +209,7 @@ class BaseLock(Scope):
         - `"expired"`: an eighth of the lease or less is left.
         - `"taken"`: the server reported that the token no longer holds the key.
         - `"unconfirmed"`: no renewal was confirmed in time.
-        - `"closed"`: the client was closed.
+        - `"closed"`: the lock is a leadership, and its client was closed.
         """
         return self._handle.lost_reason
 

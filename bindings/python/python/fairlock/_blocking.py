@@ -18,7 +18,6 @@ from ._options import (
     SemaphoreOptions,
     TryAcquireOptions,
     Unpack,
-    logs_locks,
     parse,
 )
 from ._types import (
@@ -254,19 +253,17 @@ class Client(BaseClient):
         """
         parsed = parse(options, AttachOptions)
         start_callbacks(parsed)
-        call = self._handle.attach(
-            _convert.encode(key), _convert.token(token), parsed, logs_locks()
-        )
+        call = self._handle.attach(_convert.encode(key), _convert.token(token), parsed.native())
         return Lock(self, run(call), parsed)._retain(parsed.on_lost)
 
     def _acquire(self, keys: _convert.Keys, options: Options) -> Lock:
         start_callbacks(options)
-        handle = run(self._handle.acquire(keys, options, options.time_left(), logs_locks()))
+        handle = run(self._handle.acquire(keys, options.native()))
         return Lock(self, handle, options)._retain(options.on_lost)
 
     def _try_acquire(self, keys: _convert.Keys, options: Options) -> Lock | None:
         start_callbacks(options)
-        handle = run(self._handle.try_acquire(keys, options, logs_locks()))
+        handle = run(self._handle.try_acquire(keys, options.native()))
         return None if handle is None else Lock(self, handle, options)._retain(options.on_lost)
 
     def locked(self, key: Key) -> bool:
@@ -331,13 +328,13 @@ class Client(BaseClient):
         return _convert.status(run(self._handle.status()))
 
     def close(self) -> None:
-        """Release held locks, fail pending calls with `ClientClosed`, and disconnect.
+        """Fail pending and new calls with `ClientClosed`. This releases no lock.
 
-        Idempotent. Waits at most 1 second for the server.
+        Held locks stay renewed and usable, and the client disconnects when the last one ends. A
+        campaign is notified of the loss `"closed"`, and keeps its key until its block ends.
 
-        The lock of a running `with` block stays held and usable until the block ends, and this call
-        does not wait for that. A campaign's block is notified of the loss `"closed"`, but also
-        keeps its key until it ends. See "Scopes" in docs/semantics.md.
+        Idempotent. Waits at most 1 second for those blocks and for releases in flight. See "Close"
+        and "Exit" in docs/semantics.md.
         """
         run(self._handle.close())
 

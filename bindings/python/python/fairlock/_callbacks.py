@@ -4,6 +4,7 @@ Each has its own daemon thread, because a log handler that uses the network tend
 locks are lost. If `threading` is monkey-patched, both run in greenlets.
 """
 
+import atexit
 import logging
 import sys
 import threading
@@ -129,6 +130,7 @@ def start_logging() -> None:
         pass
 
 
-def stop_logging() -> None:
-    """Forward the remaining records. Called at exit."""
+@atexit.register
+def _stop_logging() -> None:
+    """Forward the remaining records."""
     _runner().stop_logging()

@@ -93,3 +93,7 @@ class ServerError(Error):
 
 class InternalError(Error):
     """A bug in fairlock. Please report it with the message."""
+
+
+def check_interrupts() -> None:
+    """Let the interpreter raise an asynchronous exception. `src/blocking.rs` calls this."""

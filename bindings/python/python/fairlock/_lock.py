@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from . import _callbacks, _convert, _green, _native, _owner
+from . import _callbacks, _convert, _green, _native
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
 from ._green import run
 from ._options import Options
-from ._scope import BaseLockScope
+from ._scope import BaseLockScope, open_blocks
 from ._types import Duration, LockEnd
 
 
@@ -63,20 +63,19 @@ class Lock(BaseLock):
         return end
 
     def __enter__(self) -> Lock:
-        owner = _owner.current()
-        block = self._new_block(True, owner, _native.current_task())
+        block = self._new_block(True, _native.current_task())
         try:
-            self._enter(block, owner.id)
+            self._enter(block)
             self.check()
             return self
         except BaseException:  # A signal handler can raise after any step.
             self._abort(block)
             raise
 
-    def _new_block(self, raise_on_lost: bool, owner: _owner.Owner, task: int) -> _native.ScopeEntry:
+    def _new_block(self, raise_on_lost: bool, task: int) -> _native.ScopeEntry:
         run_release = run if _green.current_dispatcher() else None
         return _native.ScopeEntry(
-            self, self._handle, raise_on_lost, run_release, owner.blocks, task
+            self, self._handle, raise_on_lost, run_release, open_blocks(), task
         )
 
     def _get_dispatcher(self) -> Dispatcher:
@@ -92,25 +91,25 @@ class BlockingScope(BaseLockScope):
         __aexit__ = __aenter__
 
     def __enter__(self) -> Lock:
-        owner, task, options = _owner.current(), _native.current_task(), self._options
-        lock: Lock | None = self._outer_lock(owner, task)
+        task, options = _native.current_task(), self._options
+        lock: Lock | None = self._outer_lock(task)
         handle = block = None
         try:
             if lock is None:
                 start_callbacks(options)
                 handle = run(self._acquire())
                 lock = Lock(self._client, handle, options)
-            block = lock._new_block(options.raise_on_lost, owner, task)
-            self._enter(block, owner.id)
+            block = lock._new_block(options.raise_on_lost, task)
+            self._enter(block)
             if handle is not None and options.on_lost is not None:
                 lock._listen(options.on_lost)
             lock._handle.check()  # This thread may have been delayed since the grant.
             return lock
         except BaseException:  # A signal handler can raise after any step.
+            if handle is not None:
+                handle.abandon()  # Comes first, because a release would keep `min_hold`.
             if block is not None:
                 self._abort(block)
-            if handle is not None:
-                handle.abandon()
             raise
 
 

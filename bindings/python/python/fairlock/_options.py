@@ -23,7 +23,7 @@ else:
     Unpack = list  # At run time, it only has to accept a subscript.
 
 # Whether to log an acquire that starts now, and its release.
-logs_locks = partial(logging.getLogger("fairlock").isEnabledFor, logging.DEBUG)
+_logs_locks = partial(logging.getLogger("fairlock").isEnabledFor, logging.DEBUG)
 
 
 class ClientOptions(TypedDict, total=False):
@@ -122,7 +122,7 @@ def convert(given: Mapping[str, object], accepted: Any) -> dict[str, Any]:
 
 
 class Options:
-    """The validated options of an acquire or attach. `src/client.rs` reads the attributes.
+    """The validated options of an acquire or attach.
 
     An instance stores only those that differ from these defaults.
     """
@@ -144,7 +144,16 @@ class Options:
     reentrant: bool = False
     raise_on_lost: bool = True
 
-    def time_left(self) -> float | None:
+    def native(self) -> tuple[Any, ...]:
+        """Return the `OptionTuple` of `src/client.rs` for a call that starts now."""
+        holds = self.min_hold, self.max_hold, self.release_after_disconnect
+        return (
+            (self.shared, self.limit, self.weight),
+            (self.lease, self.wait, self._time_left(), *holds),
+            (self.keep_alive, _logs_locks()),
+        )
+
+    def _time_left(self) -> float | None:
         """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
         if not self.blocking:
             return 0
@@ -157,6 +166,7 @@ def parse(given: Mapping[str, object], accepted: Any, **fixed: Any) -> Options:
     """Validate a method's keyword arguments. `fixed` has those that the method itself sets."""
     options = Options()
     options.__dict__ = convert(given, accepted) | fixed
-    if (options.wait is not None) + (options.deadline is not None) + (not options.blocking) > 1:
-        raise ValueError("only one of wait, deadline and blocking=False can be given")
+    # The Rust client checks the other combinations, but has no `blocking` option.
+    if not options.blocking and (options.wait, options.deadline) != (None, None):
+        raise ValueError("blocking=False cannot be combined with wait or deadline")
     return options

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, cast
 
-from . import _convert, _native, _owner
+from . import _convert, _green, _native
 from ._errors import WouldDeadlock
-from ._options import Options, logs_locks
+from ._options import Options
 
 if TYPE_CHECKING:
     from ._async_lock import AsyncLock
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 _enclosing: ContextVar[tuple[_native.ScopeEntry, ...]] = ContextVar(
     "fairlock.enclosing", default=()
 )
+
+_thread = threading.local()
 
 # redis-py's names.
 _REPLACEMENTS = {"extend": "renew(lease)", "reacquire": "renew()", "owned": "held"}
@@ -40,6 +43,13 @@ def current_lock() -> Lock | AsyncLock:
         if (lock := block.lock) is not None:
             return cast("Lock | AsyncLock", lock)
     raise RuntimeError("current_lock() was called outside a lock's scope")
+
+
+def open_blocks() -> dict[_native.ScopeEntry, int]:
+    """Return the open blocks that began in this thread or greenlet, each with its task."""
+    state = vars(_green.current_greenlet() or _thread)
+    blocks: dict[_native.ScopeEntry, int] = state.setdefault("_fairlock_blocks", {})
+    return blocks
 
 
 class Scope(_native.Scope):
@@ -77,15 +87,17 @@ class BaseLockScope(Scope):
         keys, options = self._keys, self._options
         if callable(keys):
             raise TypeError("key can be a function only when client.lock() is used as a decorator")
-        return self._client._handle.acquire(keys, options, options.time_left(), logs_locks())
+        if options.value is not None:
+            return self._client._handle.campaign(cast(bytes, keys), options.value, options.native())
+        return self._client._handle.acquire(keys, options.native())
 
-    def _outer_lock(self, owner: _owner.Owner, task: int) -> Any:
+    def _outer_lock(self, task: int) -> Any:
         """Return the lock to reenter, or `None` if the caller has to acquire the key."""
-        enclosing = _enclosing.get()
+        enclosing, blocks = _enclosing.get(), open_blocks()
         # Blocking an event loop stops all of its tasks. Otherwise only enclosing blocks count,
         # because a pool thread can begin a block for one request and then serve another.
-        for block in tuple(owner.blocks) if task and not self._is_async else enclosing:
-            if (outer_task := owner.blocks.get(block)) is None:
+        for block in tuple(blocks) if task and not self._is_async else enclosing:
+            if (outer_task := blocks.get(block)) is None:
                 continue
             if (lock := block.lock) is None or lock._client is not self._client._handle:
                 continue

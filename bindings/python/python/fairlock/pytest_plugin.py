@@ -4,12 +4,34 @@ from collections.abc import Iterator
 
 import pytest
 
+from ._blocking import Client
 from ._server import Server
 from .testing import Cluster
 
 # These configure access to the developer's server, and the embedded one would reject them.
 _CREDENTIALS = ("SECRET", "SECRET_FILE", "TLS", "CA_FILE", "CERT_FILE", "KEY_FILE", "SERVER_NAME")
-_isolated = pytest.StashKey[bool]()
+_ISOLATION = "fairlock_isolation"
+
+
+class _Isolation:
+    """Keeps the locks of one test from blocking the next on the session's server."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    @pytest.fixture(autouse=True)
+    def _fairlock_release_locks(self) -> Iterator[None]:
+        # Fixtures with a wider scope have been set up by now, and keep their locks.
+        before = self._held_keys()
+        yield
+        for key in self._held_keys() - before:
+            self._client.force_release(key)
+
+    def _held_keys(self) -> set[bytes]:
+        pages = [self._client.locks()]
+        while pages[-1].next is not None:
+            pages.append(self._client.locks(after=pages[-1].next))
+        return {lock.key_bytes for page in pages for lock in page.locks}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,12 +49,14 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
         environment.setenv("FAIRLOCK_SERVERS", server.address)
         for name in _CREDENTIALS:
             environment.delenv(f"FAIRLOCK_{name}", raising=False)
-        early_config.stash[_isolated] = True
+        client = Client(namespace="")
+        early_config.add_cleanup(client.close)
+        early_config.pluginmanager.register(_Isolation(client), _ISOLATION)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     # A plugin that conftest.py loads misses the hook above.
-    if config.getini("fairlock_isolate") and _isolated not in config.stash:
+    if config.getini("fairlock_isolate") and not config.pluginmanager.has_plugin(_ISOLATION):
         raise pytest.UsageError("fairlock_isolate needs the option -p fairlock.pytest_plugin")
 
 
