@@ -13,12 +13,15 @@ import fairlock
 
 async def campaign(election: fairlock.AsyncElection, name: str, steps: int) -> None:
     # If the leader crashes, the next candidate takes over when the lease expires.
-    async with election.campaign(name, lease=1) as leadership:
-        print(f"{name} is the leader")
-        for _ in range(steps):
-            leadership.check()  # Raises LockLost.
-            await asyncio.sleep(0.05)  # One step of the leader's work.
-        print(f"{name} steps down")
+    try:
+        async with election.campaign(name, lease=10) as leadership:
+            print(f"{name} is the leader")
+            for _ in range(steps):
+                leadership.check()  # Raises LockLost.
+                await asyncio.sleep(0.05)  # One step of the leader's work.
+            print(f"{name} steps down")
+    except fairlock.LockLost as error:
+        print(f"{name} lost the leadership: {error.reason}")
 
 
 async def elect() -> None:
@@ -32,7 +35,7 @@ async def elect() -> None:
                     break
             await asyncio.gather(alpha, campaign(election, "beta", 1))
         finally:
-            # Stop the work before closing the client releases its lock.
+            # Only leaving the campaign's block resigns.
             alpha.cancel()
             await asyncio.wait([alpha])
 
@@ -41,7 +44,8 @@ async def main() -> None:
     task = asyncio.create_task(elect())
     # By default SIGTERM kills the process, which leaves no leader until the lease expires.
     # Cancellation leaves the campaign's block, which resigns.
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    for stop in signal.SIGTERM, signal.SIGINT:
+        asyncio.get_running_loop().add_signal_handler(stop, task.cancel)
     with contextlib.suppress(asyncio.CancelledError):
         await task
 
