@@ -4,14 +4,8 @@
 
 mod api;
 mod batching;
-#[cfg(unix)]
-mod blocked;
 mod callbacks;
-#[cfg(unix)]
-mod fork;
 mod ownership;
 mod reconnect;
 mod scripted;
-#[cfg(unix)]
-mod signals;
 mod support;

@@ -116,25 +116,3 @@ fn secret_file_is_trimmed_and_validated() {
     let error = builder.start_blocking().expect_err("no file");
     assert!(matches!(error, ServerError::SecretFile { .. }), "{error}");
 }
-
-#[test]
-#[cfg(unix)]
-fn blocked_subscriber_does_not_stop_the_server() {
-    use std::io::{BufRead, BufReader};
-    fairlock_test_support::forked(|| {
-        let (reader, writer) = std::io::pipe().unwrap();
-        let writer = std::sync::Mutex::new(writer);
-        tracing_subscriber::fmt().with_writer(writer).init();
-        let server = Server::builder().listen("127.0.0.1:0").start_blocking();
-        let server = server.unwrap();
-        let [mut holder, mut breaker] = [(); 2].map(|()| RawClient::connect(server.address()));
-        // Each round logs a line, and together they exceed the pipe and the queue.
-        for _ in 0..3000 {
-            let token = holder.acquire("A k 60 -");
-            assert_eq!(breaker.request(&format!("R k {token} force=1")), "R k ok");
-        }
-        let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
-        assert!(lines.any(|line| line.contains("released by force key=\"k\" token=")));
-        assert!(lines.any(|line| line.contains("log lines were dropped")));
-    });
-}

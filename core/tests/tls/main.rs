@@ -5,8 +5,6 @@
 mod support;
 
 mod files;
-#[cfg(unix)]
-mod fork;
 mod handshakes;
 mod peers;
 mod rotation;

@@ -1,14 +1,21 @@
 //! Clients, locks and sockets across `fork`.
 
-#![allow(unsafe_code)]
-
 use crate::support::{client, server};
 use fairlock::__internal::Block;
-use fairlock_test_support::{TIMEOUT, assert_exits_cleanly, eventually, forked};
-
 use fairlock::{Client, ErrorKind, KeyState, Lock};
-use std::sync::mpsc;
+use fairlock_test_support::{TIMEOUT, assert_exits_cleanly, eventually, forked};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Barrier, mpsc};
 use std::time::{Duration, Instant};
+
+/// Cleans up when a test ends, even by a panic.
+struct OnDrop<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
 
 fn hold(client: &Client, key: &str) -> Lock {
     client.acquire(key).wait(TIMEOUT).block().unwrap()
@@ -111,25 +118,28 @@ fn child_cannot_use_parent_locks() {
 fn forks_under_load() {
     let server = server();
     let client = client(&server);
-    let stop = std::sync::atomic::AtomicBool::new(false);
+    let (started, stop) = (Barrier::new(4), AtomicBool::new(false));
     std::thread::scope(|scope| {
+        let _stop = OnDrop(|| stop.store(true, Relaxed));
         for index in 0..3 {
-            let (client, stop) = (&client, &stop);
+            let (client, started, stop) = (&client, &started, &stop);
             scope.spawn(move || {
+                started.wait();
                 let key = format!("load:{index}");
-                while !stop.load(std::sync::atomic::Ordering::Relaxed) {
+                while !stop.load(Relaxed) {
                     let lock = client.acquire(&key).wait(TIMEOUT).block().unwrap();
                     assert_eq!(lock.release().block(), Ok(true));
                 }
             });
         }
+        // A fork while a thread is starting can hang the child in the standard library.
+        started.wait();
         for _ in 0..30 {
             forked(|| {
                 let lock = hold(&client, "child");
                 assert_eq!(lock.release().block(), Ok(true));
             });
         }
-        stop.store(true, std::sync::atomic::Ordering::Relaxed);
     });
 }
 
@@ -285,11 +295,10 @@ fn child_does_not_keep_server_open() {
     use std::io::Read;
     use std::net::TcpStream;
 
-    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let directory = directory.join(format!("fork-{}", std::process::id()));
+    let directory = fairlock_test_support::TempDir::new("fork");
     let start = |address: &str| {
         let builder = fairlock::Server::builder().listen(address);
-        builder.data_dir(&directory).start_blocking().unwrap()
+        builder.data_dir(directory.path()).start_blocking().unwrap()
     };
     let server = start("127.0.0.1:0");
     let address = server.address();
@@ -309,16 +318,15 @@ fn child_does_not_keep_server_open() {
             libc::_exit(0);
         }
     }
+    // SAFETY: system calls with valid arguments.
+    let _kill = OnDrop(|| unsafe {
+        libc::kill(child, libc::SIGKILL);
+        libc::waitpid(child, std::ptr::null_mut(), 0);
+    });
     assert_eq!(started.read(&mut [0]).unwrap(), 0);
 
     server.kill().unwrap();
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(connection.read(&mut [0]).unwrap(), 0);
     drop(start(&address.to_string()));
-    // SAFETY: system calls with valid arguments.
-    unsafe {
-        libc::kill(child, libc::SIGKILL);
-        libc::waitpid(child, std::ptr::null_mut(), 0);
-    }
-    std::fs::remove_dir_all(directory).unwrap();
 }

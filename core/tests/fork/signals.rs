@@ -1,7 +1,5 @@
 //! Library threads must not receive the application's signals.
 
-#![allow(unsafe_code)]
-
 use crate::support::{client, server};
 use fairlock_test_support::forked;
 use std::mem::MaybeUninit;

@@ -3,8 +3,8 @@
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, LogRecord, LostReason, Server};
-use fairlock_test_support::{TIMEOUT, eventually, forked};
-use std::io::{Read, Write};
+use fairlock_test_support::{RawClient, TIMEOUT, eventually, forked};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
@@ -213,5 +213,27 @@ fn tracing_enables_acquire_and_release_events() {
         fairlock_test_support::wait_for("a release", || logged(&fields("release")).then_some(()));
         assert!(logged(&fields("acquire")) && logged("outcome=\"granted\""));
         assert!(!logged("event=\"release\" key=\"early\""));
+    });
+}
+
+#[test]
+fn blocked_subscriber_does_not_stop_the_server() {
+    forked(|| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let writer = Mutex::new(writer);
+        let subscriber = tracing_subscriber::fmt().with_writer(writer);
+        // Writes fail once the test has closed the pipe.
+        subscriber.log_internal_errors(false).init();
+        let server = Server::builder().listen("127.0.0.1:0").start_blocking();
+        let server = server.unwrap();
+        let [mut holder, mut breaker] = [(); 2].map(|()| RawClient::connect(server.address()));
+        // Each round logs a line, and together they exceed the pipe and the queue.
+        for _ in 0..3000 {
+            let token = holder.acquire("A k 60 -");
+            assert_eq!(breaker.request(&format!("R k {token} force=1")), "R k ok");
+        }
+        let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
+        assert!(lines.any(|line| line.contains("released by force key=\"k\" token=")));
+        assert!(lines.any(|line| line.contains("log lines were dropped")));
     });
 }

@@ -1,14 +1,23 @@
 //! TLS connections across `fork`.
 
-use crate::support::Fixture;
 use fairlock::__internal::Block;
-use fairlock_test_support::{TIMEOUT, forked};
+use fairlock::{Client, Server};
+use fairlock_test_support::{TIMEOUT, TempDir, certificates, forked};
 
 #[test]
 fn parent_and_child_keep_working() {
-    let fixture = Fixture::new();
-    let server = fixture.server();
-    let client = fixture.client(&server);
+    let dir = TempDir::new("tls");
+    certificates::write_all(dir.path());
+    let server = Server::builder()
+        .listen("127.0.0.1:0")
+        .tls(dir.join("server.pem"), dir.join("server.key"))
+        .start_blocking()
+        .unwrap();
+    let client = Client::builder()
+        .servers(server.address().to_string())
+        .ca_file(dir.join("ca.pem"))
+        .build()
+        .unwrap();
     let lock = client.acquire("parents").block().unwrap();
     for round in 0..10 {
         forked(|| {
