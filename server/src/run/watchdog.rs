@@ -79,7 +79,7 @@ pub(super) fn watch(
     let mut stopping = false;
     let mut notice_at = None;
     let mut refusal_reported = false;
-    // The last terminating signal that only the command has received.
+    // The last terminating signal that was forwarded while the command was running.
     let mut termination = None;
     loop {
         let mut timeout = MAX_POLL_TIMEOUT;
@@ -90,7 +90,7 @@ pub(super) fn watch(
                 return End::Finished(code);
             }
             if let Some(signal) = termination.take() {
-                job.forward(signal);
+                job.forward_to_rest(signal);
             }
             if *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY)) <= now() {
                 notice_at = Some(BootTime::NEVER);

@@ -224,6 +224,51 @@ fn group_signal_reaches_the_command_once() {
 }
 
 #[test]
+fn sigint_stops_a_script_without_a_terminal() {
+    let server = Server::start();
+    let text = "sh -c 'echo ready; exec sleep 600'; echo next step";
+    let mut process = start_service(&server, &["run", "k", "--", "bash", "-c", text]);
+    assert_eq!(process.line(), "ready");
+    kill_process_group(process.pid(), Signal::INT).expect("send signal");
+    let outcome = process.wait();
+    assert_eq!((outcome.code, outcome.out.as_str()), (-2, ""));
+    assert_eq!(server.state("k"), (false, 0));
+}
+
+#[test]
+fn sigint_reaches_each_process_once_without_a_terminal() {
+    let dir = TempDir::new("interrupt");
+    let server = Server::start();
+    let worker = dir.write(
+        "worker",
+        "trap 'echo INT' INT; trap 'echo TERM; exit' TERM; echo ready; \
+         while :; do sleep 0.01; done",
+    );
+    // The shell makes background processes ignore SIGINT. `timeout` starts another group.
+    let text = format!(
+        "trap 'read line; exit 3' INT; \
+         env --default-signal=INT sh {worker} & \
+         timeout 600 sh -c 'echo $PPID; exec sleep 600' & wait"
+    );
+    let mut command = clean_command("setsid", [env!("CARGO_BIN_EXE_fairlock")]);
+    command.args(script(&text)).stdin(Stdio::piped());
+    command.env("FAIRLOCK_SERVERS", &server.address);
+    let mut process = Process::start(command);
+    let mut lines = [process.line(), process.line()];
+    lines.sort();
+    assert_eq!(lines[1], "ready");
+    let outside = pid_of(&lines[0]);
+    process.signal(Signal::INT);
+    assert_eq!(process.line(), "INT");
+    assert!(is_alive(outside));
+    process.input("exit\n");
+    eventually("the other group is interrupted", || !is_alive(outside));
+    process.signal(Signal::TERM);
+    let outcome = process.wait();
+    assert_eq!((outcome.code, outcome.out.as_str()), (3, "TERM\n"));
+}
+
+#[test]
 fn command_can_start_a_session_without_a_terminal() {
     let server = Server::start();
     let arguments = ["run", "k", "--", "setsid", "sh", "-c", "exit 5"];

@@ -113,6 +113,8 @@ impl ProcessTree {
         false
     }
 
+    pub(crate) fn forward_to_rest(&self, _: Signal) {}
+
     /// Windows has no general way to ask a process to exit.
     pub(crate) fn terminate(&self) {
         self.kill();

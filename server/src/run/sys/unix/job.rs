@@ -30,6 +30,8 @@ pub(crate) struct ProcessTree {
     /// The session and the process group of `run`.
     session: Pid,
     group: Pid,
+    /// The process group that was created for the job, if there is no terminal.
+    own_group: Option<Pid>,
     /// The sessions of the processes that were told to stop, which all count as members.
     stopping_sessions: HashSet<Pid>,
     /// On macOS, the members that a signal may have orphaned. They remain members.
@@ -63,9 +65,10 @@ impl ProcessTree {
     /// Call this on the main thread: the parent-death signal fires when the spawning thread exits.
     pub(super) fn spawn(mut command: Command, mask: SigSet) -> io::Result<ProcessTree> {
         processes::adopt_orphans()?;
-        if !has_terminal() {
-            // A signal to the caller's group then reaches the command once, through `run`.
-            command.process_group(new_process_group()?);
+        // A signal to the caller's group then reaches the command once, through `run`.
+        let own_group = (!has_terminal()).then(new_process_group).transpose()?;
+        if let Some(own_group) = own_group {
+            command.process_group(own_group);
         }
         let (parent, session, group) = (getpid(), getsid(None)?, getpgrp());
         let prepare = move || {
@@ -84,11 +87,13 @@ impl ProcessTree {
         // caller's group from being orphaned, which decides whether the kernel stops it on Ctrl+Z
         // and when it sends SIGHUP. This cannot fail, because the watchdog leads no group.
         let _ = setsid();
+        let command = Pid::from_raw(child.id().cast_signed());
         Ok(ProcessTree {
-            command: Pid::from_raw(child.id().cast_signed()),
+            command,
             exit_code: None,
             session,
             group,
+            own_group: own_group.map(|id| if id == 0 { command } else { Pid::from_raw(id) }),
             stopping_sessions: HashSet::new(),
             signalled: HashSet::new(),
             refused: None,
@@ -129,6 +134,26 @@ impl ProcessTree {
     ///
     /// Returns false if the job itself has sent the signal, which is then not forwarded.
     pub(crate) fn forward(&mut self, signal: signal::Signal) -> bool {
+        let command = self.exit_code.is_none().then_some(self.command);
+        let group = self.interrupted_group(signal);
+        self.relay(signal, |pid| {
+            command.is_none_or(|command| pid == command) || is_in_group(pid, group)
+        })
+    }
+
+    /// After the command has exited, passes a forwarded signal to the members that it left out.
+    pub(crate) fn forward_to_rest(&mut self, signal: signal::Signal) {
+        let group = self.interrupted_group(signal);
+        self.relay(signal, |pid| !is_in_group(pid, group));
+    }
+
+    /// SIGINT goes to the job's whole group, as it would from a terminal. Bash ignores a SIGINT that
+    /// its foreground command has survived.
+    fn interrupted_group(&self, signal: signal::Signal) -> Option<Pid> {
+        self.own_group.filter(|_| signal.number == signal::SIGINT)
+    }
+
+    fn relay(&mut self, signal: signal::Signal, select: impl Fn(Pid) -> bool) -> bool {
         let members = self.members(Reach::Session);
         let is_own = members
             .iter()
@@ -141,11 +166,9 @@ impl ProcessTree {
             self.signalled
                 .extend(members.iter().map(|member| member.pid));
         }
-        let (group, command) = (self.group, self.exit_code.is_none().then_some(self.command));
-        let has_received = |pid| signal.sent_to_group && getpgid(Some(pid)) == Ok(group);
+        let has_received = signal.sent_to_group.then_some(self.group);
         self.signal(number, Reach::Session, |member| {
-            command.is_none_or(|command| member.pid == command)
-                && !(member.is_nested || has_received(member.pid))
+            select(member.pid) && !member.is_nested && !is_in_group(member.pid, has_received)
         });
         true
     }
@@ -267,6 +290,10 @@ impl ProcessTree {
     }
 }
 
+fn is_in_group(pid: Pid, group: Option<Pid>) -> bool {
+    group.is_some_and(|group| getpgid(Some(pid)) == Ok(group))
+}
+
 fn has_terminal() -> bool {
     match fs::File::open("/dev/tty") {
         Ok(_) => true,
@@ -319,6 +346,7 @@ pub(super) fn kill_orphans(command: Option<u32>, unrelated: HashSet<Pid>) {
         exit_code: Some(exit::FAILED),
         session,
         group: getpgrp(),
+        own_group: None,
         stopping_sessions: HashSet::new(),
         signalled: HashSet::new(),
         refused: None,
