@@ -26,7 +26,7 @@ jobs:
       matrix:
         include:
           - suites: default
-          - suites: style docs simulation valgrind admin
+          - suites: style docs busy simulation valgrind admin
           - suites: release cross-check
           - suites: sources variants
           # Network namespaces and the image tests need root.

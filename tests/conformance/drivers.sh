@@ -5,12 +5,12 @@
 LANGUAGES=(rust go java java-async python python-asyncio node c)
 
 # Builds the driver of a language, and prints its command.
-driver_command() { # language
-    local sources=$ROOT/tests/conformance/drivers build=$CARGO_TARGET_DIR/debug
-    local out=$CARGO_TARGET_DIR/conformance python mode=sync
+driver_command() { # language, suite (default: conformance)
+    local suite=${2:-conformance} build=$CARGO_TARGET_DIR/debug
+    local sources=$ROOT/tests/$suite/drivers out=$CARGO_TARGET_DIR/$suite python mode=sync
     mkdir -p "$out"
     case $1 in
-    rust) echo "$build/conformance-driver" ;;
+    rust) echo "$build/$suite-driver" ;;
     go)
         "$ROOT/bindings/go/generate.sh" >&2 &&
             go -C "$ROOT/bindings/go" build -o "$out/driver-go" "$sources/driver.go" >&2 &&

@@ -1,0 +1,44 @@
+//! The Rust driver. See `../test_busy.py` for the workloads.
+
+use fairlock::{Client, Error};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+use tokio::task::JoinSet;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn spin(duration: Duration) {
+    let delay = Duration::from_secs(1);
+    let end = Instant::now() + delay + duration;
+    thread::scope(|scope| {
+        for _ in 0..100 {
+            scope.spawn(|| {
+                thread::sleep(delay);
+                while Instant::now() < end {}
+            });
+        }
+    });
+}
+
+async fn burst(client: &Client) -> Result<(), Error> {
+    let mut pairs = JoinSet::new();
+    for key in 0..30_000 {
+        let acquire = client.acquire(key.to_string()).lease(HOUR);
+        pairs.spawn(async { acquire.await?.finish().await });
+    }
+    pairs.join_all().await.into_iter().collect()
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let arguments: Vec<String> = env::args().collect();
+    let lease = Duration::from_secs(arguments[2].parse()?);
+    let client = Client::new(env::var("FAIRLOCK_SERVERS")?.as_str())?;
+    let lock = client.acquire("held").lease(lease).keep_alive().await?;
+    if arguments[1] == "spin" {
+        spin(lease);
+    } else {
+        burst(&client).await?;
+    }
+    Ok(lock.finish().await?)
+}
