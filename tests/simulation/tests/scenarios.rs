@@ -176,6 +176,24 @@ fn merged_release_waits_for_new_term() -> Result {
 }
 
 #[test]
+fn frozen_standby_is_not_synced() -> Result {
+    let world = &mut start(Plan::scripted(3))?;
+    let synced = |world: &World| {
+        let node = world.node(0).expect("running");
+        let priority = node.cluster().priority().expect("priority mode");
+        let views = priority.nodes(node.engine(), node.log());
+        (priority.standby_list(), views[1].synced)
+    };
+    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+    world.inject(Fault::Pause(1, 5 * SECOND));
+    world.run_for(2 * SECOND)?;
+    assert_eq!(synced(world), ("n2:1".to_owned(), false));
+    world.run_for(5 * SECOND)?;
+    assert_eq!(synced(world), ("n1:1,n2:1".to_owned(), true));
+    Ok(())
+}
+
+#[test]
 fn unreplicated_grant_survives_pause() -> Result {
     let world = &mut pair()?;
     world.inject(Fault::Crash(1, Crash::Kill));

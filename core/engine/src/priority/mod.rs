@@ -420,11 +420,14 @@ impl Priority {
 
     /// Returns the comma-separated addresses of this node's synced standbys, or `-`.
     pub fn standby_list(&self) -> String {
-        let synced = self
-            .standbys
-            .iter()
-            .filter(|(_, progress)| progress.is_synced());
-        self.join(synced.map(|(peer, _)| *peer))
+        let peers = self.election.peers(self.last_tick);
+        let synced = peers.filter(|(peer, _, alive)| *alive && self.has_synced(*peer));
+        self.join(synced.map(|(peer, ..)| peer))
+    }
+
+    /// Returns whether `peer` has completed a resync from this node. It may have gone silent since.
+    fn has_synced(&self, peer: NodeId) -> bool {
+        (self.standbys.get(&peer)).is_some_and(StandbyProgress::is_synced)
     }
 
     /// Returns the highest term in use here or reported by a peer.
@@ -448,11 +451,7 @@ impl Priority {
             role,
             active: self.active() == Some(node),
             term,
-            synced: synced
-                || self
-                    .standbys
-                    .get(&node)
-                    .is_some_and(StandbyProgress::is_synced),
+            synced: alive && (synced || self.has_synced(node)),
             lag: self.standbys.get(&node).map(|progress| progress.lag(log)),
         };
         let own = view(
@@ -464,7 +463,6 @@ impl Priority {
         );
         let mut nodes = BTreeMap::from([(self.own_id(), own)]);
         for (peer, heartbeat, alive) in self.election.peers(self.last_tick) {
-            let synced = alive && heartbeat.replica.synced;
             nodes.insert(
                 peer,
                 view(
@@ -472,7 +470,7 @@ impl Priority {
                     alive,
                     role_of(heartbeat.state),
                     heartbeat.term,
-                    synced,
+                    heartbeat.replica.synced,
                 ),
             );
         }
