@@ -245,26 +245,15 @@ impl Handler {
         let Ok(mut request) = Request::parse(&deferred.line) else {
             return;
         };
-        if let Request::Acquire {
-            key,
-            wait: Wait::For(ref mut wait),
-            tag,
-            ..
-        } = request
+        if let Request::Acquire { wait, .. } = &mut request
+            && let Wait::For(limit) = *wait
         {
             // The time for which the request was deferred counts against its wait (Clustering 11).
-            *wait = deferred.received.after(*wait).since(cx.now.time);
-            // Without an active node, a timeout would wrongly suggest that the key is held.
-            let has_active = !cx.store.state().is_deferring() || cx.store.cluster.is_handing_off();
-            if *wait == Millis(0) && has_active {
-                return cx.reply_with_timeout(
-                    self.endpoint.socket,
-                    self.connection,
-                    key,
-                    None,
-                    tag,
-                );
-            }
+            // A wait that has ended still tries once, because only the table shows a busy key.
+            *wait = match deferred.received.after(limit).since(cx.now.time) {
+                Millis(0) => Wait::No,
+                left => Wait::For(left),
+            };
         }
         if cx.store.state().is_deferring() {
             let error = cx.store.cluster.config_error();
