@@ -769,12 +769,12 @@ export class WaitTimeout extends FairlockError {
   readonly code: 'ERR_WAIT_TIMEOUT'
   /**
    * The oldest holder of the key when the wait ended. Absent if the client may not inspect the key,
-   * the key had no holder, or the server did not reply in time.
+   * the key had no holder, or a grant arrived too late.
    */
   readonly holder?: HeldLock
   /**
    * The request's last position in the queue, starting at 1. Absent if the client may not inspect
-   * the key, the server did not reply in time, or it was not among the first or last 100 waiters.
+   * the key, a grant arrived too late, or it was not among the first or last 100 waiters.
    */
   readonly position?: number
 }

@@ -186,7 +186,7 @@ pub extern "C" fn fairlock_last_lost_reason() -> fairlock_lost_reason {
 
 /// Returns the oldest holder of the key if this thread's last error is FAIRLOCK_WAIT_TIMEOUT or
 /// FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client may not inspect the key,
-/// the key had no holder, or the server did not reply in time.
+/// the key had no holder, or a grant arrived too late.
 ///
 /// The struct belongs to the thread, and is valid until its next error or until it starts to exit.
 #[unsafe(no_mangle)]
@@ -201,7 +201,7 @@ pub extern "C" fn fairlock_last_holder() -> *const fairlock_held_lock {
 
 /// Returns the request's last position in the queue, starting at 1, if this thread's last error is
 /// FAIRLOCK_WAIT_TIMEOUT. Returns 0 after other errors, or if the client may not inspect the key,
-/// the server did not reply in time, or the request was not among the first or last 100 waiters.
+/// a grant arrived too late, or the request was not among the first or last 100 waiters.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_last_position() -> u64 {
     POSITION.get()

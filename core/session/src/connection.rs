@@ -58,7 +58,7 @@ pub(crate) struct Greeting {
     pub(crate) received_at: Timestamp,
     pub(crate) role: Role,
     pub(crate) node: Option<Address>,
-    pub(crate) knows_active: bool,
+    pub(crate) active: Option<Address>,
     pub(crate) peers: Vec<Address>,
     pub(crate) cluster: Option<ClusterReport>,
 }
@@ -216,6 +216,17 @@ impl Connection {
 
     pub(crate) fn failed_within(&self, period: Micros, now: Timestamp) -> bool {
         self.failed_at().is_some_and(|at| now < at + period)
+    }
+
+    /// Returns whether the dial has had no answer for `period`.
+    pub(crate) fn is_dialing_for(&self, period: Micros, now: Timestamp) -> bool {
+        let is_dialing = self.is_connecting() && self.state != ConnectionState::Answered;
+        is_dialing && now >= self.attempt_started_at + period
+    }
+
+    /// Returns whether the connection, or a request on its current socket, has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.stream.suspect || self.last_error(self.stream.established_at).is_some()
     }
 
     /// Returns whether closing the connection would interrupt no request that its node can serve.

@@ -83,7 +83,8 @@ impl fmt::Display for LockEnd {
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The lock was not acquired within the wait. The request is removed from the queue. See
-    /// [`Error::holder`] and [`Error::position`].
+    /// [`Error::holder`] and [`Error::position`]. A server that does not answer causes
+    /// `ConnectionFailed` instead.
     WaitTimeout,
     /// No active node was reachable. The message lists each address and its failure.
     ConnectionFailed,
@@ -189,8 +190,8 @@ impl Error {
 
     /// For [`ErrorKind::WaitTimeout`], returns the oldest holder of the key when the wait ended.
     ///
-    /// This is `None` if the client may not inspect the key, the key had no holder, or the server
-    /// did not reply in time. See "Locks" in `docs/semantics.md`.
+    /// This is `None` if the client may not inspect the key, the key had no holder, or a grant
+    /// arrived too late. See "Locks" in `docs/semantics.md`.
     ///
     /// ```
     /// # fn example(error: fairlock_session::Error) {
@@ -206,7 +207,7 @@ impl Error {
 
     /// For [`ErrorKind::WaitTimeout`], returns the request's last position in the queue, from 1.
     ///
-    /// This is `None` if the client may not inspect the key, the server did not reply in time, or
+    /// This is `None` if the client may not inspect the key, a grant arrived too late, or
     /// the request was not among the first or last 100 waiters.
     #[must_use]
     pub fn position(&self) -> Option<u64> {

@@ -6,7 +6,7 @@ use crate::io::{CallId, KeyHash, OperationId, PoolSlot};
 use crate::pool::{Pool, Reachability, Transition};
 use crate::router::{Route, Router};
 use crate::time::{MILLISECOND, Micros, Timestamp};
-use fairlock_protocol::{Key, Opcode, Request, Tag, Wait};
+use fairlock_protocol::{Key, Opcode, Request, Tag};
 
 /// The number of consecutive redirects that a request follows.
 const MAX_REDIRECTS: u32 = 8;
@@ -70,7 +70,6 @@ pub(crate) struct Exchange {
     key: Option<Key>,
     key_hash: Option<KeyHash>,
     opcode: Opcode,
-    urgent: bool,
     /// The slot of the latest transmission. A retry prefers another one.
     last_slot: Option<PoolSlot>,
     /// A tag that stays registered between transmissions.
@@ -100,7 +99,6 @@ impl Exchange {
             key_hash: key.as_ref().map(KeyHash::of),
             key,
             opcode,
-            urgent: true,
             last_slot: None,
             reserved_tag: None,
             current: None,
@@ -171,13 +169,8 @@ impl Exchange {
     ) {
         // Nothing would remove the tag and the pin of a finished operation.
         debug_assert_ne!(self.state, RouteState::Finished);
-        self.urgent = match request {
-            Request::Acquire { wait, .. } => *wait == Wait::No,
-            Request::Observe { known, .. } => known.is_none(),
-            _ => true,
-        };
         let connection = &mut router.pool[slot];
-        connection.stream.liveness.add_request(self.urgent, now);
+        connection.stream.liveness.add_request(now);
         let transmission = connection.send(request, tag, now);
         let unanswered = self.take_current(router, |_| true);
         self.superseded.extend(unanswered);
@@ -253,7 +246,7 @@ impl Exchange {
 
     fn unregister(&self, sent: &Transmission, router: &mut Router) {
         if let Some(connection) = router.pool.get_mut(sent.connection) {
-            connection.stream.liveness.remove_request(self.urgent);
+            connection.stream.liveness.remove_request();
         }
         if self.reserved_tag.is_none() {
             router.unregister_tag(sent.tag);

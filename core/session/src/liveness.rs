@@ -1,18 +1,18 @@
 //! Failure detection for one socket: when to ping and when to give up.
 
-use crate::time::{Micros, SECOND, Timestamp};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
 
 /// The idle time, in either direction, before a ping. Also the time allowed for a response.
 const PING_INTERVAL: Micros = 5 * SECOND;
-/// Replaces [`PING_INTERVAL`] while an urgent request is in flight.
-const URGENT_PING_INTERVAL: Micros = SECOND;
+/// Replaces [`PING_INTERVAL`] while a request is in flight.
+pub(crate) const BUSY_PING_INTERVAL: Micros = SECOND;
+/// Replaces [`BUSY_PING_INTERVAL`] for a call that is running out of time. Both intervals together
+/// stay below the second that the call allows for a reply.
+const HURRIED_PING_INTERVAL: Micros = 400 * MILLISECOND;
 /// The server's idle timeout. Only a process that was paused sees a silence this long.
 const MAX_SILENCE: Micros = 15 * SECOND;
 
 /// Tracks the traffic on a socket.
-///
-/// A request is *urgent* if a healthy server replies immediately. That is every request except an
-/// acquire or observation that may wait.
 #[derive(Default)]
 pub(crate) struct Liveness {
     last_sent: Timestamp,
@@ -22,8 +22,9 @@ pub(crate) struct Liveness {
     /// Whether to ping at once, however recent the traffic is.
     ping_requested: bool,
     in_flight: usize,
-    urgent: usize,
-    urgent_since: Timestamp,
+    busy_since: Timestamp,
+    /// When a call asked for a quick verdict, if nothing has been received since.
+    hurried_at: Option<Timestamp>,
 }
 
 impl Liveness {
@@ -41,23 +42,27 @@ impl Liveness {
         self.ping_requested = true;
     }
 
+    /// Shortens the intervals until something is received.
+    pub(crate) fn hurry(&mut self, now: Timestamp) {
+        self.hurried_at.get_or_insert(now);
+    }
+
     /// Any byte counts as a response to a ping, since the pong may be behind a long reply.
     pub(crate) fn on_receive(&mut self, now: Timestamp) {
         self.last_received = now;
         self.pinged_at = None;
+        self.hurried_at = None;
     }
 
-    pub(crate) fn add_request(&mut self, urgent: bool, now: Timestamp) {
-        if urgent && self.urgent == 0 {
-            self.urgent_since = now;
+    pub(crate) fn add_request(&mut self, now: Timestamp) {
+        if self.is_idle() {
+            self.busy_since = now;
         }
         self.in_flight += 1;
-        self.urgent += usize::from(urgent);
     }
 
-    pub(crate) fn remove_request(&mut self, urgent: bool) {
+    pub(crate) fn remove_request(&mut self) {
         self.in_flight -= 1;
-        self.urgent -= usize::from(urgent);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -78,17 +83,17 @@ impl Liveness {
         if self.ping_requested {
             return self.last_sent;
         }
-        let (start, urgent_start) = match self.pinged_at {
-            Some(at) => (at, at.max(self.urgent_since + URGENT_PING_INTERVAL)),
-            None => (
-                self.last_sent.min(self.last_received),
-                self.last_received.max(self.urgent_since),
-            ),
-        };
-        if self.urgent == 0 {
-            start + PING_INTERVAL
-        } else {
-            (start + PING_INTERVAL).min(urgent_start + URGENT_PING_INTERVAL)
+        let last_traffic = self.last_sent.min(self.last_received);
+        let idle = self.pinged_at.unwrap_or(last_traffic) + PING_INTERVAL;
+        if self.is_idle() {
+            return idle;
         }
+        let after = |since: Timestamp, interval: Micros| match self.pinged_at {
+            Some(at) => at.max(since + interval) + interval,
+            None => self.last_received.max(since) + interval,
+        };
+        let busy = idle.min(after(self.busy_since, BUSY_PING_INTERVAL));
+        self.hurried_at
+            .map_or(busy, |at| busy.min(after(at, HURRIED_PING_INTERVAL)))
     }
 }

@@ -2,11 +2,11 @@
 
 use crate::ConnectionError;
 use crate::connection::{AttemptError, Connection};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, LostReason};
 use crate::pool::Pool;
-use crate::time::{Micros, Timestamp, seconds};
+use crate::time::{Micros, Timestamp, micros, seconds};
 use crate::types::HeldLock;
-use fairlock_protocol::Key;
+use fairlock_protocol::{Key, Millis};
 
 /// Keys and reply lines are truncated to this length in messages.
 const MAX_QUOTED_BYTES: usize = 60;
@@ -61,6 +61,13 @@ pub(crate) fn wait_timeout(
     }
     let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.decode());
     error.with_wait(holder, position)
+}
+
+/// Reports that the server answers, but too slowly for any grant to be usable.
+pub(crate) fn lease_too_short(key: &Key, lease: Millis) -> Error {
+    let lease = seconds(micros(lease));
+    let cause = format!("the lease of {lease}s is shorter than the round trip to the server");
+    Error::lost_because(LostReason::Expired, &cause, &key.decode())
 }
 
 pub(crate) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {

@@ -24,6 +24,8 @@ const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
 /// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
 pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
+/// How long a call waits for a dial before it starts another one.
+pub(crate) const SILENT_DIAL: Micros = SECOND;
 /// The limit on discovered connections, which equals the maximum cluster size.
 const MAX_DISCOVERED: usize = 16;
 
@@ -69,6 +71,8 @@ pub(crate) struct Pool {
     active: ActiveNode,
     /// The last tag that was allocated before a node may have started a disconnect timer.
     last_tag_before_disconnect: u64,
+    /// When a connection to the active node was last dropped for its silence.
+    active_silent_at: Timestamp,
     redial: Option<Redial>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
@@ -101,6 +105,7 @@ impl Pool {
             connect_timeout: from_duration(config.connect_timeout),
             active: ActiveNode::default(),
             last_tag_before_disconnect: 0,
+            active_silent_at: Timestamp::ZERO,
             redial: None,
             peers: Vec::new(),
             last_generation: 0,
@@ -202,6 +207,27 @@ impl Pool {
         self[slot].is_healthy() && self.is_active(slot)
     }
 
+    /// Returns whether another node than the one at `slot` is known to be active.
+    pub(crate) fn is_replaced(&self, slot: PoolSlot) -> bool {
+        let is_successor =
+            |c: &Connection| self.is_active(c.id.slot) && !c.is_down() && !c.stream.suspect;
+        !self.is_active(slot) && self.iter().any(is_successor)
+    }
+
+    /// Returns whether something has failed and no active node is known to answer. A dial that has
+    /// only just started may yet find one.
+    pub(crate) fn has_outage(&self, now: Timestamp) -> bool {
+        let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL, now);
+        let gives_hope = |c: &Connection| {
+            if c.is_connecting() {
+                return c.failure().is_none() && !is_silent(c);
+            }
+            self.is_serving(c.id.slot)
+                && c.stream.liveness.silent_for(now) <= now - self.active_silent_at
+        };
+        !self.iter().any(gives_hope) && self.iter().any(|c| c.has_failed() || is_silent(c))
+    }
+
     /// Returns whether `slot` leads to the node announced by the last failover notification.
     pub(crate) fn is_failover_target(&self, slot: PoolSlot) -> bool {
         self.active.is_announced() && self.is_active(slot)
@@ -246,7 +272,11 @@ impl Pool {
                 format!("handshake timed out after {timeout}s")
             }
             ConnectionState::Established if liveness.has_failed(now) => {
-                format!("no response for {:.1}s", seconds(liveness.silent_for(now)))
+                let silence = seconds(liveness.silent_for(now));
+                if self.is_active(slot) {
+                    self.active_silent_at = now;
+                }
+                format!("no response for {silence:.1}s")
             }
             ConnectionState::Established => return self.ping_or_close(slot, now),
             ConnectionState::Backoff { .. } if self.is_needed(slot) => {
@@ -294,7 +324,7 @@ impl Pool {
                 .map_or(now, |first| first.received_at),
             role: hello.role,
             node: Address::parse(hello.node).ok(),
-            knows_active: hello.active.is_some(),
+            active: hello.active.and_then(|active| Address::parse(active).ok()),
             cluster: hello.cluster.map(|id| ClusterReport {
                 id,
                 peers: peers.clone(),
@@ -388,8 +418,14 @@ impl Pool {
         if !hello.peers.is_empty() {
             self.peers = hello.peers;
         }
+        // A node that knew no active node may have won the election. Its requests can stay there.
+        if let Some(active) = &hello.active {
+            for connection in self.connections.iter_mut().filter(|c| c.leads_to(active)) {
+                connection.stream.suspect = false;
+            }
+        }
         if hello.role != Role::Active {
-            self[slot].stream.suspect = !hello.knows_active && self.peers.len() > 1;
+            self[slot].stream.suspect = hello.active.is_none() && self.peers.len() > 1;
         } else if let Some(address) = self[slot].node.clone() {
             self.forget_unreachable_active();
             self.observe(Observation::Hello(&address));
@@ -643,6 +679,23 @@ impl Pool {
             {
                 self.connect(slot, now);
             }
+        }
+    }
+
+    /// Replaces the later of two unanswered dials to a single address, because a load balancer may
+    /// then choose another node. The earlier one continues, in case the handshake is only slow.
+    pub(crate) fn replace_silent_dial(&mut self, now: Timestamp) {
+        let [first, second] = self.seeds() else {
+            return;
+        };
+        let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL / 2, now);
+        if first.address == second.address && is_silent(first) && is_silent(second) {
+            let slot = usize::from(first.id.generation < second.id.generation);
+            let silence = seconds(now - self[slot].attempt_started_at);
+            let message = format!("no response for {silence:.1}s");
+            // The calls that wait for this slot continue with its next dial.
+            self.fail(slot, AttemptError::Other(message), now);
+            self.connect(slot, now);
         }
     }
 

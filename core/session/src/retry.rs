@@ -3,15 +3,22 @@
 //! There is one rule. A call fails once it has made one attempt per connection, *and* `retry_for`
 //! has passed, without reaching an active node. While no connection is established, the failed
 //! dials are the attempts.
+//!
+//! The time that it takes to detect silence counts towards `retry_for`, except for a call that may
+//! wait, which has a place in a queue to lose.
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};
 use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::liveness::BUSY_PING_INTERVAL;
 use crate::messages;
 use crate::option_name::option;
-use crate::pool::{MIN_RECONNECT_DELAY, Pool};
+use crate::pool::{MIN_RECONNECT_DELAY, Pool, SILENT_DIAL};
 use crate::router::{Route, Router};
 use crate::time::{Micros, Timestamp, seconds};
+
+/// How long it takes to detect a silent connection.
+const DETECTION_TIME: Micros = 2 * BUSY_PING_INTERVAL;
 
 #[derive(Clone, Copy)]
 pub(crate) struct RetryConfig {
@@ -34,12 +41,18 @@ impl RetryConfig {
 #[derive(Clone, Copy)]
 struct Outage {
     since: Timestamp,
+    /// When a dial first failed, for a waiting call that had no connection to start with.
+    detected_at: Option<Timestamp>,
     failed_attempts: u32,
     logged: bool,
 }
 
 pub(crate) struct Retry {
     config: RetryConfig,
+    may_wait: bool,
+    /// The end of the call's wait, which also ends `retry_for`.
+    wait_deadline: Option<Timestamp>,
+    last_sent_at: Option<Timestamp>,
     outage: Option<Outage>,
     /// The pool's failover count when it was last checked.
     failovers: u64,
@@ -49,9 +62,28 @@ impl Retry {
     pub(crate) fn new(config: RetryConfig, pool: &Pool) -> Retry {
         Retry {
             config,
+            may_wait: config.forever,
+            wait_deadline: None,
+            last_sent_at: None,
             outage: None,
             failovers: pool.failovers(),
         }
+    }
+
+    /// Adapts the policy to a call that may wait in a queue, until `deadline` if there is one.
+    pub(crate) fn waiting(self, deadline: Option<Timestamp>) -> Retry {
+        Retry {
+            may_wait: true,
+            wait_deadline: deadline,
+            ..self
+        }
+    }
+
+    /// Returns when `retry_for` ends, if the outage starts now or has already started.
+    fn ends_at(&self, now: Timestamp) -> Timestamp {
+        let start = (self.outage).map_or(now, |outage| outage.detected_at.unwrap_or(outage.since));
+        let end = start + self.config.retry_for;
+        self.wait_deadline.map_or(end, |deadline| end.min(deadline))
     }
 
     pub(crate) fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
@@ -62,11 +94,14 @@ impl Retry {
         // that the call does not fail on the basis of an old attempt.
         let since = self.outage?.since;
         let delay = (now - since) / 4;
-        let delay = match since + self.config.retry_for - now {
+        let delay = match self.ends_at(now) - now {
             0 => delay.max(MIN_RECONNECT_DELAY),
             left => delay.min(left / 2).max(MIN_RECONNECT_DELAY).min(left),
         };
-        Some(now + delay)
+        match since + SILENT_DIAL - now {
+            0 => Some(now + delay),
+            left => Some(now + delay.min(left)),
+        }
     }
 
     pub(crate) fn handle(
@@ -85,7 +120,15 @@ impl Retry {
             (Trigger::Timeout, RouteState::Backoff { until }) if now >= until => {
                 self.route(exchange, router, now)
             }
-            (Trigger::Timeout | Trigger::ConnectFailed, RouteState::AwaitingAny) => {
+            (Trigger::Timeout, RouteState::AwaitingAny) => {
+                self.await_connection(&mut router.pool, now)
+            }
+            (Trigger::ConnectFailed, RouteState::AwaitingAny) => {
+                if let Some(outage) = self.outage.as_mut().filter(|_| self.may_wait)
+                    && outage.failed_attempts == 0
+                {
+                    outage.detected_at.get_or_insert(now);
+                }
                 self.await_connection(&mut router.pool, now)
             }
             (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
@@ -108,15 +151,13 @@ impl Retry {
         now: Timestamp,
     ) -> Delivery {
         exchange.redirects = 0;
-        let retry_for = self.config.retry_for;
         let outage = self.outage(now);
         outage.failed_attempts = outage.failed_attempts.saturating_add(1);
-        let deadline = outage.since + retry_for;
         let connections = router.pool.connection_count();
         let Some(extra) = outage.failed_attempts.checked_sub(connections) else {
             return self.route(exchange, router, now);
         };
-        if observed_at >= deadline
+        if observed_at >= self.ends_at(now)
             && let Some(error) = self.give_up(&mut router.pool, now)
         {
             return Delivery::Fail(error);
@@ -146,8 +187,11 @@ impl Retry {
     }
 
     fn outage(&mut self, now: Timestamp) -> &mut Outage {
+        // The limit keeps a pause of this process from using up `retry_for`.
+        let sent_at = self.last_sent_at.filter(|_| !self.may_wait);
         self.outage.get_or_insert(Outage {
-            since: now,
+            since: sent_at.map_or(now, |at| at.max(now - DETECTION_TIME)),
+            detected_at: None,
             failed_attempts: 0,
             logged: false,
         })
@@ -157,9 +201,14 @@ impl Retry {
         match exchange.route(router) {
             Route::Ready(slot) => {
                 self.outage.take_if(|outage| outage.failed_attempts == 0);
+                self.last_sent_at = Some(now);
+                let liveness = &mut router.pool[slot].stream.liveness;
+                if !self.may_wait && now + DETECTION_TIME > self.ends_at(now) {
+                    liveness.hurry(now);
+                }
                 if self.outage.is_some() {
                     // A queued request gets no reply, so only a pong can end the outage.
-                    router.pool[slot].stream.liveness.request_ping();
+                    liveness.request_ping();
                 }
                 Delivery::Send(slot)
             }
@@ -183,7 +232,7 @@ impl Retry {
             {
                 return Delivery::Fail(error);
             }
-            if now >= since + self.config.retry_for
+            if now >= self.ends_at(now)
                 && let Some(error) = self.give_up(pool, now)
             {
                 return Delivery::Fail(error);
@@ -191,6 +240,9 @@ impl Retry {
         }
         // The pool's regular reconnect interval could outlast the call.
         pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+        if now >= since + SILENT_DIAL {
+            pool.replace_silent_dial(now);
+        }
         Delivery::Wait
     }
 

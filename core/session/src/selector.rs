@@ -83,8 +83,6 @@ pub(crate) struct Selector {
     has_granted: bool,
     /// Set while the first choice waits, to the end of the wait.
     waiting: Option<Timestamp>,
-    /// When the first brief wait ends or has ended.
-    brief_wait_end: Option<Timestamp>,
 }
 
 impl Selector {
@@ -95,13 +93,6 @@ impl Selector {
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.waiting
-    }
-
-    /// Returns the earliest deadline for an acquire with this `wait`. The brief wait must not use
-    /// up a short one, which would then fail without an attempt.
-    pub(crate) fn earliest_deadline(&self, wait: Micros) -> Timestamp {
-        self.brief_wait_end
-            .map_or(Timestamp::ZERO, |end| end + wait.min(BRIEF_WAIT))
     }
 
     pub(crate) fn record_grant(&mut self) {
@@ -122,10 +113,6 @@ impl Selector {
             }
             _ => self.choose(servers, now),
         }
-        self.brief_wait_end = match self.deadline() {
-            Some(deadline) => self.brief_wait_end.or(Some(deadline)),
-            None => self.brief_wait_end.map(|end| end.min(now)),
-        };
         let current = self.current.as_ref();
         if let Some(server) = servers
             .iter()

@@ -105,12 +105,12 @@ impl Session {
         self.settle();
     }
 
-    /// Returns a `ConnectionFailed` error unless the client has a healthy connection to an active
-    /// node. This tells a caller that cancels at its own deadline why the call took so long.
+    /// Returns a `ConnectionFailed` error if the client knows that it reaches no active node. This
+    /// tells a caller that cancels at its own deadline why the call took so long.
     pub fn outage(&self) -> Option<Error> {
         let pool = &self.cx.router.pool;
-        let is_served = pool.iter().any(|each| pool.is_serving(each.id.slot));
-        (!is_served).then(|| messages::connection_failed(pool, self.cx.now - self.retry.retry_for))
+        (pool.has_outage(self.cx.now))
+            .then(|| messages::connection_failed(pool, self.cx.now - self.retry.retry_for))
     }
 
     /// Returns the state of a lock. If its lease has expired, this also reports the loss.

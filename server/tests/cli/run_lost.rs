@@ -194,7 +194,7 @@ fn wait_on_paused_server_is_bounded() {
     server.signal(Signal::STOP);
     let started = Instant::now();
     let outcome = server.run(&["run", "--wait", "0.5", "k", "--", "echo", "it ran"]);
-    assert!(matches!(outcome.code, 69 | 75), "{outcome:?}");
+    assert_eq!(outcome.code, 69, "{outcome:?}");
     assert_eq!(outcome.out, "");
     assert!(
         started.elapsed() < Duration::from_secs(10),

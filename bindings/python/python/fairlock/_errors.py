@@ -25,7 +25,7 @@ class WaitTimeout(Error, TimeoutError):
     position: int | None = None
     """The request's last position in the queue, starting at 1.
 
-    It is `None` if the client may not inspect the key, the server did not reply in time, or the
+    It is `None` if the client may not inspect the key, a grant arrived too late, or the
     request was not among the first or last 100 waiters.
     """
 
@@ -35,8 +35,8 @@ class WaitTimeout(Error, TimeoutError):
     def holder(self) -> HeldLock | None:
         """The oldest holder of the key when the wait ended. Its `age` is how long it has held it.
 
-        It is `None` if the client may not inspect the key, the key had no holder, or the server did
-        not reply in time.
+        It is `None` if the client may not inspect the key, the key had no holder, or a grant
+        arrived too late.
         """
         return None if self._holder is None else held_lock(self._holder)
 

@@ -10,7 +10,7 @@ use super::release::ReleaseOp;
 use super::renew::RenewOp;
 use crate::connection::Transmission;
 use crate::error::Error;
-use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::lease::Lease;
 use crate::locks::{SetMembership, TrackedLock};
@@ -23,7 +23,7 @@ use fairlock_protocol::{Key, Millis, Opcode, Reply, Request, Tag, Token, Value, 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// How long after the end of the wait the client still expects the server's own reply.
+/// How long after the end of the wait the client still tries to get a server's reply.
 const REPLY_GRACE: Micros = SECOND;
 
 /// How long a request waits for a lock of its own client before a warning is logged (Locks 7).
@@ -56,14 +56,12 @@ pub(crate) struct AcquireOp {
     started_at: Timestamp,
     /// When to check whether the wait for `key` is a wait for this client. It is checked once.
     self_check_at: Option<Timestamp>,
-    /// The wait does not end before this, so that it outlasts the choice of a cluster.
-    earliest_deadline: Timestamp,
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
-    /// Whether an active node has received the request, as far as the client can tell.
-    reached_active: bool,
     unconfirmed: Option<UnconfirmedGrant>,
+    /// Grants to superseded attempts that the current one will probably get too.
+    offered: Vec<Token>,
     /// Grants that this acquire has released. The server may repeat one to a later attempt.
     released: Vec<Token>,
     retry: Retry,
@@ -84,6 +82,12 @@ impl AcquireOp {
         let mut exchange = cx.new_exchange(Some(call), Opcode::Acquire, Some(&key));
         exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);
+        let retry = Retry::new(retry, &cx.router.pool);
+        let retry = match options.wait {
+            Wait::No => retry,
+            Wait::For(wait) => retry.waiting(Some(cx.now + micros(wait))),
+            Wait::Forever => retry.waiting(None),
+        };
         let acquire = AcquireOp {
             key,
             remaining: keys.collect(),
@@ -92,43 +96,26 @@ impl AcquireOp {
             purpose,
             started_at: cx.now,
             self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
-            earliest_deadline: Timestamp::ZERO,
             tag,
             last_sent_attempt: None,
-            reached_active: false,
             unconfirmed: None,
+            offered: Vec::new(),
             released: Vec::new(),
-            retry: Retry::new(retry, &cx.router.pool),
+            retry,
         };
         cx.start(exchange, acquire);
     }
 
     fn wait_deadline(&self) -> Option<Timestamp> {
         match self.options.wait {
-            Wait::For(wait) => Some((self.started_at + micros(wait)).max(self.earliest_deadline)),
+            Wait::For(wait) => Some(self.started_at + micros(wait)),
             Wait::Forever | Wait::No => None,
         }
     }
 
-    fn update_deadline(&mut self, cx: &OpContext) {
-        if let Wait::For(wait) = self.options.wait
-            && self.last_sent_attempt.is_none()
-        {
-            self.earliest_deadline = cx.router.pool.selector.earliest_deadline(micros(wait));
-        }
-    }
-
-    /// Returns when to stop waiting for the grant or its confirmation.
-    fn expires_at(&self, exchange: &Exchange) -> Option<Timestamp> {
-        let grace = if exchange.state == RouteState::Sent {
-            REPLY_GRACE
-        } else {
-            0
-        };
-        earliest([
-            self.wait_deadline().map(|deadline| deadline + grace),
-            self.unconfirmed.map(|grant| grant.deadline),
-        ])
+    /// Returns when the call ends even without a reply.
+    fn reply_deadline(&self) -> Option<Timestamp> {
+        self.wait_deadline().map(|deadline| deadline + REPLY_GRACE)
     }
 
     /// Returns the tag with an attempt number above all that were sent.
@@ -143,14 +130,9 @@ impl AcquireOp {
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
-        self.update_deadline(cx);
         // The abandoned attempt may still arrive. A higher number lets the server discard it.
         if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
             self.tag.attempt = self.tag.attempt.saturating_add(1);
-        }
-        // Without an active node, a timeout would wrongly suggest that the key is held.
-        if matches!(trigger, Trigger::Declined) {
-            self.reached_active = false;
         }
         let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
         self.apply(action, exchange, cx);
@@ -172,20 +154,16 @@ impl AcquireOp {
         }
     }
 
-    /// Sends an attempt with the remaining wait.
+    /// Sends an attempt with the remaining wait. Only a server can tell whether the key is busy, so
+    /// a wait that has ended still asks, with the shortest wait that can be encoded.
     fn send(&mut self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
-        let wait = match self.wait_deadline() {
-            None => self.options.wait,
-            Some(deadline) if cx.now >= deadline => return self.time_out(exchange, cx),
-            Some(deadline) if deadline - cx.now < MILLISECOND => {
-                // Too short to encode, but the timeout must not be reported early.
-                exchange.state = RouteState::Backoff { until: deadline };
-                return;
-            }
-            Some(deadline) => Wait::For(Millis((deadline - cx.now).div_ceil(MILLISECOND))),
-        };
+        if self.reply_deadline().is_some_and(|at| cx.now >= at) {
+            return self.time_out(exchange, cx);
+        }
+        let wait = self.wait_deadline().map_or(self.options.wait, |deadline| {
+            Wait::For(Millis((deadline - cx.now).div_ceil(MILLISECOND).max(1)))
+        });
         self.last_sent_attempt = Some(self.tag.attempt);
-        self.reached_active |= cx.router.pool.is_serving(slot);
         let request = Request::Acquire {
             key: self.key.as_ref(),
             lease: self.options.lease,
@@ -207,7 +185,6 @@ impl AcquireOp {
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {
-        self.reached_active = true;
         if self.released.contains(&token) {
             return self.restart(exchange, cx);
         }
@@ -248,21 +225,21 @@ impl AcquireOp {
             // If another deadline has passed too, the scheduler calls again.
             return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
         }
-        self.update_deadline(cx);
-        if self.expires_at(exchange).is_none_or(|at| cx.now < at) {
-            return self.deliver(Trigger::Timeout, exchange, cx);
-        }
-        let wait_over = self
-            .wait_deadline()
-            .is_some_and(|deadline| cx.now + MILLISECOND > deadline);
-        if wait_over {
+        if self.reply_deadline().is_some_and(|at| cx.now >= at) {
             return self.time_out(exchange, cx);
+        }
+        if self.unconfirmed.is_none_or(|grant| cx.now < grant.deadline) {
+            return self.deliver(Trigger::Timeout, exchange, cx);
         }
         // The grant was not confirmed within one lease, which counts as a failed attempt.
         self.replace_tag(exchange, cx);
         let action = self
             .retry
             .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
+        if matches!(action, Delivery::Fail(_)) && !cx.router.pool.has_outage(cx.now) {
+            let error = messages::lease_too_short(&self.key, self.options.lease);
+            return self.give_up(Err(error), exchange, cx);
+        }
         self.apply(action, exchange, cx);
     }
 
@@ -279,6 +256,8 @@ impl AcquireOp {
     }
 
     fn succeed(&mut self, token: Token, lease: Lease, exchange: &mut Exchange, cx: &mut OpContext) {
+        self.offered.retain(|offered| *offered != token);
+        self.release_offered(cx);
         let key = self.key.clone();
         let mut lock = TrackedLock::new(
             key.clone(),
@@ -363,16 +342,15 @@ impl AcquireOp {
         }
     }
 
-    /// Ends the wait without a reply from a server.
+    /// Ends the wait without a reply. That is an outage, unless a grant shows that the server was
+    /// serving the call and the time has merely run out.
     fn time_out(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
         let pool = &cx.router.pool;
-        // The node may have become active after the request was sent.
-        let slot = exchange.current().map(|sent| sent.connection.slot);
-        self.reached_active |= slot.is_some_and(|slot| pool.is_serving(slot));
-        let error = if !self.reached_active || exchange.state == RouteState::AwaitingAny {
-            self.retry.connection_failed(pool, cx.now)
-        } else {
+        let has_grant = self.unconfirmed.is_some() || !self.acquired.is_empty();
+        let error = if has_grant && !pool.has_outage(cx.now) {
             messages::wait_timeout(&self.key, Some(self.waited(cx.now)), None, None)
+        } else {
+            self.retry.connection_failed(pool, cx.now)
         };
         self.give_up(Err(error), exchange, cx);
     }
@@ -407,8 +385,15 @@ impl AcquireOp {
             cx.terminate(grant.renewal, Error::cancelled());
             self.release(grant.token, cx);
         }
+        self.release_offered(cx);
         if in_doubt {
             CancelOp::start(self.key.clone(), self.cancel_tag(), in_flight, cx);
+        }
+    }
+
+    fn release_offered(&mut self, cx: &mut OpContext) {
+        for token in std::mem::take(&mut self.offered) {
+            self.release(token, cx);
         }
     }
 
@@ -435,8 +420,13 @@ impl Operation for AcquireOp {
                 Reply::Granted { token, .. } if current => {
                     self.handle_grant(token, request.connection.slot, exchange, cx)
                 }
-                // This grant comes from a node that is no longer active.
-                Reply::Granted { token, .. } => self.release(token, cx),
+                Reply::Granted { token, .. }
+                    if cx.router.pool.is_replaced(request.connection.slot) =>
+                {
+                    self.release(token, cx)
+                }
+                // The node may just have won an election. A release would cost the call its turn.
+                Reply::Granted { token, .. } => self.offered.push(token),
                 Reply::TimedOut {
                     position, holder, ..
                 } if current => {
@@ -473,7 +463,8 @@ impl Operation for AcquireOp {
 
     fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         earliest([
-            self.expires_at(exchange),
+            self.reply_deadline(),
+            self.unconfirmed.map(|grant| grant.deadline),
             self.self_check_at,
             self.retry.deadline(exchange, now),
         ])

@@ -9,6 +9,7 @@ use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{AcquireRequest, CallId, CallOutcome};
 use crate::lease::Lease;
 use crate::locks::TrackedLock;
+use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
 use crate::time::Timestamp;
@@ -77,6 +78,9 @@ impl AttachOp {
             let action = self
                 .retry
                 .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
+            if matches!(action, Delivery::Fail(_)) {
+                return cx.finish(exchange, Err(messages::lease_too_short(&self.key, length)));
+            }
             return self.apply(action, exchange, cx);
         }
         let key = self.key.clone();

@@ -72,29 +72,32 @@ fn idle_connection_is_pinged_then_dropped() {
 }
 
 #[test]
-fn urgent_request_shortens_ping_timeout() {
-    for urgent in [true, false] {
+fn any_request_shortens_ping_timeout() {
+    for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
         h.advance(SECOND / 2);
-        let wait = if urgent { Wait::No } else { Wait::Forever };
         h.acquire("k", wait);
         let (index, _) = h.all_lines().pop().expect("sent");
         let id = h.sockets[&index].id;
-        h.advance(SECOND);
-        let pinged = h.lines(index).iter().any(|line| line.starts_with('P'));
-        assert_eq!(pinged, urgent);
-        h.advance(SECOND);
-        assert_eq!(h.sockets[&index].id != id, urgent);
+        h.advance(SECOND - 1);
+        assert_eq!(h.all_lines(), []);
+        h.advance(1);
+        assert_eq!(h.line(index), "P #2");
+        h.advance(SECOND - 1);
+        assert_eq!(h.sockets[&index].id, id);
+        h.advance(1);
+        assert_ne!(h.sockets[&index].id, id);
+        assert!(h.lines(1 - index)[0].ends_with(" #1.1"));
     }
 }
 
 #[test]
 fn pings_when_only_sending() {
     let mut h = Harness::connected(&["a:1"]);
-    // The client keeps sending non-urgent requests and receives nothing.
+    // The client keeps sending requests and receives nothing.
     for _ in 0..9 {
         h.acquire("k", Wait::Forever);
-        h.advance(SECOND);
+        h.advance(200 * MS);
     }
     let all = h.all_lines();
     assert!(
@@ -240,6 +243,38 @@ fn tls_failure_omits_server_hint() {
             has_hint,
             "{text}"
         );
+    }
+}
+
+#[test]
+fn request_stays_at_node_that_hello_names_as_active() {
+    // The hello comes from a follower, or from the new leader on its other connection.
+    for (servers, role) in [(&["a:1", "b:1"][..], "standby"), (&["a:1"], "active")] {
+        let mut h = Harness::new(servers);
+        let call = h.acquire("k", Wait::Forever);
+        h.accept_as(0, "standby", "-", "a:1,b:1");
+        assert_eq!(h.line(0), "A k 30 0 #1");
+        h.accept_as(1, role, "a:1", "a:1,b:1");
+        assert_eq!(h.all_lines(), [], "{role}");
+        h.reply(0, "A k 100 #1");
+        h.grant(call);
+    }
+}
+
+#[test]
+fn grant_to_resent_request_is_released_only_if_another_token_follows() {
+    for token in [100, 200] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        let call = h.acquire("k", Wait::Forever);
+        h.accept_as(0, "standby", "-", "a:1,b:1");
+        h.accept_as(1, "standby", "c:1", "a:1,b:1");
+        assert_eq!(h.all_lines().len(), 2);
+        h.reply(0, "A k 100 #1");
+        assert_eq!(h.all_lines(), []);
+        h.reply(1, &format!("A k {token} #1.1"));
+        assert_eq!(h.grant(call).token.get(), token);
+        let released = (h.all_lines().iter()).any(|(_, line)| line.starts_with("R k 100 "));
+        assert_eq!(released, token != 100);
     }
 }
 

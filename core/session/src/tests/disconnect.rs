@@ -126,7 +126,8 @@ fn cancelled_renewal_does_not_replace_the_verification() {
 fn delayed_grant_needs_a_confirmation_from_after_the_disconnect() {
     let mut h = Harness::connected(&["a:1"]);
     let (call, slot, line) = request(&mut h, 8000);
-    h.advance(2 * SECOND);
+    h.advance(1500 * MS);
+    assert_eq!(h.line(slot), "P #2");
     h.reply(slot, &format!("A k 100 {}", tag(&line)));
     let (other, earlier) = renewal(&mut h);
     assert_ne!(other, slot);

@@ -449,9 +449,7 @@ fn unsent_request_is_connection_error() {
         if refuses {
             h.refuse(1);
         }
-        h.advance(10 * MS);
-        // After a refusal, the request goes to a standby, which has a second to reply.
-        h.advance(if refuses { SECOND } else { 0 });
+        h.advance(SECOND + 10 * MS);
         assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
     }
 }

@@ -31,12 +31,12 @@ fn lease_starts_when_request_was_sent() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(3 * SECOND);
+    h.advance(1500 * MS);
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     let grant = h.grant(call);
-    assert_eq!(h.status(grant.lock).remaining, 27 * SECOND);
+    assert_eq!(h.status(grant.lock).remaining, 28_500 * MS);
     h.advance(SECOND);
-    assert_eq!(h.status(grant.lock).remaining, 26 * SECOND);
+    assert_eq!(h.status(grant.lock).remaining, 27_500 * MS);
 }
 
 #[test]
@@ -44,16 +44,16 @@ fn pong_advances_lease_start() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(5 * SECOND);
-    let ping = h.line(index);
     h.advance(SECOND);
+    let ping = h.line(index);
+    h.advance(SECOND / 2);
     h.reply(index, &ping);
-    h.advance(2 * SECOND);
+    h.advance(1500 * MS);
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     let grant = h.grant(call);
     assert_eq!(
         h.status(grant.lock).remaining,
-        27 * SECOND,
+        28 * SECOND,
         "counted from the ping"
     );
 }
@@ -64,6 +64,7 @@ fn delayed_grant_is_confirmed() {
     let call = h.submit(acquire("k", 8_000, Wait::Forever));
     let (index, line) = h.all_lines().pop().expect("sent");
     h.advance(1001 * MS);
+    assert_eq!(h.line(index), "P #2");
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     assert_eq!(h.result(call), None);
     let (index, line) = h.all_lines().pop().expect("a renewal");
@@ -84,7 +85,8 @@ fn delayed_grant_is_confirmed() {
 fn confirming(h: &mut Harness, lease: u64, wait: Wait) -> (CallId, PoolSlot, String) {
     let call = h.submit(acquire("k", lease, wait));
     let (index, line) = h.all_lines().pop().expect("sent");
-    h.advance(lease * MS / 4);
+    // Without a step in between, no pong can refresh the lease.
+    h.now += lease * MS / 4;
     h.reply(index, &format!("A k 100 {}", tag(&line)));
     let (index, line) = h.all_lines().pop().expect("a renewal");
     (call, index, line)
@@ -541,10 +543,10 @@ fn identical_requests_are_answered_oldest_first() {
     h.advance(200 * MS);
     assert_eq!(
         h.lines(0)[1..],
-        ["C other #1.1", "A k 30 0 #2", "C other #1.1"]
+        ["P #2", "C other #1.1", "A k 30 0 #3", "C other #1.1"]
     );
     h.reply(0, "C other ok #1.1");
-    h.reply(0, "A k 100 #2");
+    h.reply(0, "A k 100 #3");
     let grant = h.grant(call);
     assert_eq!(h.status(grant.lock).remaining, 29_800 * MS);
 }

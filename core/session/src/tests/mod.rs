@@ -19,6 +19,7 @@ mod release;
 mod restart;
 mod scope;
 mod sets;
+mod silence;
 
 use super::time::{MILLISECOND as MS, SECOND, from_duration};
 use super::*;
@@ -156,6 +157,19 @@ impl Harness {
             self.pump();
         }
         self.now = until;
+    }
+
+    /// Advances time while the servers answer pings, and nothing else.
+    fn advance_alive(&mut self, time: Micros) {
+        let until = self.now + time;
+        while self.now < until {
+            self.advance((until - self.now).min(10 * MS));
+            for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
+                let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
+                let pings: Vec<_> = lines.extract_if(.., |line| line.starts_with('P')).collect();
+                pings.iter().for_each(|ping| self.reply(slot, ping));
+            }
+        }
     }
 
     fn refuse(&mut self, slot: PoolSlot) {

@@ -137,17 +137,3 @@ fn full_session_accepts_release_and_close() {
     let closing = h.submit(Command::Close);
     assert_eq!((h.result(releasing), h.result(closing)), (None, None));
 }
-
-#[test]
-fn outage_lasts_while_no_active_node_is_connected() {
-    let mut h = Harness::new(&["a:1"]);
-    let outage = h.session.outage().unwrap();
-    assert_eq!(outage.kind(), &ErrorKind::ConnectionFailed);
-    assert!(outage.to_string().contains("a:1: still connecting"));
-    h.accept_all();
-    assert_eq!(h.session.outage(), None);
-    h.disconnect(0);
-    assert_eq!(h.session.outage(), None);
-    h.disconnect(1);
-    assert!(h.session.outage().is_some());
-}

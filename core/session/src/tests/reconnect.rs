@@ -223,8 +223,8 @@ fn waiter_survives_quick_failovers() {
         let call = h.acquire("k", Wait::Forever);
         for round in 0..30 {
             let (old, new) = (round % 2, 1 - round % 2);
-            let line = h.line(old);
-            h.advance(SECOND);
+            let line = h.lines(old).pop().expect("the request");
+            h.advance(SECOND - MS);
             if crash {
                 h.disconnect(old);
                 h.accept_as(old, "standby", NODES[new], "a:1,b:1");

@@ -200,7 +200,7 @@ fn wait_expiring_in_outage_is_connection_error() {
 
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", wait_ms(100));
-    for _ in 0..100 {
+    for _ in 0..150 {
         for (index, line) in h.all_lines() {
             if line.starts_with('A') {
                 h.reply(index, &format!("E A k unavailable {} none", tag(&line)));

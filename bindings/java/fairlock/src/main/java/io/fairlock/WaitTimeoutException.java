@@ -19,7 +19,7 @@ public final class WaitTimeoutException extends FairlockException {
 
   /**
    * Returns the oldest holder of the key when the wait ended. It is absent if the client may not
-   * inspect the key, the key had no holder, or the server did not reply in time.
+   * inspect the key, the key had no holder, or a grant arrived too late.
    */
   public Optional<HeldLock> holder() {
     return Optional.ofNullable(holder);
