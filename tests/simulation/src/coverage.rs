@@ -22,7 +22,7 @@ cases! {
         // Faults
         Fault GracefulStop Kill PowerLoss NodePause WallClockStep DiskError DiskStall
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-        PartialHeal ClientClose
+        PartialHeal ClientClose SilentConnection
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
@@ -34,7 +34,7 @@ cases! {
         ReleasedAfterDisconnect Promotion Demotion SnapshotResync Compaction
         HandoffConfirmed HandoffRefused
         // Checks that applied, and so could have failed
-        SurvivedCrash SurvivedOutage QueuePositionKept FencedWrite
+        SurvivedCrash SurvivedOutage QueuePositionKept FencedWrite ContentionReported
     }
     [Priority] {
         // Settings

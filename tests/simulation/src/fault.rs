@@ -45,6 +45,8 @@ pub enum Fault {
     Reset(Socket),
     /// Blocks one direction of a connection for this long.
     Stall(Socket, Micros),
+    /// Drops all packets of a client's connection from now on, as when a firewall forgets it.
+    Silence(Socket),
     /// Replaces a client with a new process.
     CrashClient(usize, Crash),
     /// Closes a client, and replaces it once its session has finished.

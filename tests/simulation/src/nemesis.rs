@@ -400,11 +400,16 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Stalls a connection, resets it, or does both so that the reset hits unsent data.
+    /// Stalls a connection, resets it, or does both so that the reset hits unsent data. A
+    /// client's connection may instead go silent.
     fn break_connection(&mut self) -> Result {
         let Some(socket) = self.rng.choice(self.world.network().open_sockets()) else {
             return Ok(());
         };
+        if self.world.network().is_client_end(socket) && self.rng.bool() {
+            self.world.inject(Fault::Silence(socket));
+            return Ok(());
+        }
         if self.rng.bool() {
             let duration = self.rng.u64(50 * MS..2 * SECOND);
             self.world.inject(Fault::Stall(socket, duration));

@@ -70,6 +70,7 @@ struct Endpoint {
     unread: usize,
     write_blocked: bool,
     stalled_until: Micros,
+    silenced: bool,
 }
 
 pub(crate) struct Network {
@@ -125,6 +126,7 @@ impl Network {
             unread: 0,
             write_blocked: false,
             stalled_until: 0,
+            silenced: false,
         }));
         self.powered.insert(from);
         self.open.insert(socket);
@@ -224,6 +226,13 @@ impl Network {
         self.timers.push(Reverse((until, socket)));
     }
 
+    /// Drops the packets of both directions until the connection times out.
+    pub(crate) fn silence(&mut self, socket: Socket) {
+        for end in [socket, socket.peer()] {
+            self.endpoints[end.0].silenced = true;
+        }
+    }
+
     pub(crate) fn impair(&mut self, from: Host, to: Host, delay: Micros) {
         self.impaired.insert((from, to), delay);
     }
@@ -271,6 +280,10 @@ impl Network {
         }
     }
 
+    pub(crate) fn is_client_end(&self, socket: Socket) -> bool {
+        matches!(self.route(socket), (Host::Client(_), _))
+    }
+
     pub(crate) fn is_peer_link(&self, socket: Socket) -> bool {
         matches!(self.route(socket), (Host::Node(_), Host::Node(_)))
     }
@@ -315,7 +328,9 @@ impl Network {
         }
         self.unblock(socket);
         let (from, to) = self.route(socket);
-        let reachable = self.powered.contains(&to) && self.impairment(from, to) != NEVER;
+        let reachable = self.powered.contains(&to)
+            && self.impairment(from, to) != NEVER
+            && !self.endpoints[socket.0].silenced;
         while let Some(&(due, _)) = self.endpoints[socket.0].in_flight.front() {
             if due > now {
                 return self.timers.push(Reverse((due, socket)));

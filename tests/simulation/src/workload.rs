@@ -23,8 +23,6 @@ const MAX_CALLS: usize = 4;
 const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 /// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
-/// How long a new client's choice of a cluster may extend a wait (One cluster 2).
-const CHOICE_SLACK: Micros = 400 * MS;
 
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
@@ -35,8 +33,9 @@ enum Call {
     Acquire {
         mode: Mode,
         deadline: Micros,
+        lease: Millis,
     },
-    Campaign,
+    Campaign(Millis),
     Attach(Hold),
     Release(LockId),
     /// Looks up the leader or, given the known one, waits for a change.
@@ -63,7 +62,6 @@ pub(crate) struct Workload {
     leader: Option<Option<Token>>,
     next_step: Micros,
     paused_until: Micros,
-    has_acquired: bool,
     finishing: bool,
     must_close: bool,
     is_closed: bool,
@@ -80,7 +78,6 @@ impl Workload {
             leader: None,
             next_step: 0,
             paused_until: 0,
-            has_acquired: false,
             finishing: false,
             must_close: false,
             is_closed: false,
@@ -218,6 +215,11 @@ impl Workload {
                     release_after_disconnect: disconnect_delay(cx).filter(|_| !long),
                     ..random_options(cx, long)
                 };
+                let call = Call::Acquire {
+                    mode,
+                    deadline,
+                    lease: options.lease,
+                };
                 let command = if !long && second != key && one_in(&mut cx.rng, 4) {
                     let mut keys = vec![key, second];
                     keys.sort();
@@ -225,7 +227,7 @@ impl Workload {
                 } else {
                     Command::Acquire { key, options }
                 };
-                (command, Call::Acquire { mode, deadline })
+                (command, call)
             }
         };
         self.calls.insert(session.submit(command, now), call);
@@ -332,11 +334,15 @@ impl Workload {
             .remove(&call)
             .expect("a call completes only once")
         {
-            Call::Acquire { mode, deadline } => {
+            Call::Acquire {
+                mode,
+                deadline,
+                lease,
+            } => {
+                let timed_out = matches!(&result, Err(e) if *e.kind() == ErrorKind::WaitTimeout);
+                cx.checker.completed(cx.now, lease, timed_out);
                 may_fail |= cx.now >= deadline;
-                let slack = WAIT_SLACK + if self.has_acquired { 0 } else { CHOICE_SLACK };
-                self.has_acquired |= matches!(result, Ok(CallOutcome::Acquired { .. }));
-                if cx.now.saturating_sub(slack) > deadline.max(self.paused_until) {
+                if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
                     self.fail(
                         cx,
                         Property::Deadlines,
@@ -345,7 +351,8 @@ impl Workload {
                 }
                 self.acquired(cx, session, mode, &result);
             }
-            Call::Campaign => {
+            Call::Campaign(lease) => {
+                cx.checker.completed(cx.now, lease, false);
                 // A campaign outlasts any outage.
                 may_fail = false;
                 cx.coverage.add(Case::Elected, result.is_ok());
@@ -442,7 +449,8 @@ fn campaign(cx: &mut Context) -> (Command, Call) {
         release_after_disconnect: disconnect_delay(cx),
         ..random_options(cx, false)
     };
-    (Command::Campaign { key, options }, Call::Campaign)
+    let call = Call::Campaign(options.lease);
+    (Command::Campaign { key, options }, call)
 }
 
 /// Takes a detached lock from the queue, which often delivers it again.

@@ -143,6 +143,10 @@ impl World {
                     cx.record(FaultEvent::PeerLinkReset);
                 }
             }
+            Fault::Silence(socket) => {
+                cx.coverage.hit(Case::SilentConnection);
+                cx.network.silence(socket);
+            }
             Fault::Stall(socket, duration) => {
                 let until = cx.now + duration;
                 cx.coverage.hit(Case::ConnectionStall);

@@ -4,6 +4,7 @@
 //! positions only to find more anomalies.
 
 mod attaches;
+mod calls;
 mod counter;
 mod durability;
 mod endings;
@@ -20,6 +21,7 @@ use crate::plan::Plan;
 use crate::time::{MS, Micros, NEVER, SECOND, seconds};
 use crate::workload::{CANDIDATE, ELECTION, is_long};
 use attaches::Attaches;
+use calls::Calls;
 use counter::Counters;
 use durability::Durability;
 use endings::Endings;
@@ -69,6 +71,10 @@ pub enum Property {
     Releases,
     /// Waiters are served in order.
     Fifo,
+    /// A waiting client does not give back a valid grant, which would cost it its place.
+    KeepsGrant,
+    /// `WaitTimeout` means that a node found the key held or queued for, or had sent a grant.
+    Contention,
     /// No two requests get the same token.
     TokenUniqueness,
     /// Tokens increase in real time.
@@ -128,6 +134,7 @@ pub(crate) struct Checker {
     survivors: Survivors,
     endings: Endings,
     attaches: Attaches,
+    calls: Calls,
     counters: Counters,
     rivals_since: BTreeMap<[usize; 2], Micros>,
     ever_settled: bool,
@@ -150,6 +157,7 @@ impl Checker {
             survivors: Survivors::new(ephemeral),
             endings: Endings::default(),
             attaches: Attaches::default(),
+            calls: Calls::default(),
             counters: Counters::default(),
             rivals_since: BTreeMap::new(),
             ever_settled: false,
@@ -391,6 +399,19 @@ impl Checker {
         }
     }
 
+    /// Records the end of the acquire that asked for `lease`.
+    pub(crate) fn completed(&mut self, now: Micros, lease: Millis, timed_out: bool) {
+        self.calls.completed(lease);
+        if timed_out {
+            self.coverage.hit(Case::ContentionReported);
+            self.check(
+                now,
+                Property::Contention,
+                self.calls.check_contention(lease),
+            );
+        }
+    }
+
     pub(crate) fn release_all(&mut self) {
         self.holders = Holders::default();
     }
@@ -423,6 +444,12 @@ impl Checker {
                     if let (Opcode::Release, Some(token)) = (request.opcode, request.token) {
                         self.release_read(now, token);
                     }
+                    // A client cannot tell which of two active nodes will remain.
+                    let is_sole_active = self.model.is_raft() || !self.model.allowed().split_brain;
+                    if request.opcode == Opcode::Release && !deferred && is_sole_active {
+                        let result = self.calls.check_release(request, node.engine().term());
+                        self.check(now, Property::KeepsGrant, result);
+                    }
                     if let Some(acquire) = request.acquire {
                         self.tokens.requested(now, acquire.id);
                         if request.opcode == Opcode::Acquire {
@@ -438,6 +465,11 @@ impl Checker {
                 {
                     tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
                     let reply = Reply::parse(line).expect("a valid reply");
+                    if let Reply::ActiveChanged { address } | Reply::Redirect { address, .. } =
+                        reply
+                    {
+                        self.calls.named(now, address);
+                    }
                     match self.replies.reply(now, connection, &reply) {
                         Ok(Some(request)) => self.reply(now, request, reply, node),
                         result => self.check(now, Property::Replies, result.map(drop)),
@@ -478,7 +510,17 @@ impl Checker {
                     self.survivors.extended(token, request.read_at, position);
                 }
             }
-            Reply::TimedOut { .. } => self.coverage.hit(Case::WaitTimeout),
+            Reply::TimedOut {
+                position, holder, ..
+            } => {
+                self.coverage.hit(Case::WaitTimeout);
+                // These come from the lock table, and are absent if the key is free.
+                if let Some(acquire) = request.acquire
+                    && (position.is_some() || holder.is_some())
+                {
+                    self.calls.found_busy(acquire.lease);
+                }
+            }
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
             Reply::Redirect { opcode, .. } => {
                 self.coverage.hit(Case::Redirect);
@@ -516,6 +558,7 @@ impl Checker {
         let Some(acquire) = request.acquire else {
             return;
         };
+        self.calls.granted(now, acquire.lease, token);
         let holder = |token| {
             self.holders
                 .valid(now)
