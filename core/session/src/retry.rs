@@ -41,7 +41,8 @@ impl RetryConfig {
 #[derive(Clone, Copy)]
 struct Outage {
     since: Timestamp,
-    /// When a dial first failed, for a waiting call that had no connection to start with.
+    /// For a waiting call that had no connection to start with, when its first dial timed out, or
+    /// `since` if that dial failed promptly.
     detected_at: Option<Timestamp>,
     failed_attempts: u32,
     logged: bool,
@@ -127,7 +128,9 @@ impl Retry {
                 if let Some(outage) = self.outage.as_mut().filter(|_| self.may_wait)
                     && outage.failed_attempts == 0
                 {
-                    outage.detected_at.get_or_insert(now);
+                    let was_silent = now >= outage.since + SILENT_DIAL;
+                    let detected_at = if was_silent { now } else { outage.since };
+                    outage.detected_at.get_or_insert(detected_at);
                 }
                 self.await_connection(&mut router.pool, now)
             }

@@ -116,6 +116,16 @@ fn silent_dial_does_not_use_up_retry_for_of_waiter() {
 }
 
 #[test]
+fn refused_dial_does_not_extend_retry_for() {
+    let mut h = retrying_for(500);
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(100 * MS);
+    h.refuse(0);
+    h.refuse(1);
+    assert_eq!(failure(&mut h, call).1, 400 * MS);
+}
+
+#[test]
 fn shortest_wait_on_new_client_gets_free_key() {
     let mut h = Harness::new(&["a:1"]);
     let call = h.acquire("k", wait_ms(1));
