@@ -3,7 +3,7 @@
 use crate::args::{self, bytes, output, required};
 use crate::callback::{LossListener, UserData, WaitGroup, block_on, split, submit};
 use crate::client::fairlock_client;
-use crate::error::{Error, Result, catch};
+use crate::error::{Result, catch};
 use crate::lock::fairlock_lock;
 use crate::options::{fairlock_options, read_versioned};
 use crate::types::fairlock_status;
@@ -11,7 +11,6 @@ use fairlock::__internal::AcquireOptions;
 use fairlock::{Acquire, Call, Client, Lock};
 use std::ffi::c_void;
 use std::ptr;
-use std::time::Duration;
 
 /// Receives the result of an asynchronous acquire, and takes ownership of `lock`.
 ///
@@ -68,7 +67,7 @@ pub unsafe extern "C" fn fairlock_try_acquire(
             options,
             Client::acquire,
         )
-        .and_then(LockRequest::without_waiting);
+        .map(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -140,7 +139,7 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
             options,
             Client::acquire,
         )
-        .and_then(LockRequest::without_waiting);
+        .map(LockRequest::without_waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -155,13 +154,9 @@ pub(crate) struct LockRequest {
 
 impl LockRequest {
     /// Makes one attempt. Unlike `Client::try_acquire`, this yields an error that names the holder.
-    pub(crate) fn without_waiting(mut self) -> Result<Self> {
-        if self.options.wait.or(self.options.deadline).is_some() {
-            let message = "wait_ms and deadline_ms do not apply to a call that does not wait";
-            return Err(Error::invalid_argument(message));
-        }
-        (self.options.is_try, self.options.deadline) = (true, Some(Duration::ZERO));
-        Ok(self)
+    pub(crate) fn without_waiting(mut self) -> Self {
+        self.options.is_try = true;
+        self
     }
 
     pub(crate) fn with_value(mut self, value: &[u8]) -> Self {
@@ -197,12 +192,12 @@ impl LockRequest {
 
     /// Returns the call, and the function that converts its result.
     fn into_call(
-        mut self,
+        self,
     ) -> (
         Call<Lock>,
         impl FnOnce(Result<Lock>) -> Result<*mut fairlock_lock>,
     ) {
-        let is_try = std::mem::take(&mut self.options.is_try);
+        let is_try = self.options.is_try;
         let convert = move |result: Result<Lock>| match result {
             Ok(lock) => Ok(fairlock_lock::new(lock, self.listener)),
             Err(error) if is_try => Err(error.would_block()),

@@ -56,7 +56,7 @@ pub unsafe extern "C" fn fairlock_try_acquire_all(
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
         let request = LockRequest::new(client, keys, options, Client::acquire_all)
-            .and_then(LockRequest::without_waiting);
+            .map(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }

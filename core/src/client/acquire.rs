@@ -201,7 +201,7 @@ impl<T: Send + 'static> Acquire<T> {
     #[doc(hidden)]
     pub fn options(mut self, options: AcquireOptions) -> Self {
         self.options = AcquireOptions {
-            is_try: self.options.is_try,
+            is_try: self.options.is_try || options.is_try,
             log: self.options.log || options.log,
             ..options
         };
