@@ -9,7 +9,7 @@ use crate::lease::Lease;
 use crate::maps;
 use crate::option_name::option;
 use crate::time::{Timers, Timestamp, micros};
-use fairlock_protocol::{Key, KeyRef, Millis, Tag, Token};
+use fairlock_protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub(crate) struct TrackedLock {
     /// Whether the application still has a handle to the lock.
     pub(crate) has_handle: bool,
     pub(crate) has_min_hold: bool,
+    /// An attached lock counts as exclusive, because the client does not learn its mode.
+    pub(crate) is_exclusive: bool,
     /// Whether the application never received the lock.
     pub(crate) discarded: bool,
     /// Whether the application has asked to release the lock.
@@ -112,6 +114,7 @@ impl TrackedLock {
             verification: None,
             has_handle: true,
             has_min_hold: options.min_hold.is_some(),
+            is_exclusive: options.mode == Mode::Exclusive,
             discarded: false,
             release_called: false,
             logs_release: false,

@@ -22,7 +22,7 @@ use crate::router::Router;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
 use crate::{ConnectionError, inbound, messages, recovery};
 use bytes::BytesMut;
-use fairlock_protocol::{ErrorCode, Opcode, Wait};
+use fairlock_protocol::{ErrorCode, Opcode, Token, Wait};
 use std::fmt;
 
 /// With this many operations in flight, only releases and `Close` are accepted.
@@ -131,6 +131,19 @@ impl Session {
         let mut loss = self.cx.locks.get(lock)?.loss.clone()?;
         self.namespace.strip_all(loss.keys_mut());
         Some(loss)
+    }
+
+    /// Returns what a fenced transaction claims: the keys of a lock, sorted and with the namespace,
+    /// and their tokens. A lost lock has them too, because only the database can refuse it.
+    pub fn fence_rows(&self, lock: LockId) -> Result<Vec<(Vec<u8>, Token)>, Error> {
+        let row = |id| match self.cx.locks.get(id).filter(|lock| !lock.release_called) {
+            Some(lock) if lock.is_exclusive => Ok((lock.key.decode(), lock.token)),
+            Some(_) => Err(Error::invalid_argument(
+                "a fenced transaction needs an exclusive lock, not a shared lock or a permit",
+            )),
+            None => Err(Error::invalid_argument("lock was released or detached")),
+        };
+        self.cx.locks.members(lock).map(row).collect()
     }
 
     /// Reports that a garbage collector has freed the handle of a lock (Clients 11). The session

@@ -131,6 +131,11 @@ impl Handle {
         self.shared.with(|state, _| state.session.loss(lock))?
     }
 
+    pub(super) fn fence_rows(&self, lock: LockId) -> Result<Vec<(Vec<u8>, Token)>, Error> {
+        let rows = self.shared.with(|state, _| state.session.fence_rows(lock));
+        rows.unwrap_or_else(|| Err(Error::forked()))
+    }
+
     /// Returns whether the lock is still being renewed, or `None` if it is not held.
     pub(super) fn handle_collected(&self, lock: LockId) -> Option<bool> {
         self.shared.with(|state, now| {

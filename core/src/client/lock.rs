@@ -52,6 +52,13 @@ impl Lock {
         Self(self.0.clone())
     }
 
+    /// Returns the keys, with the namespace, and the tokens that a fenced transaction claims.
+    #[doc(hidden)]
+    pub fn fence_rows(&self) -> Result<Vec<(Vec<u8>, Token)>, Error> {
+        let rows = self.0.handle.fence_rows(self.0.id);
+        rows.map_err(|error| error.with_key(self.key_bytes()))
+    }
+
     /// Reports that the application's handle was garbage collected, and disables release on drop.
     /// If the lock is held, returns what becomes of it, for a warning.
     #[doc(hidden)]
