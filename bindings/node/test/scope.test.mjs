@@ -106,6 +106,24 @@ test('a URL authenticates and its secret is not shown', async (t) => {
   assert.doesNotMatch(inspect(client), /hunter2/)
 })
 
+test('printing an object shows no secret', async (t) => {
+  const secret = 'hunter2-hunter2-hunter2'
+  const server = await startServer({ secret })
+  const { address } = server
+  const everything = { showHidden: true, getters: true, depth: null }
+  const values = [server]
+  for (const client of [
+    newClient(t, address, { secret }),
+    newClient(t, `fairlock://${secret}@${address}`),
+  ]) {
+    values.push(client, client.election('e'), await client.acquire(newKey()))
+  }
+  for (const value of values) {
+    const raw = inspect(value, { ...everything, customInspect: false })
+    assert.doesNotMatch(inspect(value, everything) + raw + JSON.stringify(value), /hunter2/)
+  }
+})
+
 test('a scope rejects a returned generator', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

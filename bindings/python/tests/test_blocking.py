@@ -52,7 +52,7 @@ def test_release_result(client: fairlock.Client, other: fairlock.Client) -> None
 
 def test_release_from_another_thread(client: fairlock.Client, other: fairlock.Client) -> None:
     lock = client.acquire("key")
-    thread = threading.Thread(target=lock.release)
+    thread = threading.Thread(target=lock.release, daemon=True)
     thread.start()
     thread.join()
     assert not other.inspect("key").held
@@ -129,6 +129,17 @@ def test_namespace(address: str, other: fairlock.Client) -> None:
         assert repr(client) == f"<fairlock.Client {address} namespace 'app:'>"
 
 
+@pytest.mark.parametrize("in_url", [True, False])
+def test_secret_is_not_shown(address: str, in_url: bool) -> None:
+    servers = f"fairlock://user:hunter2@{address}" if in_url else address
+    for kind in (fairlock.Client, fairlock.AsyncClient):
+        client = kind(servers, secret=None if in_url else "hunter2")
+        for value in (client, client.lock("key"), client.election("key")):
+            with pytest.raises(TypeError, match="secret_file") as caught:
+                pickle.dumps(value)
+            assert "hunter2" not in f"{value} {value!r} {caught.value!r}"
+
+
 def test_url() -> None:
     with (
         fairlock.Server(secret="hunter2") as server,
@@ -136,6 +147,7 @@ def test_url() -> None:
         client.lock("key"),
     ):
         assert repr(client) == f"<fairlock.Client {server.address}>"
+        assert "hunter2" not in repr(server)
 
 
 def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> None:
@@ -199,15 +211,12 @@ def test_pickling(address: str, other: fairlock.Client) -> None:
             pickle.dumps(lock)
     assert type(pickle.loads(pickle.dumps(fairlock.AsyncClient(address)))) is fairlock.AsyncClient
     assert type(pickle.loads(pickle.dumps(client.lock(str)))) is fairlock.LockScope
-    for private in fairlock.Client(address, secret="s"), fairlock.Client(f"fairlock://s@{address}"):
-        with private, pytest.raises(TypeError, match="secret_file"):
-            pickle.dumps(private)
 
 
 def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     locks = [client.acquire(f"job:{number}") for number in range(3)]
     binary = client.acquire(b"\xff")
-    waiting = threading.Thread(target=lambda: other.acquire("job:0").release())
+    waiting = threading.Thread(target=lambda: other.acquire("job:0").release(), daemon=True)
     waiting.start()
     until(lambda: client.inspect("job:0").waiters == 1)
 
@@ -511,7 +520,7 @@ def test_threads_share_client(client: fairlock.Client) -> None:
                 time.sleep(0)
                 counter = before + 1
 
-    threads = [threading.Thread(target=work) for _ in range(8)]
+    threads = [threading.Thread(target=work, daemon=True) for _ in range(8)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -522,7 +531,7 @@ def test_threads_share_client(client: fairlock.Client) -> None:
 def test_waiting_releases_gil(client: fairlock.Client, other: fairlock.Client) -> None:
     lock = client.acquire("key")
     acquired: list[fairlock.Lock] = []
-    thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")))
+    thread = threading.Thread(target=lambda: acquired.append(client.acquire("key")), daemon=True)
     thread.start()
     until(lambda: other.inspect("key").waiters == 1)
     lock.release()

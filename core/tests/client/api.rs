@@ -600,3 +600,28 @@ fn locks_are_must_use() {
         std::convert::identity(lock);
     };
 }
+
+#[test]
+fn debug_output_shows_no_secret() {
+    const SECRET: &str = "hunter2";
+    let mut settings = fairlock::server::Settings::default();
+    for name in ["secret", "admin_secret", "cluster_secret"] {
+        settings.set(name, SECRET).unwrap();
+    }
+    let builder = Server::builder().listen("127.0.0.1:0").secret(SECRET);
+    let server = builder.clone().start_blocking().unwrap();
+    let mut text = format!("{settings:?} {builder:?} {server:?}");
+    let address = server.address().to_string();
+    for builder in [
+        Client::builder().servers(&address).secret(SECRET),
+        Client::builder().servers(format!("fairlock://{SECRET}@{address}")),
+    ] {
+        let client = builder.clone().build().unwrap();
+        let (acquire, call) = (client.acquire("k"), client.status());
+        let election = client.election("k");
+        text += &format!("{builder:?} {client:?} {acquire:?} {call:?} {election:?}");
+        text += &format!("{:?}", acquire.block().unwrap());
+    }
+    let bytes = format!("{:?}", SECRET.as_bytes());
+    assert!(!text.contains(SECRET) && !text.contains(&bytes), "{text}");
+}
