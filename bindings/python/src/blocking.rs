@@ -1,6 +1,7 @@
 //! Blocks the calling thread with the GIL released while still handling signals.
 
 use crate::error;
+use crate::globals::globals;
 use pyo3::prelude::*;
 use std::time::Duration;
 
@@ -31,6 +32,6 @@ pub(crate) fn run<T: Send>(
 fn check_interrupts(py: Python<'_>) -> PyResult<()> {
     py.check_signals()?;
     // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
-    let errors = error::exceptions(py)?;
+    let errors = globals().errors.bind(py);
     errors.call_method0("check_interrupts").map(drop)
 }

@@ -1,10 +1,10 @@
 //! Converts Rust errors and panics to the exceptions in `fairlock._errors`.
 
 use crate::convert;
+use crate::globals::globals;
 use fairlock::{ErrorKind, ServerError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use std::panic::{self, AssertUnwindSafe};
 
 pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
@@ -61,13 +61,6 @@ pub(crate) fn catch_panic<T>(py: Python<'_>, f: impl FnOnce() -> T) -> PyResult<
     })
 }
 
-/// Returns the module that defines the exception classes.
-pub(crate) fn exceptions(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
-    static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
-    let module = MODULE.get_or_try_init(py, || py.import("fairlock._errors").map(Bound::unbind))?;
-    Ok(module.bind(py))
-}
-
 fn new_exception(
     py: Python<'_>,
     class: &str,
@@ -75,7 +68,7 @@ fn new_exception(
     init: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<()>,
 ) -> PyErr {
     let create = || {
-        let class = exceptions(py)?.getattr(class)?;
+        let class = globals().errors.bind(py).getattr(class)?;
         // Skips `__init__`, which may be Python code. See the crate documentation.
         let exception = class.call_method1("__new__", (&class, message))?;
         init(&exception)?;

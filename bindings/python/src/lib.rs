@@ -27,6 +27,7 @@ mod client;
 mod convert;
 mod error;
 mod fence;
+mod globals;
 mod lock;
 mod log;
 mod queue;
@@ -55,8 +56,7 @@ mod _native {
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         crate::client::stop_at_exit();
-        // An import can run Python code, so it must not be left until the first error.
-        crate::error::exceptions(module.py()).map(drop)
+        crate::globals::init(module)
     }
 
     /// Buffers the requests that this thread submits until `uncork` or a short timeout.

@@ -5,12 +5,11 @@
 
 use crate::call::{Call, Recover};
 use crate::error;
+use crate::globals::globals;
 use crate::lock::Lock;
 use fairlock::ErrorKind;
 use pyo3::exceptions::PyRuntimeError;
-use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyTuple};
 use std::convert::identity;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,13 +17,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// Returns an id for the running asyncio task, or 0 if this thread is not running a loop.
 #[pyfunction]
 pub(crate) fn current_task(py: Python<'_>) -> PyResult<usize> {
-    static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
-    let modules = MODULES.import(py, "sys", "modules")?;
+    let modules = globals().modules.bind(py);
     // asyncio is slow to import, and another thread may have only begun to import it.
-    if let Some(asyncio) = modules.get_item(intern!(py, "asyncio"))?
-        && let Some(current_task) = asyncio.getattr_opt(intern!(py, "current_task"))?
+    if let Some(asyncio) = modules.get_item(&globals().asyncio)?
+        && let Some(current_task) = asyncio.getattr_opt(&globals().current_task)?
     {
-        let event_loop = asyncio.call_method0(intern!(py, "_get_running_loop"))?;
+        let event_loop = asyncio.call_method0(&globals().get_running_loop)?;
         if !event_loop.is_none() {
             return Ok(current_task.call1((event_loop,))?.as_ptr().addr());
         }
@@ -141,7 +139,7 @@ impl Scope {
             // Python code can run the garbage collector, which can end another block.
             drop(blocks);
             let task = current_task(py)?;
-            enclosing = open_blocks(&slf.getattr(intern!(py, "_enclosing"))?)?;
+            enclosing = open_blocks(&slf.getattr(&globals().enclosing)?)?;
             enclosing.retain(|block| block.get().is_open_in(task));
             blocks = guard(&slf.get().blocks);
         }
@@ -176,10 +174,10 @@ impl Scope {
     fn _enter(slf: &Bound<'_, Self>, block: Py<ScopeEntry>) -> PyResult<()> {
         let py = slf.py();
         // Exit may run in another context, so ended blocks are removed from the variable here.
-        let variable = slf.getattr(intern!(py, "_enclosing"))?;
+        let variable = slf.getattr(&globals().enclosing)?;
         let mut enclosing = open_blocks(&variable)?;
         enclosing.push(block.clone_ref(py));
-        variable.call_method1(intern!(py, "set"), (PyTuple::new(py, enclosing)?,))?;
+        variable.call_method1(&globals().set, (PyTuple::new(py, enclosing)?,))?;
         // Without the GIL, a dict can wait for another thread, so the mutex is unlocked first.
         let active = guard(&block.get().0).as_ref().map(|active| {
             (
@@ -249,7 +247,7 @@ impl Scope {
 
 /// Returns the blocks in the context variable `_enclosing` that have not ended.
 fn open_blocks(variable: &Bound<'_, PyAny>) -> PyResult<Vec<Py<ScopeEntry>>> {
-    let blocks = variable.call_method0(intern!(variable.py(), "get"))?;
+    let blocks = variable.call_method0(&globals().get)?;
     let mut blocks: Vec<Py<ScopeEntry>> = blocks.extract()?;
     blocks.retain(|block| guard(&block.get().0).is_some());
     Ok(blocks)

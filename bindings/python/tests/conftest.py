@@ -1,5 +1,6 @@
 """Shared fixtures and helpers."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -16,12 +17,24 @@ import fairlock
 
 # Isolate the tests from the developer's client configuration.
 for name in list(os.environ):
-    if name.startswith("FAIRLOCK_") and name != "FAIRLOCK_TEST_CERTIFICATES":
+    if name.startswith("FAIRLOCK_") and not name.startswith("FAIRLOCK_TEST_"):
         del os.environ[name]
 
 
 # Background jobs start with SIGINT ignored, and subprocesses would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+_scripts: "list[subprocess.Popen[str]]" = []
+
+
+@pytest.fixture(autouse=True)
+def stop_scripts() -> Iterator[None]:
+    """Kill the scripts that a test leaves running, and add their output to its report."""
+    yield
+    while _scripts:
+        with _scripts.pop() as process:
+            print(kill(process), end="")
 
 
 @pytest.fixture
@@ -62,9 +75,7 @@ def run(
     try:
         out, error = process.communicate(timeout=timeout)
     except subprocess.TimeoutExpired:
-        process.kill()
-        out, error = process.communicate()
-        pytest.fail(f"script timed out\n{out}\n{error}")
+        pytest.fail(f"script timed out\n{kill(process)}")
     return subprocess.CompletedProcess(process.args, process.returncode, out, error)
 
 
@@ -72,25 +83,33 @@ def start(
     source: str, address: str = "", *arguments: str, strict: bool = True
 ) -> "subprocess.Popen[str]":
     flags = ["-X", "dev", "-W", "error"] if strict else ["-X", "faulthandler"]
-    return subprocess.Popen(
+    process = subprocess.Popen(
         [sys.executable, *flags, "-c", textwrap.dedent(source), *arguments],
         env={**os.environ, "FAIRLOCK_SERVERS": address},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
+        start_new_session=True,
     )
+    _scripts.append(process)
+    return process
+
+
+def kill(process: "subprocess.Popen[str]") -> str:
+    """Kill a script and its children, which would keep its pipes open. Return the unread output."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    assert process.stdout is not None and process.stderr is not None
+    return "" if process.stdout.closed or process.stderr.closed else "".join(process.communicate())
 
 
 def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
     """Read the next line of output and check that it is `line`."""
-    assert process.stdout is not None and process.stderr is not None
+    assert process.stdout is not None
     actual = process.stdout.readline().rstrip("\n")
     if actual != line:
-        process.kill()
-        pytest.fail(
-            f"expected {line!r}, got {actual!r}\n{process.stdout.read()}{process.stderr.read()}"
-        )
+        pytest.fail(f"expected {line!r}, got {actual!r}\n{kill(process)}")
 
 
 class FakeServer:

@@ -345,7 +345,7 @@ def test_corked_release_is_sent_while_loop_blocks(
         async with fairlock.AsyncClient(address) as async_client:
             await async_client.connect()
             lock = await async_client.acquire("key")
-            thread = threading.Thread(target=wait)
+            thread = threading.Thread(target=wait, daemon=True)
             thread.start()
             await eventually(lambda: has_state(async_client, "key", waiters=1))
             _native.cork()
@@ -373,7 +373,7 @@ def test_threads_with_own_loops_share_client(address: str) -> None:
                 await asyncio.sleep(0)
                 counter = before + 1
 
-    threads = [threading.Thread(target=lambda: asyncio.run(main())) for _ in range(4)]
+    threads = [threading.Thread(target=lambda: asyncio.run(main()), daemon=True) for _ in range(4)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -413,7 +413,7 @@ def test_wait_lost(run_loop: Any, address: str) -> None:
 @pytest.mark.parametrize("lost", [True, False])
 def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
     loops = [asyncio.new_event_loop() for _ in range(3)]
-    threads = [threading.Thread(target=loop.run_forever) for loop in loops]
+    threads = [threading.Thread(target=loop.run_forever, daemon=True) for loop in loops]
     for thread in threads:
         thread.start()
 

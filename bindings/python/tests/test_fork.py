@@ -5,6 +5,7 @@ multi-threaded process forks.
 """
 
 import os
+import sys
 
 import pytest
 
@@ -176,7 +177,7 @@ def test_parent_waiter_is_unaffected(address: str, client: fairlock.Client) -> N
         """
 client = fairlock.Client()
 acquired = []
-thread = threading.Thread(target=lambda: acquired.append(client.acquire("waiting")))
+thread = threading.Thread(target=lambda: acquired.append(client.acquire("waiting")), daemon=True)
 held = fairlock.Client().acquire("waiting")
 thread.start()
 until(lambda: client.inspect("waiting").waiters == 1)
@@ -212,14 +213,58 @@ def work():
     with fairlock.Client().lock("child"): pass
     gc.collect()
 
-for number in range({count}):
-    join(fork(work), 20)
-stop = True
+try:
+    for number in range({count}):
+        join(fork(work), 20)
+finally:
+    stop = True
 for thread in threads: thread.join()
 assert client.locks().locks == []
 """,
         address,
         timeout=300,
+    )
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="uses Linux's scheduling policies")
+def test_fork_during_first_calls(address: str) -> None:
+    """Forks whenever the thread that makes the process's first calls releases the GIL."""
+    check(
+        """
+import ctypes
+
+def use():
+    key = f"key:{os.getpid()}"
+    with fairlock.Client() as client, client.lock(key), client.lock_all([key + "a", key + "b"]):
+        # A wait of over 100 ms checks for signals.
+        raises(fairlock.WaitTimeout, lambda: client.acquire(key, wait=0.15))
+        raises(TypeError, lambda: client._handle.locked(None))
+
+def use_at_lowest_priority():
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    use()
+
+def work():
+    os.close(opener)
+    os.read(gate, 1)
+    use()
+    os._exit(0)
+
+# On one CPU, the main thread runs as soon as the other thread releases the GIL.
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+sleep_with_gil = ctypes.PyDLL(None).usleep
+gate, opener = os.pipe()
+threading.Thread(target=use_at_lowest_priority, daemon=True).start()
+children = []
+while len(children) < 60:
+    sleep_with_gil(5000)
+    children.append(fork(work))
+    time.sleep(0)
+os.close(opener)
+for pid in children: join(pid, 20)
+""",
+        address,
+        timeout=50,
     )
 
 
@@ -337,7 +382,7 @@ client = fairlock.Client(name="parent")
 other = fairlock.Client(name="other")
 held = other.acquire("key")
 client.connect()
-thread = threading.Thread(target=lambda: client.acquire("key").release())
+thread = threading.Thread(target=lambda: client.acquire("key").release(), daemon=True)
 thread.start()
 until(lambda: other.waiters("key").count == 1)
 address = other.waiters("key").first[0].address

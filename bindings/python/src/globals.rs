@@ -1,0 +1,51 @@
+//! The Python objects that the module keeps. All of them are created at import.
+//!
+//! PyO3's lazy cells release the GIL while they are being initialized. If another thread forks
+//! then, the child waits for the cell forever. `clippy.toml` keeps such cells out of this crate.
+
+use pyo3::panic::PanicException;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PySequence, PyString};
+use std::sync::OnceLock;
+
+static GLOBALS: OnceLock<Globals> = OnceLock::new();
+
+pub(crate) struct Globals {
+    /// `fairlock._errors`, which defines the exception classes.
+    pub(crate) errors: Py<PyModule>,
+    /// `sys.modules`
+    pub(crate) modules: Py<PyDict>,
+    // The interned names that every `with` block looks up.
+    pub(crate) asyncio: Py<PyString>,
+    pub(crate) current_task: Py<PyString>,
+    pub(crate) get_running_loop: Py<PyString>,
+    pub(crate) enclosing: Py<PyString>,
+    pub(crate) get: Py<PyString>,
+    pub(crate) set: Py<PyString>,
+}
+
+pub(crate) fn globals() -> &'static Globals {
+    GLOBALS.get().expect("the module has been initialized")
+}
+
+pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    let py = module.py();
+    let intern = |name| PyString::intern(py, name).unbind();
+    let _ = GLOBALS.set(Globals {
+        errors: py.import("fairlock._errors")?.unbind(),
+        modules: py.import("sys")?.getattr("modules")?.extract()?,
+        asyncio: intern("asyncio"),
+        current_task: intern("current_task"),
+        get_running_loop: intern("_get_running_loop"),
+        enclosing: intern("_enclosing"),
+        get: intern("get"),
+        set: intern("set"),
+    });
+    // PyO3 has cells of its own, for attaching a thread, fetching an exception and rejecting an
+    // argument. The lint cannot see those, so use each of them once.
+    py.detach(|| Python::attach(|_| ()));
+    py.get_type::<PanicException>();
+    py.get_type::<PySequence>();
+    let _ = module.getattr("notify_log")?.call1((0, 0));
+    Ok(())
+}
