@@ -30,20 +30,22 @@ func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
 	var tb mainTB
 	os.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(&tb).Addr)
-	defer tb.cleanup()
+	for _, cleanup := range tb.cleanups {
+		defer cleanup()
+	}
 	m.Run()
 }
 
 // mainTB has the methods of a test that fairlocktest.Start calls.
 type mainTB struct {
 	testing.TB
-	cleanup func()
+	cleanups []func()
 }
 
 func (*mainTB) Helper()                           {}
 func (*mainTB) Failed() bool                      { return false }
 func (*mainTB) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
-func (tb *mainTB) Cleanup(f func())               { tb.cleanup = f }
+func (tb *mainTB) Cleanup(f func())               { tb.cleanups = append(tb.cleanups, f) }
 
 // must returns v, or ends the tests.
 func must[T any](v T, err error) T {

@@ -37,6 +37,7 @@ func NewClient(t testing.TB) *fairlock.Client {
 
 // Start starts a server on a free port and without a data directory, and stops it when the test
 // ends. The arguments are those of "fairlock serve". If the test fails, it logs the server's log.
+// On Linux, the server also ends if the test process crashes or times out.
 func Start(t testing.TB, args ...string) *Server {
 	t.Helper()
 	path, err := exec.LookPath(cmp.Or(os.Getenv("FAIRLOCK_BIN"), "fairlock"))
@@ -53,7 +54,7 @@ func Start(t testing.TB, args ...string) *Server {
 	s.cmd.Stderr = &log
 	stdout, err := s.cmd.StdoutPipe()
 	if err == nil {
-		err = s.cmd.Start()
+		err = startProcess(t, s.cmd)
 	}
 	if err != nil {
 		t.Fatalf("fairlocktest: %v", err)
