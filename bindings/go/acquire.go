@@ -13,7 +13,8 @@ import (
 const timeoutGrace = 50 * time.Millisecond
 
 // Do acquires the lock on key, calls fn, and releases the lock once fn has returned or panicked.
-// It is [Client.Acquire] followed by [Lock.Do], and has the errors of both.
+// It is [Client.Acquire] followed by [Lock.Do], and has the errors of both. So ctx bounds only
+// the wait: the context of fn has its values, and ends only if the lock is lost.
 func (c *Client) Do(
 	ctx context.Context, key string, fn func(context.Context, *Lock) error, options ...Option,
 ) error {
@@ -24,7 +25,7 @@ func (c *Client) Do(
 func (c *Client) DoAll(
 	ctx context.Context, keys []string, fn func(context.Context, *Lock) error, options ...Option,
 ) error {
-	return c.do(ctx, keys, options, waitForKeys, fn)
+	return c.do(ctx, context.WithoutCancel(ctx), keys, options, waitForKeys, fn)
 }
 
 // Acquire acquires the lock on key, and waits in FIFO order while it is held. The caller must
@@ -46,7 +47,7 @@ func (c *Client) Acquire(ctx context.Context, key string, options ...Option) (*L
 // call fails, the earlier keys are released. The lock is lost if any of its keys is. See "Lock
 // sets" in docs/semantics.md.
 func (c *Client) AcquireAll(ctx context.Context, keys []string, options ...Option) (*Lock, error) {
-	return newLock(c.acquire(ctx, keys, options, waitForKeys))
+	return c.acquireLock(ctx, keys, options, waitForKeys)
 }
 
 // TryAcquire is like [Client.Acquire], but reports false instead of waiting for a held key.
@@ -60,9 +61,9 @@ func (c *Client) TryAcquire(
 func (c *Client) TryAcquireAll(
 	ctx context.Context, keys []string, options ...Option,
 ) (lock *Lock, ok bool, err error) {
-	lock, err = newLock(c.acquire(ctx, keys, options, request{
+	lock, err = c.acquireLock(ctx, keys, options, request{
 		submit: func(m *core.Module) int64 { return m.Xacquire(toFlag(true)) },
-	}))
+	})
 	if errors.Is(err, ErrWaitTimeout) {
 		return nil, false, nil
 	}
@@ -78,9 +79,9 @@ func (c *Client) TryAcquireAll(
 func (c *Client) Attach(
 	ctx context.Context, key string, token uint64, options ...Option,
 ) (*Lock, error) {
-	return newLock(c.acquire(ctx, []string{key}, options, request{
+	return c.acquireLock(ctx, []string{key}, options, request{
 		submit: func(m *core.Module) int64 { return m.Xattach(int64(token)) },
-	}))
+	})
 }
 
 // A request is a way to obtain a grant for the keys and options that the session has been given.
@@ -98,7 +99,7 @@ var waitForKeys = request{
 func (c *Client) acquire(
 	ctx context.Context, keys []string, options []Option, request request,
 ) (*grant, error) {
-	logged := c.config.logger().Enabled(ctx, slog.LevelDebug)
+	logged := orDefault(c.logger).Enabled(ctx, slog.LevelDebug)
 	var left, grace time.Duration
 	deadline, hasDeadline := ctx.Deadline()
 	if hasDeadline = hasDeadline && request.sendsDeadline; hasDeadline {
@@ -134,8 +135,9 @@ func (c *Client) acquire(
 	return r.grant, r.err
 }
 
+// do waits with ctx, and derives the context of fn from scope.
 func (c *Client) do(
-	ctx context.Context, keys []string, options []Option, request request,
+	ctx, scope context.Context, keys []string, options []Option, request request,
 	fn func(context.Context, *Lock) error,
 ) error {
 	if fn == nil {
@@ -146,5 +148,5 @@ func (c *Client) do(
 		return err
 	}
 	// Do always releases its lock, so it needs no cleanup.
-	return (&Lock{grant: g}).Do(ctx, fn)
+	return (&Lock{grant: g, values: ctx}).do(scope, fn)
 }

@@ -51,6 +51,8 @@ type Config struct {
 	ListedOnly bool
 	// DialContext opens TCP connections. It receives host names unresolved. By default, the client
 	// resolves them, takes turns among their IP addresses, and keeps those if a lookup fails.
+	// Return a [*net.TCPConn] if possible: on Unix, its replies are read on time even if the process
+	// has more busy goroutines than it can run.
 	DialContext func(ctx context.Context, network, address string) (net.Conn, error)
 
 	// Logger receives reconnects, failovers, lost locks and failed releases, and at the debug level
@@ -64,10 +66,11 @@ type Config struct {
 //
 // See "Clients" in docs/semantics.md.
 type Client struct {
-	config Config
+	logger *slog.Logger
 
-	mu      sync.Mutex
-	environ []string
+	mu sync.Mutex
+	// open holds the configuration and the environment in a closure, where fmt cannot print secrets.
+	open    func() (*session, error)
 	session *session
 	// closed only keeps another session from starting. A running one rejects calls itself.
 	closed bool
@@ -79,11 +82,17 @@ type Client struct {
 // New fails with [ErrInvalidArgument] if a setting is invalid or a file cannot be read.
 func New(config Config) (*Client, error) {
 	config.TLS = config.TLS.Clone()
-	c := &Client{config: config}
+	c := &Client{logger: config.Logger, open: opener(config)}
 	if _, err := c.currentSession(); err != nil {
 		return nil, err
 	}
 	return c, nil
+}
+
+// opener reads the environment once, for all the sessions of a client.
+func opener(config Config) func() (*session, error) {
+	environ := os.Environ()
+	return func() (*session, error) { return openSession(config, environ) }
 }
 
 // Connect waits until the client is connected to a server. Other calls do so too, so this is only
@@ -119,10 +128,10 @@ func (c *Client) currentSession() (*session, error) {
 		if c.closed {
 			return nil, &Error{kind: ErrClosed, message: "client is closed"}
 		}
-		if c.environ == nil {
-			c.environ = os.Environ()
+		if c.open == nil {
+			c.open = opener(Config{})
 		}
-		s, err := openSession(c.config, c.environ)
+		s, err := c.open()
 		if err != nil {
 			return nil, err
 		}
@@ -166,9 +175,9 @@ func init() {
 	}
 }
 
-func (c Config) logger() *slog.Logger {
-	if c.Logger != nil {
-		return c.Logger
+func orDefault(logger *slog.Logger) *slog.Logger {
+	if logger != nil {
+		return logger
 	}
 	return slog.Default()
 }

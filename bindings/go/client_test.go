@@ -83,6 +83,26 @@ func TestZeroClientUsesEnvironment(t *testing.T) {
 	wantEqual(t, wantError(t, err, fairlock.ErrRefused).Code, "auth")
 }
 
+func TestPrintedClientShowsNoSecret(t *testing.T) {
+	t.Setenv("API_KEY", "hunter2")
+	address := newMock(t).addr
+	for _, config := range []fairlock.Config{
+		{Servers: address, Secret: "hunter2"}, {Servers: "fairlock://user:hunter2@" + address},
+	} {
+		client := newClient(t, config)
+		client.Close()
+		client.AwaitStop()
+		for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
+			// In an unexported field, fmt would bypass a String method.
+			for _, value := range []any{client, struct{ client *fairlock.Client }{client}} {
+				if strings.Contains(fmt.Sprintf(verb, value), "hunter2") {
+					t.Errorf("%s of %T shows the secret", verb, value)
+				}
+			}
+		}
+	}
+}
+
 func TestDialFunctionAndTLSConfig(t *testing.T) {
 	t.Parallel()
 	c, identity, roots := newCertificate(t), newCertificate(t), x509.NewCertPool()

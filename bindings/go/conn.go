@@ -2,7 +2,6 @@ package fairlock
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
@@ -10,11 +9,17 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync"
+	"syscall"
 
 	"fairlock.example/fairlock/internal/core"
 )
 
-const readBufferBytes = 16 << 10
+const (
+	readBufferBytes = 16 << 10
+	// Bounds how long a server that never stops sending can delay a timeout.
+	maxReadsBeforeTimeout = 256
+)
 
 // errReset ends a connection whose unsent data must be discarded.
 var errReset = errors.New("connection reset by the client")
@@ -30,6 +35,17 @@ type conn struct {
 	// unsent is guarded by session.mu, and hasUnsent wakes the writer.
 	unsent    []byte
 	hasUnsent chan struct{}
+
+	// These are set once, under session.mu. raw is nil unless reads from socket are nonblocking.
+	socket net.Conn
+	raw    syscall.RawConn
+
+	// The timer also reads and writes. Each of these keeps the bytes of one direction in order, guards
+	// its buffer, and is taken before session.mu.
+	reading, writing sync.Mutex
+	received, batch  []byte
+	// writeFailed is guarded by writing. Nothing may follow a partial request.
+	writeFailed bool
 }
 
 func newConn(s *session, id int32, address string) *conn {
@@ -48,6 +64,10 @@ func (c *conn) serve(rotation uint32) {
 			reloadErrs = append(reloadErrs, s.setSecretFile(secret))
 		}
 		if err == nil {
+			c.socket, c.received = socket, make([]byte, readBufferBytes)
+			if tcp, ok := transport(socket).(*pollableConn); ok {
+				tcp.nonblocking, c.raw = true, tcp.raw
+			}
 			m.Xhandle_connected(c.id)
 		}
 	})
@@ -62,8 +82,11 @@ func (c *conn) serve(rotation uint32) {
 		c.fail(err)
 		return
 	}
-	s.tasks.Go(func() { c.fail(c.read(socket)) })
-	s.tasks.Go(func() { c.write(socket) })
+	// A session that has failed ignores the step above.
+	if c.socket != nil {
+		s.tasks.Go(func() { c.fail(c.read()) })
+		s.tasks.Go(c.write)
+	}
 	<-c.ctx.Done()
 	if context.Cause(c.ctx) == errReset {
 		reset(socket)
@@ -71,17 +94,45 @@ func (c *conn) serve(rotation uint32) {
 	socket.Close()
 }
 
-func (c *conn) read(socket net.Conn) error {
-	buffer := make([]byte, readBufferBytes)
-	for {
-		n, err := socket.Read(buffer)
-		if n > 0 {
-			c.session.run(func(m *core.Module) { m.Xhandle_bytes(c.id, pass(m, buffer[:n])) })
+// read passes replies to the core until the connection fails.
+func (c *conn) read() (err error) {
+	readAll := func(uintptr) (failed bool) {
+		for err = nil; err == nil; {
+			err = c.readOnce()
 		}
-		if err != nil {
-			return err
+		return err != syscall.EAGAIN
+	}
+	if c.raw == nil {
+		readAll(0)
+	} else if err := c.raw.Read(readAll); err != nil {
+		return err
+	}
+	return err
+}
+
+// readArrived passes the replies that have arrived to the core, if it can do so without blocking.
+func (c *conn) readArrived() {
+	if c.raw == nil {
+		return
+	}
+	for range maxReadsBeforeTimeout {
+		if err := c.readOnce(); err != nil {
+			if err != syscall.EAGAIN {
+				c.fail(err)
+			}
+			return
 		}
 	}
+}
+
+func (c *conn) readOnce() error {
+	c.reading.Lock()
+	defer c.reading.Unlock()
+	n, err := c.socket.Read(c.received)
+	if n > 0 {
+		c.session.run(func(m *core.Module) { m.Xhandle_bytes(c.id, pass(m, c.received[:n])) })
+	}
+	return err
 }
 
 // send is called with session.mu held.
@@ -93,9 +144,7 @@ func (c *conn) send(requests []byte) {
 	}
 }
 
-// write leaves a failure to the reader, which first receives any explanation from the server.
-func (c *conn) write(socket net.Conn) {
-	var batch []byte
+func (c *conn) write() {
 	for {
 		select {
 		case <-c.hasUnsent:
@@ -105,15 +154,21 @@ func (c *conn) write(socket net.Conn) {
 		// The scheduler runs this goroutine right after the caller that has woken it. Yielding lets
 		// other callers add their requests to the batch.
 		runtime.Gosched()
-		c.session.mu.Lock()
-		batch, c.unsent = c.unsent, batch[:0]
-		c.session.mu.Unlock()
-		if len(batch) == 0 {
-			continue
-		}
-		if _, err := socket.Write(batch); err != nil {
-			return
-		}
+		c.writing.Lock()
+		c.writeUnsent()
+		c.writing.Unlock()
+	}
+}
+
+// writeUnsent is called with writing held. It leaves a failure to the reader, which first receives
+// any explanation from the server.
+func (c *conn) writeUnsent() {
+	c.session.mu.Lock()
+	c.batch, c.unsent = c.unsent, c.batch[:0]
+	c.session.mu.Unlock()
+	if len(c.batch) > 0 && !c.writeFailed && c.ctx.Err() == nil {
+		_, err := c.socket.Write(c.batch)
+		c.writeFailed = err != nil
 	}
 }
 
@@ -162,9 +217,7 @@ func isTLSError(err error) bool {
 // reset closes a socket with a TCP reset, so that a request in its buffer cannot arrive long after
 // the retry.
 func reset(socket net.Conn) {
-	if secure, ok := socket.(*tls.Conn); ok {
-		socket = secure.NetConn()
-	}
+	socket = transport(socket)
 	if tcp, ok := socket.(interface{ SetLinger(int) error }); ok {
 		tcp.SetLinger(0)
 	}

@@ -265,8 +265,11 @@ func (d *dialer) connect(ctx context.Context, address, host string) (net.Conn, e
 	if socket == nil && err == nil {
 		err = errors.New("DialContext returned neither a connection nor an error")
 	}
-	if err != nil || d.tls == nil {
-		return socket, err
+	if err != nil {
+		return nil, err
+	}
+	if socket = makePollable(socket); d.tls == nil {
+		return socket, nil
 	}
 	config := d.tls.last().Clone()
 	if config.ServerName == "" {

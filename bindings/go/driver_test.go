@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -19,25 +20,88 @@ import (
 	"time"
 
 	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
 )
 
 func TestRepliesPrecedeTimeoutsAfterPause(t *testing.T) {
 	t.Parallel()
-	server := newMock(t)
-	client := newClient(t, fairlock.Config{Servers: server.addr})
-	must(0, client.Connect(t.Context()))
-	acquired := background(func() error {
-		_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
-		return err
+	for _, config := range []fairlock.Config{{}, {DialContext: dialWrapped}} {
+		server := newMock(t)
+		config.Servers = server.addr
+		client := newClient(t, config)
+		must(0, client.Connect(t.Context()))
+		acquired := background(func() error {
+			_, err := client.Acquire(t.Context(), "k", fairlock.Wait(200*time.Millisecond))
+			return err
+		})
+		request := receive(t, server.requests)
+		client.Pause(func() {
+			// The timer gets in line for the session before the reader does.
+			time.Sleep(1500 * time.Millisecond)
+			request.reply("100")
+			time.Sleep(50 * time.Millisecond)
+		})
+		wantError(t, receive(t, acquired), nil)
+	}
+}
+
+// A wrappedConn hides the socket, as a proxy's connection does.
+type wrappedConn struct{ net.Conn }
+
+func dialWrapped(_ context.Context, network, address string) (net.Conn, error) {
+	socket, err := net.Dial(network, address)
+	return wrappedConn{socket}, err
+}
+
+// whileBusy calls f while every goroutine that becomes runnable waits for a second or more.
+func whileBusy(f func()) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	var done atomic.Bool
+	defer done.Store(true)
+	for range 150 {
+		go func() {
+			for !done.Load() {
+			}
+		}()
+	}
+	f()
+}
+
+func TestBusyProcessKeepsConnections(t *testing.T) {
+	c := newCertificate(t)
+	plain, secure := fairlocktest.Start(t), fairlocktest.Start(t, "--tls-cert", c.file, "--tls-key", c.keyFile)
+	var locks []*fairlock.Lock
+	logs := make(recorder, 100)
+	for _, config := range []fairlock.Config{
+		{Servers: plain.Addr}, {Servers: secure.Addr, CAFile: c.file, TLS: &tls.Config{ServerName: "localhost"}},
+	} {
+		config.Logger = logs.logger(slog.LevelWarn)
+		lock := must(newClient(t, config).Acquire(t.Context(), "k", fairlock.Lease(time.Hour)))
+		defer lock.Release(t.Context())
+		locks = append(locks, lock)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	whileBusy(func() {
+		for _, lock := range locks {
+			wantError(t, lock.Renew(ctx), nil)
+		}
 	})
-	request := receive(t, server.requests)
-	client.Pause(func() {
-		// The timer gets in line for the session before the reader does.
-		time.Sleep(1500 * time.Millisecond)
-		request.reply("100")
-		time.Sleep(50 * time.Millisecond)
-	})
-	wantError(t, receive(t, acquired), nil)
+	for _, lock := range locks {
+		// Another round trip lets the logger catch up.
+		wantError(t, lock.Renew(ctx), nil)
+	}
+	if len(logs) > 0 {
+		t.Fatal(<-logs)
+	}
+}
+
+func TestLossIsReportedWhileTimeoutsWait(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second)))
+	defer client.StallReads()()
+	receive(t, lock.Context().Done())
 }
 
 func TestLeaseEndsDuringSuspend(t *testing.T) {

@@ -33,12 +33,13 @@ func (c *Client) Election(key string) *Election {
 // Lead waits to become the leader, calls fn, and resigns once fn has returned or panicked. It is
 // [Election.Campaign] followed by [Lock.Do], and has the errors of both.
 //
-// The context of fn also ends when the client is closed, and [Client.Close] waits up to 1 s for the
-// resignation. Lead covers one term of office. To campaign again after a loss, call it in a loop.
+// Unlike in Do, the context of fn also ends with ctx. It ends when the client is closed too, and
+// [Client.Close] waits up to 1 s for the resignation. Lead covers one term of office. To campaign
+// again after a loss, call it in a loop.
 func (e *Election) Lead(
 	ctx context.Context, value string, fn func(context.Context, *Lock) error, options ...Option,
 ) error {
-	return e.client.do(ctx, []string{e.key}, options, campaign(value), fn)
+	return e.client.do(ctx, ctx, []string{e.key}, options, campaign(value), fn)
 }
 
 // Campaign waits to become the leader, and publishes value, which has at most 512 bytes. To resign,
@@ -47,7 +48,7 @@ func (e *Election) Lead(
 //
 // A leadership is always renewed. Its [Lease] bounds how long a crashed leader goes unreplaced.
 func (e *Election) Campaign(ctx context.Context, value string, options ...Option) (*Lock, error) {
-	return newLock(e.client.acquire(ctx, []string{e.key}, options, campaign(value)))
+	return e.client.acquireLock(ctx, []string{e.key}, options, campaign(value))
 }
 
 func campaign(value string) request {

@@ -2,7 +2,9 @@ package fairlock
 
 import (
 	"context"
+	"maps"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -29,6 +31,23 @@ func (c *Client) Pause(f func()) {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
 	f()
+}
+
+// AwaitStop waits until the goroutines of a closed client have ended.
+func (c *Client) AwaitStop() { <-c.session.stopped }
+
+// StallReads keeps the connections from being read until resume is called.
+func (c *Client) StallReads() (resume func()) {
+	var conns []*conn
+	c.Pause(func() { conns = slices.Collect(maps.Values(c.session.conns)) })
+	for _, conn := range conns {
+		conn.reading.Lock()
+	}
+	return func() {
+		for _, conn := range conns {
+			conn.reading.Unlock()
+		}
+	}
 }
 
 // Suspend advances the session's clock, but not Go's timers.

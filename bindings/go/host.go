@@ -70,7 +70,7 @@ func (h host) Xlose(lock, reason int64) {
 	if g == nil {
 		return
 	}
-	// The core forgets a collected lock as soon as it is lost, but its context may be in use.
+	// The core forgets a collected lock as soon as it is lost, so it has no error for it.
 	if loss == nil {
 		loss = lockLost(g.keys[0], LostReason(h.text(reason)), h.text(reason))
 	}

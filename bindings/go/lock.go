@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
+	"sync"
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
@@ -16,9 +17,13 @@ import (
 // goroutine may release it.
 //
 // The garbage collector never releases a lock. If a held Lock becomes unreachable, the client logs
-// a warning and lets it expire, unless it has [KeepAlive] or is a leadership.
+// a warning and lets it expire, unless it has [KeepAlive] or is a leadership. A held Lock stays
+// reachable once [Lock.Context] has been called.
 type Lock struct {
-	grant   *grant
+	grant *grant
+	// values is the context of the acquire.
+	values  context.Context
+	pin     sync.Once
 	cleanup runtime.Cleanup
 }
 
@@ -41,11 +46,15 @@ type grant struct {
 	releaseErr error
 }
 
-func newLock(g *grant, err error) (*Lock, error) {
+// acquireLock acquires a lock that the caller has to release.
+func (c *Client) acquireLock(
+	ctx context.Context, keys []string, options []Option, request request,
+) (*Lock, error) {
+	g, err := c.acquire(ctx, keys, options, request)
 	if err != nil {
 		return nil, err
 	}
-	l := &Lock{grant: g}
+	l := &Lock{grant: g, values: ctx}
 	l.cleanup = runtime.AddCleanup(l, (*grant).collect, g)
 	return l, nil
 }
@@ -69,11 +78,33 @@ func (l *Lock) TokenFor(key string) (token uint64, ok bool) {
 }
 
 // Context returns a context that ends when the lock is no longer held. Its [context.Cause] matches
-// [ErrLockLost] or [ErrReleased]. It does not derive from the context of the acquire.
+// [ErrLockLost] or [ErrReleased]. It has the values of the acquire's context, but does not end with
+// it.
 //
 // The client reports an expiring lease when one eighth of it remains. See "Leases" in
 // docs/semantics.md.
-func (l *Lock) Context() context.Context { return l.grant.ctx }
+func (l *Lock) Context() context.Context {
+	// A program that only waits on the context still uses the lock.
+	l.pin.Do(func() { context.AfterFunc(l.grant.ctx, func() { runtime.KeepAlive(l) }) })
+	return valuesContext{l.grant.ctx, l.values}
+}
+
+// A valuesContext adds the values of another context.
+type valuesContext struct {
+	context.Context
+	values context.Context
+}
+
+func (c valuesContext) Value(key any) any {
+	// Package context finds the cause through Value, and must get that of the embedded context.
+	if value := c.Context.Value(key); value != nil {
+		return value
+	}
+	return c.values.Value(key)
+}
+
+// String keeps fmt from printing the values.
+func (valuesContext) String() string { return "fairlock.Lock.Context" }
 
 // Err returns nil while the lock is held, and then an error that matches [ErrLockLost] or
 // [ErrReleased]. It does not contact the server. It does read the clock, so unlike a context it is
@@ -92,8 +123,8 @@ func (l *Lock) Remaining() time.Duration {
 
 func (l *Lock) check() (remaining time.Duration, err error) {
 	g, s := l.grant, l.grant.session
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.enter()
+	defer s.leave()
 	s.step(func(m *core.Module) { remaining = time.Duration(m.Xcheck_lock(g.id)) })
 	if g.loss != nil {
 		return 0, g.loss
@@ -145,8 +176,8 @@ func (l *Lock) Release(ctx context.Context) error {
 		return m.Xrelease_lock(g.id)
 	})
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.enter()
+	defer s.leave()
 	switch {
 	case g.forgotten:
 		return g.releaseErr
@@ -181,15 +212,20 @@ func (l *Lock) Detach() uint64 {
 // Do calls fn, and releases the lock once fn has returned or panicked. If the lock is no longer
 // held, Do returns the error of [Lock.Err] without calling fn.
 //
-// The context of fn ends with ctx, and when the lock is lost, with [ErrLockLost] as its cause. The
-// lock is renewed until fn returns, even after ctx has ended or the client has closed. Work that
-// can take effect after it was cancelled, such as a database commit, must use [Lock.Context]
-// instead, or it could overlap with the next holder's.
+// The context of fn has the values of ctx, but neither its deadline nor its cancellation, which
+// could release the lock while a cancelled commit still takes effect. Until fn returns, it ends
+// only if the lock is lost, with [ErrLockLost] as its cause. To stop early, check ctx where that is
+// safe. The lock is renewed until fn returns, even after the client has closed.
 //
-// Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. It waits for
-// the release for at most 5 s, and only logs a failure. After [Lock.Release] or [Lock.Detach] in fn,
-// Do does nothing more. See "Scopes" in docs/semantics.md.
-func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
+// Do returns the error of fn. If the lock was lost, the error also matches ErrLockLost. It waits
+// for the release for at most 5 s, and only logs a failure. After [Lock.Release] or [Lock.Detach]
+// in fn, Do does nothing more. See "Scopes" in docs/semantics.md.
+func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) error {
+	return l.do(context.WithoutCancel(ctx), fn)
+}
+
+// do is Do with a context for fn that also ends with ctx.
+func (l *Lock) do(ctx context.Context, fn func(context.Context, *Lock) error) (err error) {
 	if l == nil || fn == nil {
 		return invalidArgument("the lock or the function is nil")
 	}
@@ -215,8 +251,8 @@ func (l *Lock) Do(ctx context.Context, fn func(context.Context, *Lock) error) (e
 // startDo reports false if Do is already running.
 func (l *Lock) startDo(cancel context.CancelCauseFunc) bool {
 	g, s := l.grant, l.grant.session
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.enter()
+	defer s.leave()
 	if g.cancelDo != nil {
 		return false
 	}
@@ -233,8 +269,8 @@ func (l *Lock) finishDo() error {
 		return m.Xfinish_lock(g.id)
 	})
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.enter()
+	defer s.leave()
 	if g.forgotten {
 		return nil
 	}
@@ -263,8 +299,8 @@ func (g *grant) lose(loss error) {
 // collect is called once the Lock is unreachable. The grant remains until its context ends.
 func (g *grant) collect() {
 	s := g.session
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.enter()
+	defer s.leave()
 	g.collected = true
 	if g.ctx.Err() != nil {
 		delete(s.grants, g.id)
@@ -274,8 +310,8 @@ func (g *grant) collect() {
 
 // forget removes the lock from the session with remove, which decides the fate of the key.
 func (g *grant) forget(remove func(*core.Module, int64)) {
-	g.session.mu.Lock()
-	defer g.session.mu.Unlock()
+	g.session.enter()
+	defer g.session.leave()
 	g.forgetLocked(remove, ErrReleased)
 }
 

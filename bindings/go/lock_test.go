@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 	"time"
+	"weak"
 
 	"fairlock.example/fairlock"
 	"fairlock.example/fairlock/fairlocktest"
@@ -51,8 +52,8 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 	failure := errors.New("failure")
 	err := client.Do(ctx, "k", func(ctx context.Context, lock *fairlock.Lock) error {
 		cancel()
-		receive(t, ctx.Done())
 		client.Close()
+		wantError(t, ctx.Err(), nil)
 		wantError(t, lock.Do(t.Context(), nothing), fairlock.ErrInvalidArgument)
 		wantError(t, lock.Renew(t.Context()), nil)
 		wantEqual(t, must(other.Locked(t.Context(), "k")), true)
@@ -60,6 +61,43 @@ func TestScopeHoldsLockUntilBodyEnds(t *testing.T) {
 	})
 	wantEqual(t, err, failure)
 	wantEqual(t, must(other.Locked(t.Context(), "k")), false)
+}
+
+func TestContextsHaveOnlyTheCallersValues(t *testing.T) {
+	t.Parallel()
+	type key struct{}
+	client := fairlocktest.NewClient(t)
+	for _, do := range []func(context.Context, func(context.Context, *fairlock.Lock) error) error{
+		func(ctx context.Context, fn func(context.Context, *fairlock.Lock) error) error {
+			return client.Do(ctx, "k", fn)
+		},
+		func(ctx context.Context, fn func(context.Context, *fairlock.Lock) error) error {
+			return must(client.Acquire(ctx, "k")).Do(ctx, fn)
+		},
+	} {
+		caller, cancel := context.WithTimeout(context.WithValue(t.Context(), key{}, "trace"), time.Hour)
+		err := do(caller, func(scope context.Context, lock *fairlock.Lock) error {
+			cancel()
+			for _, ctx := range []context.Context{scope, lock.Context()} {
+				_, hasDeadline := ctx.Deadline()
+				wantEqual(t, hasDeadline, false)
+				wantEqual(t, ctx.Value(key{}), "trace")
+				wantError(t, context.Cause(ctx), nil)
+			}
+			return nil
+		})
+		wantError(t, err, nil)
+	}
+}
+
+func TestLeadEndsWithCaller(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	err := fairlocktest.NewClient(t).Election("e").Lead(ctx, "", func(ctx context.Context, _ *fairlock.Lock) error {
+		cancel()
+		return ctx.Err()
+	})
+	wantEqual(t, err, context.Canceled)
 }
 
 // A hookContext calls a function when it is checked for the second time, which is after the grant.
@@ -150,18 +188,32 @@ func TestCollectedLock(t *testing.T) {
 		"it is not being renewed": nil,
 		"still being renewed":     {fairlock.KeepAlive()},
 	} {
-		ctx := must(client.Acquire(t.Context(), "k", options...)).Context()
+		must(client.Acquire(t.Context(), "k", options...))
 		eventually(t, func() bool {
 			runtime.GC()
 			return len(logs) > 0
 		})
 		wantText(t, logs.await(t, "lock_discarded"), want)
 		wantEqual(t, must(client.ForceRelease(t.Context(), "k")), true)
-		receive(t, ctx.Done())
-		wantEqual(t, wantError(t, context.Cause(ctx), fairlock.ErrLockLost).Reason, fairlock.LostTaken)
 		logs.await(t, "lock_lost")
 		eventually(t, func() bool { return client.Tracked() == 0 })
 	}
+}
+
+func TestWatchedLockIsCollectedOnlyOnceLost(t *testing.T) {
+	t.Parallel()
+	client := fairlocktest.NewClient(t)
+	lock := must(client.Acquire(t.Context(), "k"))
+	ctx, pointer := lock.Context(), weak.Make(lock)
+	runtime.GC()
+	wantEqual(t, pointer.Value() != nil, true)
+	must(client.ForceRelease(t.Context(), "k"))
+	receive(t, ctx.Done())
+	eventually(t, func() bool {
+		runtime.GC()
+		return client.Tracked() == 0
+	})
+	wantError(t, context.Cause(ctx), fairlock.ErrLockLost)
 }
 
 func TestElection(t *testing.T) {

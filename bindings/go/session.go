@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"math"
 	"os"
+	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,8 +23,10 @@ const (
 	maxSleepWithLocks = 250 * time.Millisecond
 	// A timer that is this late shows that the process was paused.
 	pauseThreshold = 50 * time.Millisecond
-	// How long timeouts wait after a pause, so that replies that have arrived are read first.
+	// How long timeouts wait after a pause, so that the runtime polls the network first.
 	pauseGrace = 20 * time.Millisecond
+	// How often leases are checked while timeouts wait for the connections to be read.
+	leaseCheckInterval = 50 * time.Millisecond
 	// How long close waits for the logger and the connections.
 	shutdownTimeout = 250 * time.Millisecond
 
@@ -40,6 +44,9 @@ type session struct {
 	tasks   sync.WaitGroup
 	stopped chan struct{}
 
+	// The application's goroutines queue at callers before they take mu. Otherwise the timer and the
+	// connections would wait behind all of them for each turn.
+	callers sync.Mutex
 	// mu guards the rest. Nothing that blocks and no code of the application runs under it.
 	mu   sync.Mutex
 	core *core.Module
@@ -54,10 +61,11 @@ type session struct {
 	// lastConnErr is the Go error behind the latest connection failure that the core knows of.
 	lastConnErr error
 
-	clock      func() time.Duration
-	timer      *time.Timer
-	wakeAt     time.Duration
-	graceUntil time.Duration
+	clock  func() time.Duration
+	timer  *time.Timer
+	wakeAt time.Duration
+	// catchingUp is set while timeouts wait for the connections to be read.
+	catchingUp bool
 }
 
 // A result is the outcome of a call or an input. Each of them sets only a few fields.
@@ -100,7 +108,8 @@ func openSession(config Config, environ []string) (*session, error) {
 		s.timer.Stop()
 		return nil, err
 	}
-	s.tasks.Go(func() { s.logs.deliver(s.ctx, config.logger) })
+	logger := func() *slog.Logger { return orDefault(config.Logger) }
+	s.tasks.Go(func() { s.logs.deliver(s.ctx, logger) })
 	// The first step starts the connections.
 	s.run(func(*core.Module) {})
 	return s, nil
@@ -175,7 +184,25 @@ func (s *session) takeResult() result {
 	return r
 }
 
-// run is step for a caller that does not hold mu.
+// enter takes mu for a goroutine of the application.
+func (s *session) enter() {
+	s.callers.Lock()
+	s.mu.Lock()
+}
+
+func (s *session) leave() {
+	s.mu.Unlock()
+	s.callers.Unlock()
+}
+
+// runAsCaller is step for a goroutine of the application.
+func (s *session) runAsCaller(input func(*core.Module)) error {
+	s.enter()
+	defer s.leave()
+	return s.step(input)
+}
+
+// run is step for the timer and the connections.
 func (s *session) run(input func(*core.Module)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,25 +230,69 @@ func (s *session) step(input func(*core.Module)) (err error) {
 		deadline = min(deadline, now+maxSleepWithLocks)
 	}
 	// Firing early is harmless, so the timer is never postponed.
-	if deadline = max(deadline, s.graceUntil); deadline < s.wakeAt && !s.hasEnded() {
+	if deadline < s.wakeAt && !s.hasEnded() {
 		s.wakeAt = deadline
 		s.timer.Reset(deadline - now)
 	}
 	return err
 }
 
+// handleTimer reads and writes the connections itself. In a busy process, timers run on time while
+// other goroutines wait for seconds, and the core would take that for a silent server.
 func (s *session) handleTimer() {
+	conns, needsGrace, ok := s.startCatchingUp()
+	if !ok {
+		return
+	}
+	if needsGrace {
+		time.Sleep(pauseGrace)
+	}
+	if slices.ContainsFunc(conns, func(c *conn) bool { return c.raw == nil }) {
+		// Only its reader can read such a connection. If that is runnable, it goes first.
+		runtime.Gosched()
+	}
+	for _, c := range conns {
+		c.readArrived()
+	}
 	s.run(func(m *core.Module) {
-		now, due := s.clock(), s.wakeAt
-		s.wakeAt = never
-		// Go cannot ask whether the readers have caught up, so it gives them a moment. It does so
-		// only once, or an overloaded process would never report a loss.
-		if now-due > pauseThreshold && due != s.graceUntil {
-			s.graceUntil = now + pauseGrace
-			return
-		}
+		s.catchingUp, s.wakeAt = false, never
 		m.Xhandle_timeout()
 	})
+	// A write that blocks delays no timeout, because the next one has its own goroutine.
+	for _, c := range conns {
+		if c.writing.TryLock() {
+			c.writeUnsent()
+			c.writing.Unlock()
+		}
+	}
+}
+
+// startCatchingUp returns the established connections, and whether a pause has delayed others that
+// the timer cannot read. If an earlier timer is still catching up, it only reports expired leases.
+func (s *session) startCatchingUp() (conns []*conn, needsGrace, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hasEnded() {
+		return nil, false, false
+	}
+	s.timer.Reset(leaseCheckInterval)
+	if s.catchingUp {
+		s.step(func(m *core.Module) {
+			for id := range s.grants {
+				m.Xcheck_lock(id)
+			}
+		})
+		return nil, false, false
+	}
+	s.catchingUp = true
+	wasPaused := s.clock()-s.wakeAt > pauseThreshold
+	for _, c := range s.conns {
+		if c.socket != nil {
+			conns = append(conns, c)
+		}
+		needsGrace = needsGrace || wasPaused && c.raw == nil
+	}
+	return conns, needsGrace, true
 }
 
 // call starts a call with submit, which returns its ID, and waits for the result. It cancels the
@@ -231,7 +302,7 @@ func (s *session) call(
 ) result {
 	var id int64
 	done := make(chan result, 1)
-	err := s.run(func(m *core.Module) {
+	err := s.runAsCaller(func(m *core.Module) {
 		if id = submit(m); id != 0 {
 			s.calls[id] = done
 		}
@@ -252,7 +323,7 @@ func (s *session) call(
 		}
 	}
 
-	outage := s.run(func(m *core.Module) { m.Xcancel(id) })
+	outage := s.runAsCaller(func(m *core.Module) { m.Xcancel(id) })
 	// The call may have completed before it was cancelled.
 	r := <-done
 	cancelled, ok := errors.AsType[*Error](r.err)

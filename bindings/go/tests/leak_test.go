@@ -63,9 +63,15 @@ func TestLastLockEndsClosedClient(t *testing.T) {
 	for name, end := range map[string]func(*fairlock.Lock){
 		"released": func(lock *fairlock.Lock) { check(t, lock.Release(ctx)) },
 		"detached": func(lock *fairlock.Lock) { lock.Detach() },
-		"collected": func(lock *fairlock.Lock) {
-			for held := lock.Context(); held.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		"collected": func(*fairlock.Lock) {
+			// Watching the lock's context would keep it from being collected.
+			other := server.NewClient(t)
+			defer other.Close()
+			for held := true; held; time.Sleep(10 * time.Millisecond) {
 				runtime.GC()
+				var err error
+				held, err = other.Locked(ctx, "collected")
+				check(t, err)
 			}
 		},
 	} {

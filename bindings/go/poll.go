@@ -1,0 +1,24 @@
+package fairlock
+
+import (
+	"crypto/tls"
+	"net"
+	"syscall"
+)
+
+// A pollableConn is a TCP socket that any goroutine can read without blocking.
+type pollableConn struct {
+	*net.TCPConn
+	raw syscall.RawConn
+	// nonblocking is set after the TLS handshake. It makes Read fail with EAGAIN instead of waiting,
+	// which a tls.Conn treats as temporary.
+	nonblocking bool
+}
+
+// transport returns the connection beneath TLS.
+func transport(socket net.Conn) net.Conn {
+	if secure, ok := socket.(*tls.Conn); ok {
+		return secure.NetConn()
+	}
+	return socket
+}
