@@ -23,11 +23,13 @@
 
   <properties>
     <spring-boot.version>4.2.0</spring-boot.version>
+    <spring-boot3.version>3.5.16</spring-boot3.version>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- Makes the jars reproducible. -->
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
-    <argLine>-Xcheck:jni --enable-native-access=ALL-UNNAMED -XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+    <!-- With two processors, CompletableFuture would not use the common pool. -->
+    <argLine>-XX:ActiveProcessorCount=8 -Xcheck:jni --enable-native-access=ALL-UNNAMED -XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
     <!-- Makes -DskipTests also skip the integration tests. -->
     <skipTests>false</skipTests>
     <skipITs>${skipTests}</skipITs>
@@ -135,7 +137,7 @@
   </build>
 
   <profiles>
-    <!-- These modules only test the documentation, and are not published. -->
+    <!-- These modules only test the documentation and Spring Boot 3, and are not published. -->
     <profile>
       <id>documentation-tests</id>
       <activation>

@@ -11,13 +11,12 @@
   </parent>
 
   <artifactId>fairlock-boot3-test</artifactId>
-  <description>Tests the README's configuration for Spring Boot 3</description>
+  <description>Tests the starter on Spring Boot 3</description>
 
   <properties>
     <maven.install.skip>true</maven.install.skip>
     <maven.deploy.skip>true</maven.deploy.skip>
     <maven.javadoc.skip>true</maven.javadoc.skip>
-    <repository>${project.basedir}/../../..</repository>
   </properties>
 
   <dependencyManagement>
@@ -25,7 +24,7 @@
       <dependency>
         <groupId>org.springframework.boot</groupId>
         <artifactId>spring-boot-dependencies</artifactId>
-        <version>3.5.16</version>
+        <version>${spring-boot3.version}</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -35,20 +34,16 @@
   <dependencies>
     <dependency>
       <groupId>io.fairlock</groupId>
-      <artifactId>fairlock</artifactId>
+      <artifactId>fairlock-spring-boot-starter</artifactId>
       <version>${project.version}</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot</artifactId>
+      <artifactId>spring-boot-starter-actuator</artifactId>
     </dependency>
     <dependency>
       <groupId>org.springframework.integration</groupId>
       <artifactId>spring-integration-core</artifactId>
     </dependency>
   </dependencies>
-
-  <build>
-    <sourceDirectory>${repository}/examples/recipes/boot3</sourceDirectory>
-  </build>
 </project>

@@ -46,6 +46,11 @@
       <groupId>com.h2database</groupId>
       <artifactId>h2</artifactId>
     </dependency>
+    <dependency>
+      <groupId>io.projectreactor</groupId>
+      <artifactId>reactor-core</artifactId>
+      <scope>test</scope>
+    </dependency>
     <!-- Spring needs it at run time, but the parent makes it optional. -->
     <dependency>
       <groupId>org.jspecify</groupId>

@@ -1,7 +1,6 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.fairlock.AsyncClient;
-import io.fairlock.Bytes;
 import io.fairlock.ClientClosedException;
 import io.fairlock.ConnectionFailedException;
 import io.fairlock.Election;
@@ -197,7 +196,7 @@ public final class Driver {
       }
       AsyncClient async = client == null ? null : client.async();
       String first = flags.isEmpty() ? "" : flags.get(0);
-      Bytes key = decode(first);
+      String key = decode(first);
       LockHandle lock = locks.get(first);
       LockOptions with = lockOptions();
       switch (verb) {
@@ -208,7 +207,7 @@ public final class Driver {
               .map(this::granted)
               .orElse("none");
         case "acquire_all":
-          Bytes[] keys = Arrays.stream(first.split(",")).map(Driver::decode).toArray(Bytes[]::new);
+          List<String> keys = Arrays.stream(first.split(",")).map(Driver::decode).toList();
           return granted(
               waiting(() -> client.lockAll(keys, with), () -> async.lockAll(keys, with)));
         case "attach":
@@ -217,7 +216,7 @@ public final class Driver {
                   () -> client.attach(key, token(), with), () -> async.attach(key, token(), with)));
         case "campaign":
           Election election = client.election(key);
-          Bytes value = decode(flags.get(1));
+          String value = decode(flags.get(1));
           return granted(
               waiting(
                   () -> election.campaign(value, with), () -> election.campaignAsync(value, with)));
@@ -288,7 +287,7 @@ public final class Driver {
     }
 
     /** Completes with the lock once the body of {@code withLock} runs. */
-    CompletableFuture<LockHandle> withLock(Bytes key, LockOptions with) {
+    CompletableFuture<LockHandle> withLock(String key, LockOptions with) {
       var entered = new CompletableFuture<LockHandle>();
       var body = new CompletableFuture<Void>();
       CompletableFuture<Void> scope =
@@ -318,7 +317,7 @@ public final class Driver {
 
     String granted(LockHandle lock) {
       locks.put(name, lock);
-      return "granted " + encode(lock.keyBytes()) + " " + lock.token();
+      return "granted " + encode(lock.key()) + " " + lock.token();
     }
 
     long token() {
@@ -333,8 +332,8 @@ public final class Driver {
             switch (option) {
               case "url_prefix" -> builder.servers(value + servers);
               case "namespace" -> builder.namespace(value);
-              case "name" -> builder.name(decode(value).toString());
-              case "secret" -> builder.secret(decode(value).toString());
+              case "name" -> builder.name(decode(value));
+              case "secret" -> builder.secret(decode(value));
               case "ca_file" -> builder.caFile(Path.of(value));
               case "connect_timeout" -> builder.connectTimeout(millis(value));
               case "retry_for" -> builder.retryFor(millis(value));
@@ -376,8 +375,8 @@ public final class Driver {
     return Duration.ofNanos(Math.round(Double.parseDouble(text) * 1e6));
   }
 
-  private static Bytes decode(String text) {
-    byte[] encoded = Bytes.of(text).toByteArray();
+  private static String decode(String text) {
+    byte[] encoded = text.getBytes(UTF_8);
     var decoded = new ByteArrayOutputStream();
     for (int i = 0; i < encoded.length; i++) {
       if (encoded[i] == '%') {
@@ -387,12 +386,12 @@ public final class Driver {
         decoded.write(encoded[i]);
       }
     }
-    return Bytes.of(decoded.toByteArray());
+    return decoded.toString(UTF_8);
   }
 
-  private static String encode(Bytes bytes) {
+  private static String encode(String text) {
     var encoded = new StringBuilder();
-    for (char c : bytes.toString().toCharArray()) {
+    for (char c : text.toCharArray()) {
       encoded.append(c <= ' ' || c == '%' || c == 0x7f ? "%%%02X".formatted((int) c) : c);
     }
     return encoded.toString();
@@ -403,7 +402,7 @@ public final class Driver {
   }
 
   private static String describe(Optional<Leader> leader) {
-    return "leader " + leader.map(it -> it.token() + " " + encode(it.valueBytes())).orElse("none");
+    return "leader " + leader.map(it -> it.token() + " " + encode(it.value())).orElse("none");
   }
 
   private static String describe(Throwable error) {

@@ -77,6 +77,7 @@ class ExamplesIT {
         import java.time.Duration;
         import java.util.*;
         import java.util.concurrent.*;
+        import reactor.core.publisher.Mono;
 
         class Readme {
           public static void main(String[] args) throws Exception {
@@ -87,7 +88,8 @@ class ExamplesIT {
         """;
     Path source =
         Files.writeString(directory.resolve("Readme.java"), program.formatted(statements));
-    assertTrue(java("-cp", JAR, source.toString()).contains("running the report"));
+    String classPath = System.getProperty("java.class.path");
+    assertTrue(java("-cp", classPath, source.toString()).contains("running the report"));
   }
 
   void checkExample(Path source) throws Exception {

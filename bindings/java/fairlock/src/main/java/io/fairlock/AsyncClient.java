@@ -11,8 +11,8 @@ import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The calls of a {@link FairlockClient} with futures, which {@linkplain
- * FairlockClient.Builder#executor its executor} completes.
+ * The calls of a {@link FairlockClient} with futures. Daemon threads, which start as needed,
+ * complete them, so a dependent stage may block.
  *
  * <pre>{@code
  * CompletableFuture<Receipt> receipt =
@@ -22,7 +22,9 @@ import org.jspecify.annotations.Nullable;
  * <p>Completing a returned future yourself, as {@code cancel} and {@code orTimeout} do, cancels its
  * call. An acquire leaves the queue, and a grant in flight is undone. <b>That does not apply to a
  * dependent stage</b>, such as the result of {@code thenApply}: Java does not pass its cancellation
- * on. Use {@link #withLock(String, Function) withLock} for a chain of stages.
+ * on. Reactor and Kotlin coroutines drop a result that arrives together with a timeout. In both
+ * cases the lock stays held and renewed until it is garbage collected. Use {@link #withLock(String,
+ * Function) withLock}, which always releases it.
  *
  * <p>A null argument, a negative duration or a string with an unpaired surrogate throws at once.
  * Other errors fail the future.
@@ -50,13 +52,7 @@ public final class AsyncClient {
   /** Like {@link #withLock(String, Function)}, with options. */
   public <T extends @Nullable Object> CompletableFuture<T> withLock(
       String key, LockOptions options, Function<LockHandle, ? extends CompletionStage<T>> body) {
-    return withLock(Bytes.of(key), options, body);
-  }
-
-  /** Like {@link #withLock(String, LockOptions, Function)}, for a binary key. */
-  public <T extends @Nullable Object> CompletableFuture<T> withLock(
-      Bytes key, LockOptions options, Function<LockHandle, ? extends CompletionStage<T>> body) {
-    return scope(calls.lock(key, options), body);
+    return scope(calls.lock(Bytes.of(key), options), body);
   }
 
   /** Like {@link #withLock(String, LockOptions, Function)}, for a set of keys. */
@@ -67,185 +63,151 @@ public final class AsyncClient {
     return scope(calls.lockAll(Calls.keys(keys), options), body);
   }
 
-  /** See {@link FairlockClient#lock(String)}. */
+  /**
+   * See {@link FairlockClient#lock(String)}. <b>A dropped result stays locked</b>, so prefer {@link
+   * #withLock(String, Function) withLock}.
+   */
   public CompletableFuture<LockHandle> lock(String key) {
     return lock(key, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#lock(String, LockOptions)}. */
+  /**
+   * See {@link FairlockClient#lock(String, LockOptions)}. <b>A dropped result stays locked</b>, so
+   * prefer {@link #withLock(String, Function) withLock}.
+   */
   public CompletableFuture<LockHandle> lock(String key, LockOptions options) {
-    return lock(Bytes.of(key), options);
+    return calls.lock(Bytes.of(key), options).start();
   }
 
-  /** See {@link FairlockClient#lock(Bytes, LockOptions)}. */
-  public CompletableFuture<LockHandle> lock(Bytes key, LockOptions options) {
-    return start(calls.lock(key, options));
-  }
-
-  /** See {@link FairlockClient#tryLock(String)}. */
+  /** See {@link FairlockClient#tryLock(String)}. <b>A dropped result stays locked</b>. */
   public CompletableFuture<Optional<LockHandle>> tryLock(String key) {
     return tryLock(key, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#tryLock(String, LockOptions)}. */
+  /**
+   * See {@link FairlockClient#tryLock(String, LockOptions)}. <b>A dropped result stays locked</b>.
+   */
   public CompletableFuture<Optional<LockHandle>> tryLock(String key, LockOptions options) {
-    return tryLock(Bytes.of(key), options);
+    return calls.tryLock(Bytes.of(key), options).start();
   }
 
-  /** See {@link FairlockClient#tryLock(Bytes, LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
-    return start(calls.tryLock(key, options));
-  }
-
-  /** See {@link FairlockClient#lockAll(Collection)}. */
+  /**
+   * See {@link FairlockClient#lockAll(Collection)}. <b>A dropped result stays locked</b>, so prefer
+   * {@link #withLockAll}.
+   */
   public CompletableFuture<LockHandle> lockAll(Collection<String> keys) {
     return lockAll(keys, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#lockAll(Collection, LockOptions)}. */
+  /**
+   * See {@link FairlockClient#lockAll(Collection, LockOptions)}. <b>A dropped result stays
+   * locked</b>, so prefer {@link #withLockAll}.
+   */
   public CompletableFuture<LockHandle> lockAll(Collection<String> keys, LockOptions options) {
-    return lockAll(Calls.keys(keys), options);
+    return calls.lockAll(Calls.keys(keys), options).start();
   }
 
-  /** See {@link FairlockClient#lockAll(Bytes[], LockOptions)}. */
-  public CompletableFuture<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
-    return start(calls.lockAll(keys, options));
-  }
-
-  /** See {@link FairlockClient#tryLockAll(Collection)}. */
+  /** See {@link FairlockClient#tryLockAll(Collection)}. <b>A dropped result stays locked</b>. */
   public CompletableFuture<Optional<LockHandle>> tryLockAll(Collection<String> keys) {
     return tryLockAll(keys, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#tryLockAll(Collection, LockOptions)}. */
+  /**
+   * See {@link FairlockClient#tryLockAll(Collection, LockOptions)}. <b>A dropped result stays
+   * locked</b>.
+   */
   public CompletableFuture<Optional<LockHandle>> tryLockAll(
       Collection<String> keys, LockOptions options) {
-    return tryLockAll(Calls.keys(keys), options);
+    return calls.tryLockAll(Calls.keys(keys), options).start();
   }
 
-  /** See {@link FairlockClient#tryLockAll(Bytes[], LockOptions)}. */
-  public CompletableFuture<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
-    return start(calls.tryLockAll(keys, options));
-  }
-
-  /** See {@link FairlockClient#attach(String, long)}. */
+  /** See {@link FairlockClient#attach(String, long)}. <b>A dropped result stays locked</b>. */
   public CompletableFuture<LockHandle> attach(String key, long token) {
     return attach(key, token, LockOptions.defaults());
   }
 
-  /** See {@link FairlockClient#attach(String, long, LockOptions)}. */
+  /**
+   * See {@link FairlockClient#attach(String, long, LockOptions)}. <b>A dropped result stays
+   * locked</b>.
+   */
   public CompletableFuture<LockHandle> attach(String key, long token, LockOptions options) {
-    return attach(Bytes.of(key), token, options);
-  }
-
-  /** See {@link FairlockClient#attach(Bytes, long, LockOptions)}. */
-  public CompletableFuture<LockHandle> attach(Bytes key, long token, LockOptions options) {
-    return start(calls.attach(key, token, options));
+    return calls.attach(Bytes.of(key), token, options).start();
   }
 
   /** See {@link FairlockClient#release(String, long)}. */
   public CompletableFuture<Boolean> release(String key, long token) {
-    return release(Bytes.of(key), token);
-  }
-
-  /** See {@link FairlockClient#release(Bytes, long)}. */
-  public CompletableFuture<Boolean> release(Bytes key, long token) {
-    return start(calls.release(key, token));
+    return calls.release(Bytes.of(key), token).start();
   }
 
   /** See {@link FairlockClient#renew(String, long, Duration)}. */
   public CompletableFuture<Boolean> renew(String key, long token, Duration lease) {
-    return renew(Bytes.of(key), token, lease);
-  }
-
-  /** See {@link FairlockClient#renew(Bytes, long, Duration)}. */
-  public CompletableFuture<Boolean> renew(Bytes key, long token, Duration lease) {
-    return start(calls.renew(key, token, lease));
+    return calls.renew(Bytes.of(key), token, lease).start();
   }
 
   /** See {@link FairlockClient#forceRelease(String)}. */
   public CompletableFuture<Boolean> forceRelease(String key) {
-    return forceRelease(Bytes.of(key));
-  }
-
-  /** See {@link FairlockClient#forceRelease(Bytes)}. */
-  public CompletableFuture<Boolean> forceRelease(Bytes key) {
-    return start(calls.forceRelease(key));
+    return calls.forceRelease(Bytes.of(key)).start();
   }
 
   /** See {@link FairlockClient#locked(String)}. */
   public CompletableFuture<Boolean> locked(String key) {
-    return locked(Bytes.of(key));
-  }
-
-  /** See {@link FairlockClient#locked(Bytes)}. */
-  public CompletableFuture<Boolean> locked(Bytes key) {
-    return start(calls.locked(key));
+    return calls.locked(Bytes.of(key)).start();
   }
 
   /** See {@link FairlockClient#inspect(String)}. */
   public CompletableFuture<KeyState> inspect(String key) {
-    return inspect(Bytes.of(key));
-  }
-
-  /** See {@link FairlockClient#inspect(Bytes)}. */
-  public CompletableFuture<KeyState> inspect(Bytes key) {
-    return start(calls.inspect(key));
+    return calls.inspect(Bytes.of(key)).start();
   }
 
   /** See {@link FairlockClient#holders(String)}. */
   public CompletableFuture<Holders> holders(String key) {
-    return holders(Bytes.of(key), Calls.DEFAULT_ROWS);
+    return holders(key, Calls.DEFAULT_ROWS);
   }
 
-  /** See {@link FairlockClient#holders(Bytes, int)}. */
-  public CompletableFuture<Holders> holders(Bytes key, int limit) {
-    return start(calls.holders(key, limit));
+  /** See {@link FairlockClient#holders(String, int)}. */
+  public CompletableFuture<Holders> holders(String key, int limit) {
+    return calls.holders(Bytes.of(key), limit).start();
   }
 
   /** See {@link FairlockClient#waiters(String)}. */
   public CompletableFuture<Waiters> waiters(String key) {
-    return waiters(Bytes.of(key), Calls.DEFAULT_ROWS);
+    return waiters(key, Calls.DEFAULT_ROWS);
   }
 
-  /** See {@link FairlockClient#waiters(Bytes, int)}. */
-  public CompletableFuture<Waiters> waiters(Bytes key, int limit) {
-    return start(calls.waiters(key, limit));
+  /** See {@link FairlockClient#waiters(String, int)}. */
+  public CompletableFuture<Waiters> waiters(String key, int limit) {
+    return calls.waiters(Bytes.of(key), limit).start();
   }
 
   /** See {@link FairlockClient#locks(String)}. */
   public CompletableFuture<LockPage> locks(String prefix) {
-    return locks(Bytes.of(prefix), null, Calls.DEFAULT_ROWS);
+    return locks(prefix, null, Calls.DEFAULT_ROWS);
   }
 
-  /** See {@link FairlockClient#locks(Bytes, Bytes, int)}. */
-  public CompletableFuture<LockPage> locks(Bytes prefix, @Nullable Bytes after, int limit) {
-    return start(calls.locks(prefix, after, limit));
+  /** See {@link FairlockClient#locks(String, Bytes, int)}. */
+  public CompletableFuture<LockPage> locks(String prefix, @Nullable Bytes after, int limit) {
+    return calls.locks(Bytes.of(prefix), after, limit).start();
   }
 
   /** See {@link FairlockClient#status()}. */
   public CompletableFuture<Status> status() {
-    return start(calls.status());
+    return calls.status().start();
   }
 
   /** See {@link FairlockClient#connected()}. */
   public CompletableFuture<@Nullable Void> connected() {
-    return start(calls.connected());
+    return calls.connected().start();
   }
 
   /** See {@link FairlockClient#close()}. */
   public CompletableFuture<@Nullable Void> close() {
-    return start(calls.close());
-  }
-
-  private <T extends @Nullable Object> CompletableFuture<T> start(Call<T> call) {
-    return call.start(calls.executor);
+    return calls.close().start();
   }
 
   private <T extends @Nullable Object> CompletableFuture<T> scope(
       Call<LockHandle> acquire, Function<LockHandle, ? extends CompletionStage<T>> body) {
     Objects.requireNonNull(body);
-    CompletableFuture<LockHandle> grant = start(acquire);
+    CompletableFuture<LockHandle> grant = acquire.start();
     // It is separate from the stages below, which would not run if they were cancelled.
     var result = new CompletableFuture<T>();
     result.whenComplete((value, failure) -> grant.cancel(false));
@@ -271,8 +233,6 @@ public final class AsyncClient {
       lock.discard();
       throw new CancellationException();
     }
-    // The executor may have been busy since the grant.
-    lock.checkOrDiscard();
     CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
     // A failure of the body takes precedence over a lost lock.
     return work.handle(

@@ -1,8 +1,7 @@
 package io.fairlock;
 
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -33,23 +32,24 @@ record Call<T extends @Nullable Object>(
     }
     Poller.Pending pending = Poller.submit(request);
     try {
-      return read.apply(pending.reply().get().orThrow());
+      arrival(pending).acquire();
     } catch (InterruptedException e) {
       Native.cancel(pending.id());
       pending.reply().thenAccept(this::discardIfSuccessful);
       throw e;
-    } catch (ExecutionException e) {
-      throw new AssertionError(e);
     }
+    return read.apply(pending.reply().join().orThrow());
   }
 
   /** Waits for the result. An interrupt has no effect, except that the thread's flag stays set. */
   T join() {
-    return read.apply(Poller.submit(request).reply().join().orThrow());
+    Poller.Pending pending = Poller.submit(request);
+    arrival(pending).acquireUninterruptibly();
+    return read.apply(pending.reply().join().orThrow());
   }
 
-  /** Returns a future that {@code executor} completes. Completing it earlier cancels the call. */
-  CompletableFuture<T> start(Executor executor) {
+  /** Returns a future of the result. Completing it earlier cancels the call. */
+  CompletableFuture<T> start() {
     Poller.Pending pending = Poller.submit(request);
     var future = new CompletableFuture<T>();
     // Overriding `cancel` would miss `orTimeout`.
@@ -59,39 +59,31 @@ record Call<T extends @Nullable Object>(
             Native.cancel(pending.id());
           }
         });
-    // The application's executor may run a task on the calling thread, so the poller never calls
-    // it.
-    pending.reply().thenAcceptAsync(reply -> deliver(reply, future, executor), Threads.COMPLETIONS);
+    // Completing the future runs the application's stages, which the poller must not do.
+    pending.reply().thenAcceptAsync(reply -> deliver(reply, future), Threads.COMPLETIONS);
     return future;
   }
 
-  private void deliver(Reply reply, CompletableFuture<T> future, Executor executor) {
+  /**
+   * Returns a semaphore that the reply releases. Waiting for the future itself would run other
+   * tasks of a fork-join pool on this thread, where they deadlock or enter the locks that it holds.
+   */
+  private static Semaphore arrival(Poller.Pending pending) {
+    var arrived = new Semaphore(0);
+    pending.reply().thenRun(arrived::release);
+    return arrived;
+  }
+
+  private void deliver(Reply reply, CompletableFuture<T> future) {
     T result;
     try {
       result = read.apply(reply.orThrow());
     } catch (RuntimeException e) {
-      execute(executor, future, () -> future.completeExceptionally(e));
+      future.completeExceptionally(e);
       return;
     }
-    Runnable complete =
-        () -> {
-          if (!future.complete(result)) {
-            discard.accept(result);
-          }
-        };
-    if (!execute(executor, future, complete)) {
+    if (!future.complete(result)) {
       discard.accept(result);
-    }
-  }
-
-  /** Fails the future and returns false if the executor rejects the task. */
-  private static boolean execute(Executor executor, CompletableFuture<?> future, Runnable task) {
-    try {
-      executor.execute(task);
-      return true;
-    } catch (RuntimeException e) {
-      future.completeExceptionally(e);
-      return false;
     }
   }
 

@@ -5,7 +5,6 @@ import java.lang.ref.Reference;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.Optional;
-import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -16,16 +15,14 @@ final class Calls {
   static final int DEFAULT_ROWS = 1000;
 
   final ClientLog log;
-  final Executor executor;
   private final long number;
   private final Cleaner.Cleanable cleanable;
   private final AtomicInteger locks = new AtomicInteger();
   private volatile boolean closeCompleted;
 
-  Calls(long number, ClientLog log, Executor executor) {
+  Calls(long number, ClientLog log) {
     this.number = number;
     this.log = log;
-    this.executor = executor;
     cleanable = Threads.CLEANER.register(this, new Request("client.free").add(number)::call);
   }
 

@@ -41,12 +41,7 @@ public final class Election {
 
   /** Like {@link #campaign(String)}. The lease bounds how long a crashed leader goes unreplaced. */
   public LockHandle campaign(String value, LockOptions options) throws InterruptedException {
-    return campaign(Bytes.of(value), options);
-  }
-
-  /** Like {@link #campaign(String, LockOptions)}, for a binary value. */
-  public LockHandle campaign(Bytes value, LockOptions options) throws InterruptedException {
-    return client.campaign(key, value, options).await();
+    return client.campaign(key, Bytes.of(value), options).await();
   }
 
   /** The asynchronous form of {@link #campaign(String)}. See {@link AsyncClient}. */
@@ -56,12 +51,7 @@ public final class Election {
 
   /** The asynchronous form of {@link #campaign(String, LockOptions)}. */
   public CompletableFuture<LockHandle> campaignAsync(String value, LockOptions options) {
-    return campaignAsync(Bytes.of(value), options);
-  }
-
-  /** The asynchronous form of {@link #campaign(Bytes, LockOptions)}. */
-  public CompletableFuture<LockHandle> campaignAsync(Bytes value, LockOptions options) {
-    return client.campaign(key, value, options).start(client.executor);
+    return client.campaign(key, Bytes.of(value), options).start();
   }
 
   /** Returns the current leader, if any. */
@@ -71,7 +61,7 @@ public final class Election {
 
   /** The asynchronous form of {@link #leader}. */
   public CompletableFuture<Optional<Leader>> leaderAsync() {
-    return client.leader(key).start(client.executor);
+    return client.leader(key).start();
   }
 
   /** Returns an observer of the leader, without contacting a server. */
@@ -112,7 +102,7 @@ public final class Election {
 
     /** The asynchronous form of {@link #next}. */
     public CompletableFuture<Optional<Leader>> nextAsync() {
-      CompletableFuture<Optional<Leader>> next = call().start(client.executor);
+      CompletableFuture<Optional<Leader>> next = call().start();
       last = next;
       return next;
     }

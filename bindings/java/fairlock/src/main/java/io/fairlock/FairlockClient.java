@@ -6,9 +6,7 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Optional;
-import java.util.concurrent.Executor;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -23,11 +21,12 @@ import org.jspecify.annotations.Nullable;
  * }
  * }</pre>
  *
- * <p>A key has 1 to 512 bytes. Any call can throw {@link IllegalArgumentException}, {@link
+ * <p>A key has 1 to 512 bytes in UTF-8. Any call can throw {@link IllegalArgumentException}, {@link
  * ConnectionFailedException}, {@link RefusedException} or {@link ClientClosedException}.
  *
  * <p>Calls that wait in a queue respond to an interrupt. The others complete, and leave the
- * thread's flag set. No call pins a virtual thread. {@link #async} has the same calls with futures.
+ * thread's flag set. A call parks its thread: it neither pins a virtual thread nor runs other tasks
+ * of a {@link java.util.concurrent.ForkJoinPool}. {@link #async} has the same calls with futures.
  */
 public final class FairlockClient implements AutoCloseable {
   private final Calls calls;
@@ -64,22 +63,27 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #reentrantLock(String)}, with options, which must not limit the wait. */
   public FencedLock reentrantLock(String key, LockOptions options) {
-    return reentrantLock(Bytes.of(key), options);
+    return new FencedLock(calls, Bytes.of(key), options);
   }
 
-  /** Like {@link #reentrantLock(String, LockOptions)}, for a binary key. */
-  public FencedLock reentrantLock(Bytes key, LockOptions options) {
-    return new FencedLock(calls, key, options);
+  /** Returns the shared and the exclusive lock of {@code key}, without contacting a server. */
+  public FencedReadWriteLock readWriteLock(String key) {
+    return readWriteLock(key, LockOptions.defaults());
+  }
+
+  /** Like {@link #readWriteLock(String)}, with options, which must set no wait limit or mode. */
+  public FencedReadWriteLock readWriteLock(String key, LockOptions options) {
+    if (!options.mode().equals(LockOptions.EXCLUSIVE)) {
+      throw new IllegalArgumentException(
+          "shared, limit and weight do not apply to a read-write lock, got " + options);
+    }
+    return new FencedReadWriteLock(
+        reentrantLock(key, options.shared()), reentrantLock(key, options));
   }
 
   /** Returns the leader election on {@code key}, without contacting a server. */
   public Election election(String key) {
-    return election(Bytes.of(key));
-  }
-
-  /** Like {@link #election(String)}, for a binary key. */
-  public Election election(Bytes key) {
-    return new Election(calls, key);
+    return new Election(calls, Bytes.of(key));
   }
 
   /**
@@ -106,12 +110,7 @@ public final class FairlockClient implements AutoCloseable {
    * @throws WaitTimeoutException if the wait limit or deadline passes first
    */
   public LockHandle lock(String key, LockOptions options) throws InterruptedException {
-    return lock(Bytes.of(key), options);
-  }
-
-  /** Like {@link #lock(String, LockOptions)}, for a binary key. */
-  public LockHandle lock(Bytes key, LockOptions options) throws InterruptedException {
-    return calls.lock(key, options).await();
+    return calls.lock(Bytes.of(key), options).await();
   }
 
   /**
@@ -132,12 +131,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #tryLock(String)}, with options. */
   public Optional<LockHandle> tryLock(String key, LockOptions options) {
-    return tryLock(Bytes.of(key), options);
-  }
-
-  /** Like {@link #tryLock(String, LockOptions)}, for a binary key. */
-  public Optional<LockHandle> tryLock(Bytes key, LockOptions options) {
-    return calls.tryLock(key, options).join();
+    return calls.tryLock(Bytes.of(key), options).join();
   }
 
   /**
@@ -156,12 +150,7 @@ public final class FairlockClient implements AutoCloseable {
    */
   public LockHandle lockAll(Collection<String> keys, LockOptions options)
       throws InterruptedException {
-    return lockAll(Calls.keys(keys), options);
-  }
-
-  /** Like {@link #lockAll(Collection, LockOptions)}, for binary keys. */
-  public LockHandle lockAll(Bytes[] keys, LockOptions options) throws InterruptedException {
-    return calls.lockAll(keys, options).await();
+    return calls.lockAll(Calls.keys(keys), options).await();
   }
 
   /** Like {@link #lockAll(Collection)}, but returns nothing instead of waiting in a queue. */
@@ -171,12 +160,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #tryLockAll(Collection)}, with options. */
   public Optional<LockHandle> tryLockAll(Collection<String> keys, LockOptions options) {
-    return tryLockAll(Calls.keys(keys), options);
-  }
-
-  /** Like {@link #tryLockAll(Collection, LockOptions)}, for binary keys. */
-  public Optional<LockHandle> tryLockAll(Bytes[] keys, LockOptions options) {
-    return calls.tryLockAll(keys, options).join();
+    return calls.tryLockAll(Calls.keys(keys), options).join();
   }
 
   /**
@@ -192,12 +176,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /** Like {@link #attach(String, long)}, with options. */
   public LockHandle attach(String key, long token, LockOptions options) {
-    return attach(Bytes.of(key), token, options);
-  }
-
-  /** Like {@link #attach(String, long, LockOptions)}, for a binary key. */
-  public LockHandle attach(Bytes key, long token, LockOptions options) {
-    return calls.attach(key, token, options).join();
+    return calls.attach(Bytes.of(key), token, options).join();
   }
 
   /**
@@ -207,12 +186,7 @@ public final class FairlockClient implements AutoCloseable {
    * @throws ReleaseUnconfirmedException if no server confirms the release within 5 s
    */
   public boolean release(String key, long token) {
-    return release(Bytes.of(key), token);
-  }
-
-  /** Like {@link #release(String, long)}, for a binary key. */
-  public boolean release(Bytes key, long token) {
-    return calls.release(key, token).join();
+    return calls.release(Bytes.of(key), token).join();
   }
 
   /**
@@ -220,12 +194,7 @@ public final class FairlockClient implements AutoCloseable {
    * false if {@code token} does not hold {@code key}.
    */
   public boolean renew(String key, long token, Duration lease) {
-    return renew(Bytes.of(key), token, lease);
-  }
-
-  /** Like {@link #renew(String, long, Duration)}, for a binary key. */
-  public boolean renew(Bytes key, long token, Duration lease) {
-    return calls.renew(key, token, lease).join();
+    return calls.renew(Bytes.of(key), token, lease).join();
   }
 
   /**
@@ -233,59 +202,44 @@ public final class FairlockClient implements AutoCloseable {
    * are none. The server notifies the holders, but does not wait for them to stop.
    */
   public boolean forceRelease(String key) {
-    return forceRelease(Bytes.of(key));
-  }
-
-  /** Like {@link #forceRelease(String)}, for a binary key. */
-  public boolean forceRelease(Bytes key) {
-    return calls.forceRelease(key).join();
+    return calls.forceRelease(Bytes.of(key)).join();
   }
 
   /**
    * Returns whether any client holds {@code key}. The answer can be out of date when it arrives.
    */
   public boolean locked(String key) {
-    return locked(Bytes.of(key));
-  }
-
-  /** Like {@link #locked(String)}, for a binary key. */
-  public boolean locked(Bytes key) {
-    return calls.locked(key).join();
+    return calls.locked(Bytes.of(key)).join();
   }
 
   /** Returns the latest holder of {@code key} and the number of waiters. */
   public KeyState inspect(String key) {
-    return inspect(Bytes.of(key));
-  }
-
-  /** Like {@link #inspect(String)}, for a binary key. */
-  public KeyState inspect(Bytes key) {
-    return calls.inspect(key).join();
+    return calls.inspect(Bytes.of(key)).join();
   }
 
   /** Returns the first 1,000 holders of {@code key}, and the number of all. */
   public Holders holders(String key) {
-    return holders(Bytes.of(key), Calls.DEFAULT_ROWS);
+    return holders(key, Calls.DEFAULT_ROWS);
   }
 
   /** Like {@link #holders(String)}, for the first {@code limit} holders. */
-  public Holders holders(Bytes key, int limit) {
-    return calls.holders(key, limit).join();
+  public Holders holders(String key, int limit) {
+    return calls.holders(Bytes.of(key), limit).join();
   }
 
   /** Returns the first 1,000 waiters for {@code key}, and the length of the queue. */
   public Waiters waiters(String key) {
-    return waiters(Bytes.of(key), Calls.DEFAULT_ROWS);
+    return waiters(key, Calls.DEFAULT_ROWS);
   }
 
   /** Like {@link #waiters(String)}, for the first {@code limit} waiters. */
-  public Waiters waiters(Bytes key, int limit) {
-    return calls.waiters(key, limit).join();
+  public Waiters waiters(String key, int limit) {
+    return calls.waiters(Bytes.of(key), limit).join();
   }
 
   /** Lists the first 1,000 held locks whose keys start with {@code prefix}. */
   public LockPage locks(String prefix) {
-    return locks(Bytes.of(prefix), null, Calls.DEFAULT_ROWS);
+    return locks(prefix, null, Calls.DEFAULT_ROWS);
   }
 
   /**
@@ -293,8 +247,8 @@ public final class FairlockClient implements AutoCloseable {
    *
    * @param after the {@link LockPage#next} of the previous page, or null for the first page
    */
-  public LockPage locks(Bytes prefix, @Nullable Bytes after, int limit) {
-    return calls.locks(prefix, after, limit).join();
+  public LockPage locks(String prefix, @Nullable Bytes after, int limit) {
+    return calls.locks(Bytes.of(prefix), after, limit).join();
   }
 
   /** Returns the status of the node that serves this client. */
@@ -337,7 +291,6 @@ public final class FairlockClient implements AutoCloseable {
   /** Configures a {@link FairlockClient}. See "Configuration and logging" in docs/semantics.md. */
   public static final class Builder {
     private final Map<String, Object> options = new HashMap<>();
-    private Executor executor = Runnable::run;
     private Consumer<LogRecord> onLog = record -> {};
     private boolean logLocks;
 
@@ -445,16 +398,6 @@ public final class FairlockClient implements AutoCloseable {
     }
 
     /**
-     * Sets the executor that completes futures, and so runs their dependent stages. If it rejects a
-     * task, the future fails and its grant is undone. Default: daemon threads that start as needed,
-     * so a stage may block.
-     */
-    public Builder executor(Executor executor) {
-      this.executor = Objects.requireNonNull(executor);
-      return this;
-    }
-
-    /**
      * Adds a listener for log records, which also go to the {@link System.Logger} {@code
      * io.fairlock}. One thread logs for all clients. If it falls behind, records are dropped and
      * counted in a {@code log_dropped} record.
@@ -489,7 +432,7 @@ public final class FairlockClient implements AutoCloseable {
       long number = reply.number();
       var log = new ClientLog(reply.number(), onLog, logLocks);
       log.follow();
-      return new FairlockClient(new Calls(number, log, executor), reply.list(Reply::text));
+      return new FairlockClient(new Calls(number, log), reply.list(Reply::text));
     }
 
     private Builder set(String name, Object value) {

@@ -10,18 +10,23 @@ import org.jspecify.annotations.Nullable;
 public class FairlockException extends RuntimeException {
   private static final long serialVersionUID = 1;
 
-  private final byte @Nullable [] key;
+  private final @Nullable String key;
   private final boolean retryable;
 
-  record Details(String message, @Nullable Bytes key, boolean retryable) {}
+  record Details(String message, @Nullable String key, boolean retryable) {}
 
-  FairlockException(String message) {
-    this(new Details(message, null, false));
+  /** Creates an exception that is not retryable. */
+  public FairlockException(String message) {
+    this(message, false);
+  }
+
+  FairlockException(String message, boolean retryable) {
+    this(new Details(message, null, retryable));
   }
 
   FairlockException(Details details) {
     super(details.message);
-    key = details.key == null ? null : details.key.array;
+    key = details.key;
     retryable = details.retryable;
   }
 
@@ -32,11 +37,6 @@ public class FairlockException extends RuntimeException {
 
   /** Returns the key of the failed operation, without the client's namespace, if it has one. */
   public Optional<String> key() {
-    return keyBytes().map(Bytes::toString);
-  }
-
-  /** Returns the exact bytes of {@link #key()}. */
-  public Optional<Bytes> keyBytes() {
-    return Optional.ofNullable(key).map(Bytes::new);
+    return Optional.ofNullable(key);
   }
 }

@@ -35,43 +35,23 @@ public final class Fence {
    * @throws StaleTokenException if a higher token is already recorded
    */
   public void check(String key, long token) {
-    check(Bytes.of(key), token);
-  }
-
-  /** Like {@link #check(String, long)}, for a binary key. */
-  public void check(Bytes key, long token) {
-    call(request("fence.check").add(key).add(token));
+    call(request("fence.check").add(Bytes.of(key)).add(token));
   }
 
   /** Like {@link #check(String, long)} for a shared lock: readers do not reject each other. */
   public void checkShared(String key, long token) {
-    checkShared(Bytes.of(key), token);
-  }
-
-  /** Like {@link #checkShared(String, long)}, for a binary key. */
-  public void checkShared(Bytes key, long token) {
-    call(request("fence.check_shared").add(key).add(token));
+    call(request("fence.check_shared").add(Bytes.of(key)).add(token));
   }
 
   /** Returns the highest token that is recorded for {@code key}, if any. */
   public OptionalLong highest(String key) {
-    return highest(Bytes.of(key));
-  }
-
-  /** Like {@link #highest(String)}, for a binary key. */
-  public OptionalLong highest(Bytes key) {
-    Reply reply = call(request("fence.highest").add(key));
+    Reply reply = call(request("fence.highest").add(Bytes.of(key)));
     return reply.flag() ? OptionalLong.of(reply.number()) : OptionalLong.empty();
   }
 
   /** Removes the entry for {@code key}, after which any token is accepted. */
   public void forget(String key) {
-    forget(Bytes.of(key));
-  }
-
-  /** Like {@link #forget(String)}, for a binary key. */
-  public void forget(Bytes key) {
-    call(request("fence.forget").add(key));
+    call(request("fence.forget").add(Bytes.of(key)));
   }
 
   private Request request(String operation) {

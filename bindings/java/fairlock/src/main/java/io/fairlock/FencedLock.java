@@ -1,12 +1,16 @@
 package io.fairlock;
 
+import java.util.Collections;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.WeakHashMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
+import org.jspecify.annotations.Nullable;
 
 /**
  * A distributed {@link Lock} that belongs to a thread, is reentrant, and has a fencing token.
@@ -22,13 +26,18 @@ import java.util.concurrent.locks.Lock;
  * }
  * }</pre>
  *
- * <p>Instances with the same client, key and mode are interchangeable. A held lock stays held and
- * renewed if the client is closed or the instance is garbage collected.
+ * <p>Instances with the same client, key and mode share a thread's hold. A held lock stays held and
+ * renewed if the client is closed or the instance is garbage collected. Re-entering keeps the grant
+ * and its options.
  *
- * <p>Every method that locks throws {@link LockLostException} if the thread is re-entering a lock
- * that was lost, and leaves the hold count unchanged. A method that waits throws {@link
- * IllegalStateException} if the thread holds the key in another mode. They can also fail like any
- * call of {@link FairlockClient}.
+ * <p>A thread learns of a loss from its next call: {@link #isHeldByCurrentThread} returns false,
+ * {@link #getHoldCount} returns zero, and the others throw {@link LockLostException}. It can then
+ * lock the key again. If it does not, each outstanding {@link #unlock} throws that exception too. A
+ * lock that is not renewed may be left to expire. Only the instances that locked it report that.
+ *
+ * <p>A thread that holds the key exclusively may also lock it shared. For any other change of mode,
+ * a method that waits throws {@link IllegalStateException}. Methods that lock can also fail like
+ * any call of {@link FairlockClient}.
  */
 public final class FencedLock implements Lock {
   /** The longest wait that the server accepts. */
@@ -43,11 +52,21 @@ public final class FencedLock implements Lock {
   private static final class Hold {
     final LockHandle lock;
     final Object mode;
-    int count = 1;
+
+    /** The outstanding unlocks of each mode that has any. */
+    final Map<Object, Integer> counts = new HashMap<>();
+
+    /** Whether the thread has released the lock or learned of its loss. */
+    boolean ended;
 
     Hold(LockHandle lock, Object mode) {
       this.lock = lock;
       this.mode = mode;
+    }
+
+    boolean admits(Object requested) {
+      return mode.equals(requested)
+          || (mode.equals(LockOptions.EXCLUSIVE) && requested.equals(LockOptions.SHARED));
     }
   }
 
@@ -55,6 +74,12 @@ public final class FencedLock implements Lock {
   private final Bytes key;
   private final LockOptions options;
   private final Object mode;
+
+  /**
+   * The hold that each thread last entered through this instance. It reports a loss after the hold
+   * has left {@link #HOLDS}, and is collected with the instance or the thread.
+   */
+  private final Map<Thread, Hold> entered = Collections.synchronizedMap(new WeakHashMap<>());
 
   FencedLock(Calls client, Bytes key, LockOptions options) {
     if (options.limitsWait()) {
@@ -84,9 +109,10 @@ public final class FencedLock implements Lock {
   /** Takes the lock if that needs no waiting. It does not overtake waiting threads. */
   @Override
   public boolean tryLock() {
-    Hold hold = HOLDS.get(owner());
+    Hold hold = currentHold();
     if (hold != null) {
-      return hold.mode.equals(mode) && reenter();
+      check(hold);
+      return hold.admits(mode) && reenter();
     }
     Optional<LockHandle> lock = client.tryLock(key, options).join();
     lock.ifPresent(this::enter);
@@ -109,15 +135,19 @@ public final class FencedLock implements Lock {
   /**
    * Decrements the hold count, and releases the lock when it reaches zero.
    *
-   * @throws LockLostException if the lock was lost, which sets the hold count to zero
-   * @throws IllegalMonitorStateException if the hold count of this thread is zero
+   * @throws LockLostException if the lock was lost
+   * @throws IllegalMonitorStateException if this thread has no outstanding unlock
    */
   @Override
   public void unlock() {
     Hold hold = requireHold();
-    if (--hold.count == 0 || !hold.lock.isHeld()) {
-      HOLDS.remove(owner());
+    hold.counts.computeIfPresent(mode, (same, count) -> count == 1 ? null : count - 1);
+    if (hold.counts.isEmpty()) {
+      end(hold);
+      entered.remove(Thread.currentThread(), hold);
       hold.lock.close();
+    } else {
+      check(hold);
     }
   }
 
@@ -135,24 +165,30 @@ public final class FencedLock implements Lock {
    * Returns the fencing token of this thread's grant. Re-entering does not change it.
    *
    * @throws LockLostException if the lock was lost
-   * @throws IllegalMonitorStateException if the hold count of this thread is zero
+   * @throws IllegalMonitorStateException if this thread has no outstanding unlock
    */
   public long token() {
-    LockHandle lock = requireHold().lock;
-    lock.check();
-    return lock.token();
+    Hold hold = requireHold();
+    check(hold);
+    return hold.lock.token();
   }
 
   /** Returns whether this thread has the lock and has not lost it, without contacting a server. */
   public boolean isHeldByCurrentThread() {
-    Hold hold = HOLDS.get(owner());
-    return hold != null && hold.lock.isHeld();
+    return getHoldCount() > 0;
   }
 
-  /** Returns how many calls of {@link #unlock} this thread has yet to make. */
+  /** Returns how many times this thread holds the lock in this mode, or zero after a loss. */
   public int getHoldCount() {
-    Hold hold = HOLDS.get(owner());
-    return hold == null ? 0 : hold.count;
+    Hold hold = currentHold();
+    if (hold == null || !hold.counts.containsKey(mode)) {
+      return 0;
+    }
+    if (!hold.lock.isHeld()) {
+      end(hold);
+      return 0;
+    }
+    return hold.counts.get(mode);
   }
 
   @Override
@@ -170,26 +206,63 @@ public final class FencedLock implements Lock {
   }
 
   private boolean reenter() {
-    Hold hold = HOLDS.get(owner());
+    Hold hold = currentHold();
     if (hold == null) {
       return false;
     }
-    hold.lock.check();
-    if (!hold.mode.equals(mode)) {
+    check(hold);
+    if (!hold.admits(mode)) {
       // The request would wait for this thread's own grant, and block the key for everyone.
       throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
     }
-    hold.count = Math.incrementExact(hold.count);
+    count(hold);
     return true;
   }
 
   private void enter(LockHandle lock) {
-    HOLDS.put(owner(), new Hold(lock, mode));
+    Owner owner = owner();
+    var hold = new Hold(lock, mode);
+    HOLDS.put(owner, hold);
+    count(hold);
+    if (options.mayExpire()) {
+      // The thread may never use this key again.
+      lock.onLost(reason -> HOLDS.remove(owner, hold));
+    }
   }
 
+  private void count(Hold hold) {
+    hold.counts.merge(mode, 1, Math::addExact);
+    entered.put(Thread.currentThread(), hold);
+  }
+
+  private void check(Hold hold) {
+    try {
+      hold.lock.check();
+    } catch (LockLostException e) {
+      end(hold);
+      throw e;
+    }
+  }
+
+  /** This does not release a lost lock, because the thread may still be using the resource. */
+  private void end(Hold hold) {
+    hold.ended = true;
+    HOLDS.remove(owner(), hold);
+  }
+
+  /** Returns the hold that this thread has as far as it knows, in any mode. */
+  private @Nullable Hold currentHold() {
+    Hold hold = entered.get(Thread.currentThread());
+    return hold != null && !hold.ended ? hold : HOLDS.get(owner());
+  }
+
+  /** Returns the hold that the next unlock applies to, which may have been lost. */
   private Hold requireHold() {
-    Hold hold = HOLDS.get(owner());
-    if (hold == null) {
+    Hold hold = currentHold();
+    if (hold == null || !hold.counts.containsKey(mode)) {
+      hold = entered.get(Thread.currentThread());
+    }
+    if (hold == null || !hold.counts.containsKey(mode)) {
       throw new IllegalMonitorStateException("this thread does not hold lock \"" + key + "\"");
     }
     return hold;

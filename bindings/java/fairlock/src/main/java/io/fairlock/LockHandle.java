@@ -31,33 +31,26 @@ import org.jspecify.annotations.Nullable;
  * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
  */
 public final class LockHandle implements AutoCloseable {
-  private final Calls client;
   private final long number;
   private final List<Grant> grants;
   private final Cleaner.Cleanable cleanable;
 
-  private record Grant(Bytes key, long token) {}
+  private record Grant(String key, long token) {}
 
   LockHandle(Calls client, Reply grant) {
-    this.client = client;
     number = grant.number();
-    grants = grant.list(reply -> new Grant(reply.bytes(), reply.number()));
+    grants = grant.list(reply -> new Grant(reply.text(), reply.number()));
     cleanable = Threads.CLEANER.register(this, free(number, client));
   }
 
   /** Returns the key, without the client's namespace. For a set, this is the first key. */
   public String key() {
-    return keyBytes().toString();
-  }
-
-  /** Returns the exact bytes of {@link #key}. */
-  public Bytes keyBytes() {
     return grants.get(0).key;
   }
 
   /** Returns all keys that the lock covers, sorted by their bytes. */
   public List<String> keys() {
-    return grants.stream().map(grant -> grant.key.toString()).toList();
+    return grants.stream().map(Grant::key).toList();
   }
 
   /**
@@ -74,11 +67,6 @@ public final class LockHandle implements AutoCloseable {
    * @throws IllegalArgumentException if the lock does not cover {@code key}
    */
   public long tokenFor(String key) {
-    return tokenFor(Bytes.of(key));
-  }
-
-  /** Like {@link #tokenFor(String)}, for a binary key. */
-  public long tokenFor(Bytes key) {
     for (Grant grant : grants) {
       if (grant.key.equals(key)) {
         return grant.token;
@@ -124,12 +112,12 @@ public final class LockHandle implements AutoCloseable {
 
   /** The asynchronous form of {@link #renew()}. A cancelled renewal may still take effect. */
   public CompletableFuture<@Nullable Void> renewAsync() {
-    return renewCall(null).start(client.executor);
+    return renewCall(null).start();
   }
 
   /** The asynchronous form of {@link #renew(Duration)}. */
   public CompletableFuture<@Nullable Void> renewAsync(Duration lease) {
-    return renewCall(Objects.requireNonNull(lease)).start(client.executor);
+    return renewCall(Objects.requireNonNull(lease)).start();
   }
 
   /**
@@ -143,12 +131,7 @@ public final class LockHandle implements AutoCloseable {
 
   /** The asynchronous form of {@link #release}. Cancelling the future does not stop the release. */
   public CompletableFuture<Boolean> releaseAsync() {
-    return releaseCall().start(client.executor);
-  }
-
-  /** Gives up the leadership of an {@link Election}. This is the same as {@link #release}. */
-  public boolean resign() {
-    return release();
+    return releaseCall().start();
   }
 
   /**
@@ -165,7 +148,7 @@ public final class LockHandle implements AutoCloseable {
 
   /** The asynchronous form of {@link #close}. Cancelling the future does not stop the release. */
   public CompletableFuture<@Nullable Void> closeAsync() {
-    return closeCall().start(client.executor);
+    return closeCall().start();
   }
 
   /**
@@ -189,7 +172,7 @@ public final class LockHandle implements AutoCloseable {
 
   /** The asynchronous form of {@link #waitLost}. */
   public CompletableFuture<Optional<LostReason>> waitLostAsync() {
-    return waitLostCall().start(client.executor);
+    return waitLostCall().start();
   }
 
   @Override

@@ -6,6 +6,11 @@ public final class LockLostException extends FairlockException {
 
   private final LostReason reason;
 
+  /** Creates an exception without a key, for example for a mock to throw. */
+  public LockLostException(String message, LostReason reason) {
+    this(new Details(message, null, false), reason);
+  }
+
   LockLostException(Details details, LostReason reason) {
     super(details);
     this.reason = reason;

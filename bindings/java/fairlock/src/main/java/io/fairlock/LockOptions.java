@@ -6,6 +6,7 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.TreeMap;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -21,6 +22,9 @@ import org.jspecify.annotations.Nullable;
  */
 public final class LockOptions {
   private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
+
+  static final Object EXCLUSIVE = DEFAULTS.mode();
+  static final Object SHARED = DEFAULTS.shared().mode();
 
   private final Map<String, Object> values;
   private final @Nullable Long deadline;
@@ -125,6 +129,35 @@ public final class LockOptions {
    */
   public LockOptions onLost(Consumer<LostReason> listener) {
     return new LockOptions(values, deadline, Objects.requireNonNull(listener));
+  }
+
+  /** Options are equal if they set the same values and an equal listener. */
+  @Override
+  public boolean equals(@Nullable Object other) {
+    return other instanceof LockOptions options
+        && values.equals(options.values)
+        && Objects.equals(deadline, options.deadline)
+        && Objects.equals(onLost, options.onLost);
+  }
+
+  @Override
+  public int hashCode() {
+    return Objects.hash(values, deadline, onLost);
+  }
+
+  /** Lists the options that are set, with durations in nanoseconds. */
+  @Override
+  public String toString() {
+    var set = new TreeMap<>(values);
+    set.compute("deadline", (name, absent) -> deadline);
+    set.compute("onLost", (name, absent) -> onLost);
+    return "LockOptions" + set;
+  }
+
+  /** Returns whether a lock may end without a release although nothing has failed. */
+  boolean mayExpire() {
+    return values.containsKey("maxHold")
+        || values.getOrDefault("keepAlive", !values.containsKey("lease")).equals(false);
   }
 
   Optional<Consumer<LostReason>> lossListener() {

@@ -6,6 +6,11 @@ public final class RefusedException extends FairlockException {
 
   private final String code;
 
+  /** Creates an exception without a key, for example for a mock to throw. */
+  public RefusedException(String message, String code) {
+    this(new Details(message, null, code.equals("busy")), code);
+  }
+
   RefusedException(Details details, String code) {
     super(details);
     this.code = code;

@@ -4,6 +4,11 @@ package io.fairlock;
 public final class ReleaseUnconfirmedException extends FairlockException {
   private static final long serialVersionUID = 1;
 
+  /** Creates an exception without a key, for example for a mock to throw. */
+  public ReleaseUnconfirmedException(String message) {
+    super(message, true);
+  }
+
   ReleaseUnconfirmedException(Details details) {
     super(details);
   }

@@ -32,7 +32,7 @@ final class Reply {
     }
     String kind = text();
     String message = text();
-    var details = new FairlockException.Details(message, optional(Reply::bytes), flag());
+    var details = new FairlockException.Details(message, optional(Reply::text), flag());
     // This flag precedes the fields of the specific exception, which the kind already implies.
     flag();
     throw switch (kind) {

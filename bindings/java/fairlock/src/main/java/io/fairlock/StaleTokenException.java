@@ -4,6 +4,11 @@ package io.fairlock;
 public final class StaleTokenException extends FairlockException {
   private static final long serialVersionUID = 1;
 
+  /** Creates an exception without a key, for example for a mock to throw. */
+  public StaleTokenException(String message) {
+    super(message);
+  }
+
   StaleTokenException(Details details) {
     super(details);
   }

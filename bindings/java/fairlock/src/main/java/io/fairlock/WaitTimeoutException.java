@@ -11,6 +11,11 @@ public final class WaitTimeoutException extends FairlockException {
   private final transient @Nullable HeldLock holder;
   private final @Nullable Long position;
 
+  /** Creates an exception without a key, for example for a mock to throw. */
+  public WaitTimeoutException(String message) {
+    this(new Details(message, null, true), null, null);
+  }
+
   WaitTimeoutException(Details details, @Nullable HeldLock holder, @Nullable Long position) {
     super(details);
     this.holder = holder;

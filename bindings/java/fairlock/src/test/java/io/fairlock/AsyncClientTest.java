@@ -9,10 +9,6 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
@@ -33,37 +29,37 @@ class AsyncClientTest extends Fixture {
   }
 
   @Test
-  void grantThatWaitsForTheExecutorIsReleasedAfterACancel() throws Exception {
-    var tasks = new LinkedBlockingQueue<Runnable>();
-    try (var stalled = builder().executor(tasks::add).build()) {
-      CompletableFuture<Optional<LockHandle>> future = stalled.async().tryLock("k", RETAINED);
-      Runnable completion = tasks.take();
-      assertTrue(future.cancel(false));
-      completion.run();
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
-    }
-  }
-
-  @Test
-  void rejectedCompletionFailsTheFutureAndReleasesTheGrant() throws Exception {
-    ExecutorService executor = Executors.newSingleThreadExecutor();
-    executor.shutdown();
-    try (var rejecting = builder().executor(executor).build()) {
-      assertFails(RejectedExecutionException.class, rejecting.async().lock("k", RETAINED));
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
-    }
-  }
-
-  @Test
   void cancelThatRacesWithTheGrantLeaksNothing() throws Exception {
     for (int i = 0; i < 1000; i++) {
-      CompletableFuture<LockHandle> future = client.async().lock("k");
+      CompletableFuture<LockHandle> future = client.async().lock("k" + i, RETAINED);
       LockSupport.parkNanos(i * 1000L);
-      if (!future.cancel(false)) {
+      if (future.cancel(false)) {
+        other.lock("k" + i, DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+      } else {
         future.get().close();
       }
     }
-    other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
+  }
+
+  @Test
+  void resultThatWasDecodedAfterACancelIsDiscarded() throws Exception {
+    var decoding = new CompletableFuture<Void>();
+    var decoded = new CompletableFuture<String>();
+    var discarded = new CompletableFuture<String>();
+    var call =
+        new Call<String>(
+            new Request("lock.wait_lost").add(Long.MAX_VALUE),
+            reply -> {
+              decoding.complete(null);
+              return decoded.join();
+            },
+            reply -> {},
+            discarded::complete);
+    CompletableFuture<String> future = call.start();
+    decoding.get();
+    assertTrue(future.cancel(false));
+    decoded.complete("grant");
+    assertEquals("grant", discarded.get());
   }
 
   @Test
@@ -118,21 +114,6 @@ class AsyncClientTest extends Fixture {
   }
 
   @Test
-  void withLockUndoesAGrantThatIsLostBeforeTheBodyStarts() throws Exception {
-    var tasks = new LinkedBlockingQueue<Runnable>();
-    var lost = new CompletableFuture<LostReason>();
-    LockOptions options = RETAINED.lease(Duration.ofSeconds(8)).onLost(lost::complete);
-    try (var stalled = builder().executor(tasks::add).build()) {
-      var result = stalled.async().withLock("k", options, lock -> fail("the body ran"));
-      Runnable completion = tasks.take();
-      lost.get();
-      completion.run();
-      assertFails(LockLostException.class, result);
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
-    }
-  }
-
-  @Test
   void cancellingWithLockLeavesTheQueue() throws Exception {
     try (var held = other.lock("k")) {
       CompletableFuture<Object> result = client.async().withLock("k", lock -> fail("the body ran"));
@@ -174,16 +155,12 @@ class AsyncClientTest extends Fixture {
 
   @Test
   void observerRepeatsAChangeThatWasNotDelivered() throws Exception {
-    var tasks = new LinkedBlockingQueue<Runnable>();
-    try (var stalled = builder().executor(tasks::add).build();
-        var leadership = other.election("k").campaign("me")) {
-      Election.Observer observer = stalled.election("k").observe();
-      CompletableFuture<Optional<Leader>> future = observer.nextAsync();
-      Runnable completion = tasks.take();
-      future.cancel(false);
+    Election.Observer observer = client.election("k").observe();
+    assertEquals(Optional.empty(), observer.nextAsync().get());
+    assertTrue(observer.nextAsync().cancel(false));
+    try (var leadership = other.election("k").campaign("me")) {
       assertEquals(
           Optional.of(new Leader(Bytes.of("me"), leadership.token(), "other")), observer.next());
-      completion.run();
     }
   }
 }

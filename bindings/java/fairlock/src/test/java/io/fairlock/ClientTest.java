@@ -2,6 +2,7 @@ package io.fairlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNotNull;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -20,8 +21,10 @@ import java.util.OptionalLong;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Consumer;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
 /** Tests what the conformance scenarios cannot: Java's types, threads and garbage collector. */
@@ -69,17 +72,16 @@ class ClientTest extends Fixture {
   }
 
   @Test
-  void listingHasPagesAndBinaryKeys() throws Exception {
-    Bytes binary = Bytes.of(new byte[] {'a', (byte) 0xff});
-    LockHandle set = client.lockAll(new Bytes[] {Bytes.of("b"), binary}, DEFAULTS);
-    assertEquals(List.of("a\uFFFD", "b"), set.keys());
+  void listingHasPages() throws Exception {
+    LockHandle set = client.lockAll(List.of("b", "aé"));
+    assertEquals(List.of("aé", "b"), set.keys());
 
-    LockPage page = client.locks(Bytes.of(""), null, 1);
+    LockPage page = client.locks("", null, 1);
     HeldLock first = page.locks().get(0);
-    HeldLock second = client.locks(Bytes.of(""), page.next(), 1).locks().get(0);
+    HeldLock second = client.locks("", page.next(), 1).locks().get(0);
     assertEquals(
-        Map.of(binary, set.tokenFor(binary), Bytes.of("b"), set.tokenFor("b")),
-        Map.of(first.keyBytes(), first.token(), second.keyBytes(), second.token()));
+        Map.of("aé", set.tokenFor("aé"), "b", set.tokenFor("b")),
+        Map.of(first.key(), first.token(), second.key(), second.token()));
     assertEquals(Optional.empty(), other.tryLockAll(List.of("b", "c")));
   }
 
@@ -114,6 +116,71 @@ class ClientTest extends Fixture {
           String message = assertThrows(IllegalArgumentException.class, call::call).getMessage();
           assertTrue(message.contains(expected), message);
         });
+  }
+
+  @Test
+  void optionsAreValues() {
+    Consumer<LostReason> listener = reason -> {};
+    LockOptions options = DEFAULTS.limit(2).deadline(7).onLost(listener);
+    LockOptions same = DEFAULTS.onLost(listener).deadline(7).limit(2);
+    assertEquals(options, same);
+    assertEquals(options.hashCode(), same.hashCode());
+    assertNotEquals(options, options.limit(3));
+    assertNotEquals(options, options.deadline(8));
+    assertNotEquals(options, options.onLost(reason -> {}));
+    assertEquals("LockOptions{deadline=7, limit=2}", DEFAULTS.limit(2).deadline(7).toString());
+  }
+
+  @Test
+  void constructedExceptionsAreRetryableLikeRealOnes() {
+    assertTrue(new WaitTimeoutException("test").isRetryable());
+    assertTrue(new ConnectionFailedException("test").isRetryable());
+    assertTrue(new ReleaseUnconfirmedException("test").isRetryable());
+    assertTrue(new RefusedException("test", "busy").isRetryable());
+    assertFalse(new RefusedException("test", "auth").isRetryable());
+    assertFalse(new LockLostException("test", LostReason.TAKEN).isRetryable());
+  }
+
+  @Test
+  void printingShowsNoSecret() {
+    String secret = "correct-horse-battery";
+    var serverBuilder = Server.builder().listen("127.0.0.1:0").set("secret", secret);
+    try (var secured = serverBuilder.start()) {
+      String url = "fairlock://:" + secret + "@" + secured.address();
+      for (var builder : List.of(builder().secret(secret), builder().servers(url))) {
+        try (var built = builder.build()) {
+          String printed =
+              List.of(serverBuilder, secured, builder, built, built.async()).toString();
+          assertFalse(printed.contains(secret), printed);
+        }
+      }
+    }
+  }
+
+  @Test
+  void blockingCallRunsNoOtherTaskOfItsPool() throws Exception {
+    assertTrue(ForkJoinPool.getCommonPoolParallelism() > 1);
+    var busy = ThreadLocal.withInitial(() -> false);
+    Runnable task =
+        () -> {
+          assertFalse(busy.get());
+          busy.set(true);
+          try (var lock = client.lock("k")) {
+            lock.renew();
+          } catch (InterruptedException e) {
+            throw new AssertionError(e);
+          } finally {
+            busy.remove();
+          }
+        };
+    // Tasks that start within the pool go to the queue of the thread that starts them.
+    CompletableFuture.supplyAsync(
+            () ->
+                Stream.generate(() -> CompletableFuture.runAsync(task))
+                    .limit(400)
+                    .toArray(CompletableFuture<?>[]::new))
+        .thenCompose(CompletableFuture::allOf)
+        .get();
   }
 
   @Test

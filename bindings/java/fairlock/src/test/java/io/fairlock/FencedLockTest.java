@@ -6,8 +6,12 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.lang.ref.WeakReference;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 
 class FencedLockTest extends Fixture {
@@ -58,17 +62,86 @@ class FencedLockTest extends Fixture {
   }
 
   @Test
-  void lostLockCannotBeReentered() throws Exception {
-    lock.lock();
-    lock.lock();
-    other.forceRelease("k");
-    await(() -> !lock.isHeldByCurrentThread());
+  void holdHasAMode() {
+    FencedLock reader = client.readWriteLock("k").readLock();
+    for (var pair : List.of(List.of(reader, lock), List.of(lock, reader))) {
+      FencedLock held = pair.get(0);
+      FencedLock free = pair.get(1);
+      held.lock();
+      assertFalse(free.isHeldByCurrentThread());
+      assertThrows(IllegalMonitorStateException.class, free::token);
+      assertThrows(IllegalMonitorStateException.class, free::unlock);
+      assertEquals(held == lock ? Mode.EXCLUSIVE : Mode.SHARED, other.inspect("k").holder().mode());
+      held.unlock();
+    }
+    assertThrows(
+        IllegalArgumentException.class, () -> client.readWriteLock("k", DEFAULTS.shared()));
+  }
+
+  @Test
+  void writerThatReadsStaysExclusiveUntilBothEnd() {
+    FencedReadWriteLock both = client.readWriteLock("k");
+    for (FencedLock first : List.of(both.readLock(), both.writeLock())) {
+      FencedLock last = first == both.readLock() ? both.writeLock() : both.readLock();
+      both.writeLock().lock();
+      assertTrue(both.readLock().tryLock());
+      first.unlock();
+      assertEquals(List.of(0, 1), List.of(first.getHoldCount(), last.getHoldCount()));
+      assertFalse(other.readWriteLock("k").readLock().tryLock());
+      last.unlock();
+      assertFalse(other.locked("k"));
+    }
+  }
+
+  @Test
+  void threadLocksAgainOnceItHasLearnedOfALoss() throws Exception {
+    List<Consumer<FencedLock>> ways =
+        List.of(
+            lost -> assertFalse(lost.isHeldByCurrentThread()),
+            lost -> assertEquals(0, lost.getHoldCount()),
+            lost -> assertThrows(LockLostException.class, lost::tryLock),
+            lost -> assertThrows(LockLostException.class, lost::lock),
+            lost -> assertThrows(LockLostException.class, lost::token),
+            lost -> assertThrows(LockLostException.class, lost::unlock));
+    for (Consumer<FencedLock> learn : ways) {
+      FencedLock lost = lockTwiceAndLose();
+      learn.accept(lost);
+      assertTrue(lost.tryLock());
+      lost.unlock();
+      assertFalse(other.locked("k"));
+    }
+  }
+
+  @Test
+  void everyOutstandingUnlockReportsTheLoss() throws Exception {
+    FencedLock lost = lockTwiceAndLose();
     assertThrows(LockLostException.class, lock::tryLock);
-    assertThrows(LockLostException.class, lock::token);
-    assertThrows(LockLostException.class, lock::unlock);
-    assertEquals(0, lock.getHoldCount());
-    assertTrue(lock.tryLock());
-    lock.unlock();
+    assertThrows(LockLostException.class, lost::unlock);
+    assertThrows(LockLostException.class, lost::unlock);
+    assertThrows(IllegalMonitorStateException.class, lost::unlock);
+  }
+
+  @Test
+  void expiredHoldIsKeptOnlyByItsInstance() throws Exception {
+    LockOptions brief = DEFAULTS.lease(Duration.ofSeconds(1));
+    FencedLock kept = client.reentrantLock("k", brief);
+    kept.lock();
+    var task = new Task<>(() -> client.reentrantLock("abandoned", brief).tryLock());
+    assertTrue(task.get());
+    var thread = new WeakReference<>(task.thread);
+    task = null;
+    awaitCollection(thread);
+    assertThrows(LockLostException.class, kept::unlock);
+  }
+
+  private FencedLock lockTwiceAndLose() throws Exception {
+    var loss = new CompletableFuture<LostReason>();
+    FencedLock lost = client.reentrantLock("k", DEFAULTS.onLost(loss::complete));
+    lost.lock();
+    lost.lock();
+    other.forceRelease("k");
+    loss.get();
+    return lost;
   }
 
   @Test

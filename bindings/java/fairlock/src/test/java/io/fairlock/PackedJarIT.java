@@ -143,7 +143,9 @@ class PackedJarIT extends Fixture {
             "-cp",
             JAR + File.pathSeparator + PROGRAMS,
             VirtualThreads.class.getName());
-    assertEquals("10000\n", finish(waiters));
+    // On a slow machine, the client also warns of a long wait for its own lock.
+    String output = finish(waiters);
+    assertTrue(output.lines().anyMatch("10000"::equals), output);
   }
 
   @Test

@@ -27,6 +27,11 @@ import net.javacrumbs.shedlock.support.LockException;
  * lockAtMostFor}, and its minimum hold is {@code lockAtLeastFor}. Extending a lock shortens
  * neither. A task can still unlock after the client has been closed.
  *
+ * <p>A minimum hold cannot be lengthened. If an extension lengthens {@code lockAtLeastFor},
+ * unlocking therefore replaces the lease with the rest of that time, and a failover starts it
+ * again. If the client is closed or reaches no server, that unlock throws, and {@code
+ * lockAtMostFor} applies.
+ *
  * <p>A {@code lockAtMostFor} above the server's {@code max_lease}, by default 24 hours, throws
  * {@link IllegalArgumentException}. Other failures of the client throw {@link LockException}.
  */

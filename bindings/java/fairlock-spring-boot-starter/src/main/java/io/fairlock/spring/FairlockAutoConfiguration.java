@@ -1,7 +1,6 @@
 package io.fairlock.spring;
 
 import io.fairlock.FairlockClient;
-import io.fairlock.FencedLock;
 import io.fairlock.shedlock.FairlockLockProvider;
 import io.micrometer.core.instrument.MeterRegistry;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -27,8 +26,10 @@ import org.springframework.integration.support.locks.LockRegistry;
  * application's own client, registry or provider takes precedence.
  */
 @AutoConfiguration(
-    afterName =
-        "org.springframework.boot.micrometer.metrics.autoconfigure.CompositeMeterRegistryAutoConfiguration")
+    afterName = {
+      "org.springframework.boot.micrometer.metrics.autoconfigure.CompositeMeterRegistryAutoConfiguration",
+      "org.springframework.boot.actuate.autoconfigure.metrics.CompositeMeterRegistryAutoConfiguration"
+    })
 @EnableConfigurationProperties(FairlockProperties.class)
 public final class FairlockAutoConfiguration {
   FairlockAutoConfiguration() {}
@@ -69,7 +70,8 @@ public final class FairlockAutoConfiguration {
   static class IntegrationConfiguration {
     @Bean
     @ConditionalOnMissingBean(LockRegistry.class)
-    LockRegistry<FencedLock> fairlockLockRegistry(FairlockClient client) {
+    @SuppressWarnings("rawtypes") // It has no type parameter in Spring Boot 3.
+    LockRegistry fairlockLockRegistry(FairlockClient client) {
       return key -> client.reentrantLock(key.toString());
     }
   }

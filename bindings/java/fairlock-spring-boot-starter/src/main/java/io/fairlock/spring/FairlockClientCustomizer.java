@@ -6,7 +6,7 @@ import io.fairlock.FairlockClient;
  * A bean that changes the client's builder after the {@code fairlock.*} properties were applied.
  *
  * <pre>{@code
- * FairlockClientCustomizer customizer = builder -> builder.executor(executor);
+ * FairlockClientCustomizer customizer = builder -> builder.secret(vault.read("fairlock"));
  * }</pre>
  */
 @FunctionalInterface

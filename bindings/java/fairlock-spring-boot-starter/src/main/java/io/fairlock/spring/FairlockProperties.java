@@ -4,9 +4,10 @@ import io.fairlock.FairlockClient;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
+import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.context.properties.ConfigurationProperties;
-import org.springframework.boot.context.properties.PropertyMapper;
+import org.springframework.util.ObjectUtils;
 
 /**
  * The options of {@link FairlockClient.Builder}, which documents their defaults.
@@ -43,20 +44,25 @@ record FairlockProperties(
 
   /** Sets the options that have a value. Empty counts as unset, as in {@code ${SECRET:}}. */
   void applyTo(FairlockClient.Builder builder) {
-    PropertyMapper map = PropertyMapper.get();
-    map.from(servers).whenNot(List::isEmpty).to(builder::servers);
-    map.from(name).whenHasText().to(builder::name);
-    map.from(namespace).whenHasText().to(builder::namespace);
-    map.from(secret).whenHasText().to(builder::secret);
-    map.from(secretFile).to(builder::secretFile);
-    map.from(connectTimeout).to(builder::connectTimeout);
-    map.from(retryFor).to(builder::retryFor);
-    map.from(followRedirects).to(builder::followRedirects);
-    map.from(tls).to(builder::tls);
-    map.from(caFile).to(builder::caFile);
-    map.from(certFile).to(builder::certFile);
-    map.from(keyFile).to(builder::keyFile);
-    map.from(serverName).whenHasText().to(builder::serverName);
+    set(servers, builder::servers);
+    set(name, builder::name);
+    set(namespace, builder::namespace);
+    set(secret, builder::secret);
+    set(secretFile, builder::secretFile);
+    set(connectTimeout, builder::connectTimeout);
+    set(retryFor, builder::retryFor);
+    set(followRedirects, builder::followRedirects);
+    set(tls, builder::tls);
+    set(caFile, builder::caFile);
+    set(certFile, builder::certFile);
+    set(keyFile, builder::keyFile);
+    set(serverName, builder::serverName);
+  }
+
+  private static <T> void set(@Nullable T value, Consumer<T> option) {
+    if (value instanceof String text ? !text.isBlank() : !ObjectUtils.isEmpty(value)) {
+      option.accept(value);
+    }
   }
 
   /** Omits the values, because the secret and a URL contain credentials. */

@@ -1,4 +1,4 @@
-/** Configures fairlock in Spring Boot 4. */
+/** Configures fairlock in Spring Boot 3.5 or 4. */
 @NullMarked
 package io.fairlock.spring;
 

@@ -11,6 +11,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.ClientClosedException;
 import io.fairlock.FairlockClient;
+import io.fairlock.FencedLock;
 import io.fairlock.LockOptions;
 import io.fairlock.Server;
 import io.fairlock.WaitTimeoutException;
@@ -145,6 +146,15 @@ class FairlockAutoConfigurationTest {
       Timer hold = timer(registry, "fairlock.hold", "released");
       assertTrue(hold.totalTime(MILLISECONDS) >= 190);
       assertEquals(List.of(Tag.of("outcome", "released")), hold.getId().getTags());
+    }
+  }
+
+  @Test
+  void registryCanBeInjectedWithItsTypeArgument() {
+    record Service(LockRegistry<FencedLock> registry) {}
+    try (var context = application(server.address()).run()) {
+      Service service = context.getAutowireCapableBeanFactory().createBean(Service.class);
+      assertSame(context.getBean(LockRegistry.class), service.registry());
     }
   }
 
