@@ -30,7 +30,7 @@ jobs:
           - suites: release cross-check
           - suites: sources variants
           # Network namespaces and the image tests need root.
-          - suites: processes chaos packaging integration
+          - suites: processes chaos packaging integration fencing
             root: true
     steps:
       - uses: actions/checkout@v4

@@ -1,0 +1,183 @@
+"""The servers and the workers start on first use, and are shared by all tests."""
+
+import contextlib
+import functools
+import itertools
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import fairlock
+from holders import NAMESPACE, Reference, Worker
+from servers import DATABASES, start_nodes
+
+ALL = tuple(DATABASES)
+# The workers of workers.sh, and the databases that each supports.
+WORKERS = {
+    "python-dbapi": ALL,
+    "python-django": ALL,
+    "python-sqlalchemy": ALL,
+    "python-sqlalchemy-async": ALL,
+    "node": ("postgresql",),
+}
+KEYS = (f"account:{number}" for number in itertools.count())
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "dialects(*names): run only on these databases")
+
+
+def pytest_generate_tests(metafunc):
+    """Run a test with each worker if it uses `worker`, and on each database if it uses `db`."""
+    marker = metafunc.definition.get_closest_marker("dialects")
+    dialects = marker.args if marker else ALL
+    own = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
+    if "dialect" not in metafunc.fixturenames or "dialect" in str(own):
+        return
+    if "language" in metafunc.fixturenames:
+        pairs = [(name, d) for name in WORKERS for d in WORKERS[name] if d in dialects]
+        metafunc.parametrize(("language", "dialect"), pairs)
+    else:
+        metafunc.parametrize("dialect", dialects)
+
+
+@pytest.fixture(scope="session")
+def cleanup():
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture(scope="session")
+def nodes(cleanup):
+    """Three active nodes of one cluster, as (address, client), in the order of their tokens."""
+
+    def token(node):
+        with node[1].lock("probe") as lock:
+            return lock.token
+
+    addresses = start_nodes(cleanup, 3)
+    clients = [cleanup.enter_context(fairlock.Client(a, retry_for=60)) for a in addresses]
+    return sorted(zip(addresses, clients, strict=True), key=token)
+
+
+@pytest.fixture(scope="session")
+def server(nodes):
+    """The address of the node that all tests use. The other two are for split brains."""
+    return nodes[1][0]
+
+
+@pytest.fixture(scope="session")
+def client(nodes):
+    """A client of `server`, without a namespace."""
+    return nodes[1][1]
+
+
+@pytest.fixture(scope="session")
+def databases(cleanup):
+    return functools.cache(lambda dialect: DATABASES[dialect](cleanup))
+
+
+@pytest.fixture
+def db(databases, dialect):
+    database = databases(dialect)
+    database.clear()
+    return database
+
+
+@pytest.fixture
+def key():
+    return next(KEYS)
+
+
+@pytest.fixture
+def force_release(client):
+    return lambda key: client.force_release(NAMESPACE + key)
+
+
+@pytest.fixture
+def background():
+    """Submit a call that blocks. After a failure, closing the connections ends it."""
+    pool = ThreadPoolExecutor(8)
+    yield pool.submit
+    pool.shutdown(wait=False)
+
+
+@pytest.fixture
+def reference(db, client):
+    """Return a function that creates a holder which runs the guide's SQL."""
+    with contextlib.ExitStack() as stack:
+
+        def create(isolation=None, client=client):
+            return stack.enter_context(contextlib.closing(Reference(db, client, isolation)))
+
+        yield create
+
+
+@functools.cache
+def worker_command(name):
+    script = f"""
+        . packaging/common.sh && . tests/fencing/workers.sh || exit
+        ! has_toolchain {name} fencing || worker_command {name}
+    """
+    return subprocess.check_output(["bash", "-c", script], text=True).split()
+
+
+@pytest.fixture(scope="session")
+def running():
+    workers = {}
+    yield workers
+    for worker in workers.values():
+        worker.close()
+
+
+@pytest.fixture
+def workers(request, running, db, server):
+    """Return a function that finds or starts the worker of a name."""
+
+    def get(name):
+        if (name, db) not in running:
+            command = worker_command(name) or pytest.skip("the toolchain is missing")
+            worker = running[name, db] = Worker([*command, db.url], server)
+            assert worker.receive() == "ready"
+            # Loading code could exceed the idle limit of a test with a short lease.
+            worker.deposit(next(KEYS))
+            db.clear()
+        return running[name, db]
+
+    failures = request.session.testsfailed
+    yield get
+    # A failed test may leave a worker inside a transaction.
+    if request.session.testsfailed > failures:
+        while running:
+            running.popitem()[1].close()
+
+
+@pytest.fixture
+def worker(workers, language):
+    return workers(language)
+
+
+@pytest.fixture
+def commit_gate(db):
+    """Return a context manager in which the commits of deposits block."""
+
+    @contextlib.contextmanager
+    def gate(close, open):
+        with contextlib.closing(db.connect()) as connection:
+            connection.sql(close)
+            yield
+            connection.sql(open)
+
+    if db.dialect == "mysql":
+        return lambda: gate("FLUSH TABLES WITH READ LOCK", "UNLOCK TABLES")
+    if not db.sql("SELECT to_regproc('gate')"):
+        db.sql("""
+            CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END'
+        """)
+        db.sql("""
+            CREATE CONSTRAINT TRIGGER gate AFTER INSERT ON ledger INITIALLY DEFERRED
+                FOR EACH ROW EXECUTE FUNCTION gate()
+        """)
+    return lambda: gate("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")

@@ -1,0 +1,200 @@
+"""Starts private databases and fairlock nodes. Each is stopped when its `ExitStack` closes."""
+
+import os
+import shutil
+import signal
+import socket
+import sqlite3
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import psycopg
+import pymysql
+
+from fence_sql import SQL
+from polling import wait_for
+
+ERRORS = (psycopg.Error, pymysql.Error, sqlite3.Error)
+IS_ROOT = os.geteuid() == 0
+
+
+def reserve_port(cleanup):
+    """A bound socket that does not listen refuses connections, but lets a server bind its port."""
+    reserved = cleanup.enter_context(socket.socket())
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    return reserved.getsockname()[1]
+
+
+def spawn(cleanup, command, stop=signal.SIGKILL, **options):
+    process = cleanup.enter_context(subprocess.Popen(command, text=True, **options))
+    cleanup.callback(process.send_signal, stop)
+    return process
+
+
+def start_nodes(cleanup, count):
+    """Start a cluster in a split brain, with every node active. Return the nodes' addresses.
+
+    No node listens on its address in `peers`, so clients can reach the nodes but peers cannot.
+    """
+    peers = [f"127.0.0.1:{reserve_port(cleanup)}" for _ in range(count)]
+    addresses = []
+    for peer in peers:
+        address = f"127.0.0.1:{reserve_port(cleanup)}"
+        # With a short failure timeout, a stalled node would start a new term.
+        options = f"""
+            --ephemeral --peers {",".join(peers)} --node {peer} --listen {address}
+            --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --busy-poll off
+            --log-level error
+        """
+        command = [os.environ["FAIRLOCK_BIN"], "serve", *options.split()]
+        assert "listening on" in spawn(cleanup, command, stdout=subprocess.PIPE).stdout.readline()
+        addresses.append(address)
+    return addresses
+
+
+class Connection:
+    """A connection in autocommit mode, which takes `?` as the placeholder."""
+
+    def __init__(self, raw, placeholder):
+        self.raw = raw
+        self.placeholder = placeholder
+
+    def rows(self, statement, *parameters):
+        cursor = self.raw.cursor()
+        cursor.execute(statement.replace("?", self.placeholder), parameters)
+        return list(cursor.fetchall()) if cursor.description else []
+
+    def sql(self, statement, *parameters):
+        """Return the first column of the first row, if there is one."""
+        rows = self.rows(statement, *parameters)
+        return rows[0][0] if rows else None
+
+    def close(self):
+        self.raw.close()
+
+
+class Database:
+    """A running database with the fence table, a balance, and a ledger of deposits."""
+
+    def __init__(self, cleanup, fsync=False):
+        self.directory = cleanup.enter_context(tempfile.TemporaryDirectory())
+        self.start(cleanup, fsync)
+        self.admin = wait_for(self.connect, self.dialect, timeout=120, ignore=ERRORS)
+        cleanup.callback(self.admin.close)
+        self.sql = self.admin.sql
+        self.sql(SQL[self.dialect]["table"])
+        self.sql("CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL)")
+        self.sql("CREATE TABLE ledger (amount integer NOT NULL)")
+        self.sql("INSERT INTO account VALUES (1, 0)")
+
+    def clear(self):
+        self.sql("DELETE FROM fairlock_fence")
+        self.sql("DELETE FROM ledger")
+        self.sql("UPDATE account SET balance = 0")
+
+    def totals(self):
+        """Return the number of committed deposits, and how many of them the balance lacks."""
+        deposits = self.sql("SELECT count(*) FROM ledger")
+        return {"deposits": deposits, "lost": deposits - self.sql("SELECT balance FROM account")}
+
+    def fence(self):
+        rows = self.admin.rows("SELECT name, token FROM fairlock_fence")
+        return {bytes(name).decode(): token for name, token in rows}
+
+
+class PostgreSQL(Database):
+    dialect = "postgresql"
+    show_limit = "SELECT current_setting('idle_in_transaction_session_timeout')"
+
+    def start(self, cleanup, fsync):
+        programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
+        user = "postgres" if IS_ROOT else None  # PostgreSQL refuses to run as root.
+        shutil.chown(self.directory, user or os.geteuid())
+        options = {"user": user, "cwd": self.directory, "stdout": subprocess.DEVNULL}
+        initdb = "-D . --no-sync --auth=trust --username=postgres --encoding=UTF8 --no-locale"
+        subprocess.run([programs / "initdb", *initdb.split()], check=True, **options)
+        port = reserve_port(cleanup)
+        self.url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
+        settings = f"-D . -h 127.0.0.1 -p {port} -k {self.directory} --fsync={fsync}"
+        command = [programs / "postgres", *settings.split(), "--log_min_messages=panic"]
+        spawn(cleanup, command, stop=signal.SIGQUIT, **options)
+
+    def connect(self, isolation=None):
+        connection = Connection(psycopg.connect(self.url, autocommit=True), "%s")
+        if isolation:
+            connection.sql(f"SET default_transaction_isolation = '{isolation}'")
+        return connection
+
+    def limit(self, seconds):
+        return f"{seconds}s"
+
+    def has_waiters(self, count=1):
+        return self.sql("SELECT count(*) FROM pg_locks WHERE NOT granted") >= count
+
+
+class MariaDB(Database):
+    dialect = "mysql"
+    show_limit = "SELECT @@SESSION.wait_timeout"
+
+    def start(self, cleanup, fsync):
+        self.port = reserve_port(cleanup)
+        self.url = f"mysql://root@127.0.0.1:{self.port}/test"
+        # Without grant tables, the server needs no installed data directory.
+        Path(self.directory, "test").mkdir()
+        settings = f"""
+            --no-defaults --datadir={self.directory} --socket={self.directory}/socket
+            --bind-address=127.0.0.1 --port={self.port} --skip-grant-tables --skip-name-resolve
+            --log-error={self.directory}/log --character-set-server=utf8mb4
+            --innodb-log-file-size=8M --innodb-flush-log-at-trx-commit={int(fsync)}
+            {"" if fsync else "--debug-no-sync"} {"--user=root" if IS_ROOT else ""}
+        """
+        spawn(cleanup, ["mariadbd", *settings.split()], stderr=subprocess.DEVNULL)
+
+    def connect(self, isolation=None):
+        raw = pymysql.connect(
+            host="127.0.0.1",
+            port=self.port,
+            user="root",
+            database="test",
+            autocommit=True,
+            ssl_disabled=True,
+        )
+        connection = Connection(raw, "%s")
+        if isolation:
+            connection.sql(f"SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")
+        return connection
+
+    def limit(self, seconds):
+        return seconds
+
+    def has_waiters(self):
+        [(_, waiters)] = self.admin.rows("SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'")
+        return int(waiters) > 0
+
+
+class SQLite(Database):
+    dialect = "sqlite"
+
+    def start(self, cleanup, fsync):
+        self.path = f"{self.directory}/test.db"
+        self.url = f"sqlite://{self.path}"
+        self.fsync = fsync
+        connection = self.connect()
+        connection.sql("PRAGMA journal_mode = wal")
+        connection.close()
+
+    def connect(self, isolation=None):
+        raw = sqlite3.connect(self.path, 60, isolation_level=None, check_same_thread=False)
+        raw.execute(f"PRAGMA synchronous = {'full' if self.fsync else 'off'}")
+        return Connection(raw, "?")
+
+    def has_waiters(self):
+        """SQLite's waiters poll and cannot be observed, so give them time to arrive."""
+        time.sleep(0.1)
+        return True
+
+
+DATABASES = {database.dialect: database for database in (PostgreSQL, MariaDB, SQLite)}

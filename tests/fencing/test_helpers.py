@@ -1,0 +1,244 @@
+"""Runs every language's helper through the hazards, against a rival that runs the guide's SQL.
+
+A test with `fenced=False` is a control: the same steps in ordinary transactions lose an update.
+"""
+
+import contextlib
+
+import pytest
+
+from fence_sql import SQL
+from holders import NAMESPACE, Stale, WorkerError
+from polling import wait_for
+
+with_control = pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
+with_idle_limit = pytest.mark.dialects("postgresql", "mysql")
+
+
+def refused_if(fenced):
+    return pytest.raises(Stale) if fenced else contextlib.nullcontext()
+
+
+def overtake(slow, balance, fast, key, fenced):
+    """`slow` has read the balance. `fast` acquires the key and reads it too, then both write."""
+    fast.lock(key)
+    newer = fast.load(fenced)
+    # The successor has only read so far, which must be enough.
+    with refused_if(fenced):
+        slow.save(balance, fenced)
+    fast.save(newer, fenced)
+    fast.release()
+    slow.release()
+
+
+@with_control
+def test_pause_past_the_lease(db, worker, reference, key, fenced):
+    worker.lock(key, lease=0.2)
+    balance = worker.load(fenced)
+    overtake(worker, balance, reference(), key, fenced)
+    if fenced:
+        worker.deposit(key)
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+@with_control
+def test_forced_release(db, worker, reference, key, force_release, fenced):
+    for slow, fast in (worker, reference()), (reference(), worker):
+        slow.lock(key)
+        balance = slow.load(fenced)
+        assert force_release(key)
+        overtake(slow, balance, fast, key, fenced)
+        if fenced:
+            slow.deposit(key)
+    assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
+
+
+@with_control
+def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced):
+    higher = reference(client=nodes[2][1])
+    worker.lock(key)
+    overtake(worker, worker.load(fenced), higher, key, fenced)
+    # A new grant does not help this side, but the other side makes progress.
+    worker.lock(key)
+    with refused_if(fenced):
+        worker.load(fenced)
+    worker.release()
+    if fenced:
+        higher.deposit(key)
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+@with_control
+def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fenced):
+    lower = reference(client=nodes[0][1])
+    token = int(worker.lock(key))
+    balance = worker.load(fenced)
+    assert lower.lock(key) < token
+    with refused_if(fenced):
+        lower.save(lower.load(fenced), fenced)
+    worker.save(balance, fenced)
+    worker.release()
+    assert db.totals() == ({"deposits": 1, "lost": 0} if fenced else {"deposits": 2, "lost": 1})
+
+
+@with_control
+def test_successor_waits_for_an_open_transaction(
+    db, worker, reference, key, force_release, background, fenced
+):
+    """Also covers a read before the lock, whose snapshot must not reach the transaction."""
+    for slow, fast in (worker, reference()), (reference(), worker):
+        slow.lock(key)
+        slow.begin(fenced)
+        slow.write(slow.read())
+        fast.read()
+        assert force_release(key)
+        fast.lock(key)
+        if fenced:
+            begun = background(fast.begin)
+            wait_for(lambda: begun.done() or db.has_waiters())
+            slow.commit()
+            begun.result()
+            fast.write(fast.read())
+            fast.commit()
+        else:
+            balance = fast.read()
+            slow.commit()
+            fast.save(balance, fenced)
+        fast.release()
+        slow.release()
+    assert db.totals() == {"deposits": 4, "lost": 0 if fenced else 2}
+
+
+@with_idle_limit
+def test_disconnect_during_a_slow_commit(db, worker, reference, key, commit_gate, background):
+    """The control is in test_sql.py, because some drivers abort a commit that is cancelled."""
+    limit = worker.sql(db.show_limit)
+    worker.lock(key)
+    worker.begin()
+    worker.write(worker.read())
+    successor = reference()
+    with commit_gate():
+        worker.cancel()
+        successor.lock(key)
+        loaded = background(successor.load)
+        # On MariaDB, the gate blocks the successor too.
+        if db.dialect == "postgresql":
+            wait_for(lambda: loaded.done() or db.has_waiters(2))
+    successor.save(loaded.result())
+    successor.release()
+    worker.deposit(key)
+    assert db.totals() in ({"deposits": 2, "lost": 0}, {"deposits": 3, "lost": 0})
+    assert worker.sql(db.show_limit) == limit
+
+
+@with_idle_limit
+def test_pause_inside_a_transaction_blocks_for_one_lease(db, worker, reference, key):
+    worker.lock(key, lease=1)
+    worker.begin()
+    worker.write(0)
+    reference().deposit(key)
+    with pytest.raises(WorkerError):
+        worker.commit()
+    worker.release()
+    worker.deposit(key)
+    assert db.totals() == {"deposits": 2, "lost": 0}
+
+
+def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key, force_release):
+    earlier = reference()
+    earlier.lock(key)
+    balance = earlier.load()
+    assert force_release(key)
+    worker.lock(key)
+    worker.begin()
+    worker.write(worker.read())
+    worker.rollback()
+    assert db.totals()["deposits"] == 0
+    with pytest.raises(Stale):
+        earlier.save(balance)
+    worker.save(worker.load())
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
+    worker.lock(key)
+    balance = worker.load()
+    assert force_release(key)
+    worker.save(balance)
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@with_idle_limit
+def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
+    before = worker.sql(db.show_limit)
+    worker.lock(key, lease=44.2)
+    for leave in worker.commit, worker.rollback:
+        worker.begin()
+        assert worker.sql(db.show_limit) == str(db.limit(45))
+        leave()
+        assert worker.sql(db.show_limit) == before
+    db.sql("UPDATE fairlock_fence SET token = token + 1")
+    with pytest.raises(Stale):
+        worker.begin()
+    assert worker.sql(db.show_limit) == before
+    worker.release()
+    # The connection is in autocommit mode again.
+    worker.write(0)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+def test_missing_table_error_has_the_statement(db, worker, key):
+    table = SQL[db.dialect]["table"]
+    worker.lock(key)
+    db.sql("DROP TABLE fairlock_fence")
+    try:
+        with pytest.raises(WorkerError) as error:
+            worker.begin()
+    finally:
+        db.sql(table)
+    assert table in " ".join(str(error.value).split())
+    if db.dialect != "sqlite":
+        assert worker.sql(db.show_limit) == str(db.sql(db.show_limit))
+    worker.save(worker.load())
+    worker.release()
+
+
+def test_row_has_the_namespace_and_the_exact_token(db, worker, key):
+    key += "É'\\x41"
+    token = int(worker.lock(key))
+    worker.load()
+    worker.release()
+    assert db.fence() == {NAMESPACE + key: token}
+
+
+def test_every_key_of_a_set_is_fenced(db, worker, reference, key, force_release):
+    keys = [f"{key}:b", f"{key}:a"]
+    for taken in keys:
+        worker.lock(",".join(keys))
+        balance = worker.load()
+        assert db.fence().keys() == {NAMESPACE + name for name in keys}
+        assert force_release(taken)
+        overtake(worker, balance, reference(), taken, fenced=True)
+    assert db.totals() == {"deposits": 2, "lost": 0}
+
+
+@pytest.mark.dialects("postgresql")
+def test_shared_lock_is_refused(db, worker, key):
+    worker.lock(key, shared=True)
+    with pytest.raises(WorkerError, match="shared|exclusive"):
+        worker.begin()
+    worker.release()
+    assert db.fence() == {}
+
+
+@pytest.mark.dialects("postgresql")
+def test_two_languages_fence_each_other(db, language, worker, workers, key, force_release):
+    other = workers("node" if language.startswith("python") else "python-dbapi")
+    for slow, fast in (worker, other), (other, worker):
+        slow.lock(key)
+        balance = slow.load()
+        assert force_release(key)
+        overtake(slow, balance, fast, key, fenced=True)
+    assert db.totals() == {"deposits": 2, "lost": 0}
