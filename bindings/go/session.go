@@ -65,7 +65,8 @@ type session struct {
 	timer  *time.Timer
 	wakeAt time.Duration
 	// catchingUp is set while timeouts wait for the connections to be read.
-	catchingUp bool
+	catchingUp     bool
+	nextLeaseCheck time.Duration
 }
 
 // A result is the outcome of a call or an input. Each of them sets only a few fields.
@@ -277,11 +278,7 @@ func (s *session) startCatchingUp() (conns []*conn, needsGrace, ok bool) {
 	}
 	s.timer.Reset(leaseCheckInterval)
 	if s.catchingUp {
-		s.step(func(m *core.Module) {
-			for id := range s.grants {
-				m.Xcheck_lock(id)
-			}
-		})
+		s.checkLeases()
 		return nil, false, false
 	}
 	s.catchingUp = true
@@ -293,6 +290,21 @@ func (s *session) startCatchingUp() (conns []*conn, needsGrace, ok bool) {
 		needsGrace = needsGrace || wasPaused && c.raw == nil
 	}
 	return conns, needsGrace, true
+}
+
+// checkLeases reports expired leases. It visits every lock, so it limits itself to a twentieth of
+// the time. Otherwise it would keep the connections from being read while many locks are held.
+func (s *session) checkLeases() {
+	start := s.clock()
+	if start < s.nextLeaseCheck {
+		return
+	}
+	s.step(func(m *core.Module) {
+		for id := range s.grants {
+			m.Xcheck_lock(id)
+		}
+	})
+	s.nextLeaseCheck = start + 20*(s.clock()-start)
 }
 
 // call starts a call with submit, which returns its ID, and waits for the result. It cancels the
