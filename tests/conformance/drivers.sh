@@ -24,6 +24,7 @@ driver_command() { # language, suite (default: conformance)
             javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -XDstringConcat=inline -d "$out/$1" \
                 -cp "$annotations" "$main"/fairlock/*.java "$sources/Driver.java" >&2 &&
             echo "java -Xcheck:jni -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED" \
+                -XX:ActiveProcessorCount=8 \
                 "-Dfairlock.native.path=$build/libfairlock_java.so -cp $out/$1 Driver $mode"
         ;;
     python | python-asyncio)
