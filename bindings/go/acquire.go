@@ -100,11 +100,10 @@ func (c *Client) acquire(
 	ctx context.Context, keys []string, options []Option, request request,
 ) (*grant, error) {
 	logged := orDefault(c.logger).Enabled(ctx, slog.LevelDebug)
-	var left, grace time.Duration
+	var grace time.Duration
 	deadline, hasDeadline := ctx.Deadline()
 	if hasDeadline = hasDeadline && request.sendsDeadline; hasDeadline {
-		// The server counts whole milliseconds, and must not end the wait early.
-		left, grace = max(time.Until(deadline.Add(time.Millisecond)), 0), timeoutGrace
+		grace = timeoutGrace
 	}
 	r := c.callWithGrace(ctx, grace, func(m *core.Module) int64 {
 		for _, key := range keys {
@@ -119,7 +118,8 @@ func (c *Client) acquire(
 			m.Xset_log()
 		}
 		if hasDeadline {
-			m.Xset_context_deadline(int64(left))
+			// The server counts whole milliseconds, and must not end the wait early.
+			m.Xset_context_deadline(int64(max(time.Until(deadline.Add(time.Millisecond)), 0)))
 		}
 		return request.submit(m)
 	})

@@ -110,7 +110,7 @@ func (c *conn) read() (err error) {
 	return err
 }
 
-// readArrived passes the replies that have arrived to the core, if it can do so without blocking.
+// readArrived passes the replies that have arrived to the core, if the socket has nonblocking reads.
 func (c *conn) readArrived() {
 	if c.raw == nil {
 		return
