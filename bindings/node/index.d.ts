@@ -1,3 +1,9 @@
+/**
+ * The client, and a server that can be embedded.
+ *
+ * @module fairlock
+ */
+
 /// <reference types="node" />
 /// <reference lib="esnext.disposable" />
 
@@ -724,8 +730,8 @@ export class Server implements AsyncDisposable {
 }
 
 /**
- * Tracks the highest fencing token per key for an in-memory resource. A persistent resource must
- * store the token with its data instead. See docs/semantics.md, "Fencing tokens".
+ * Tracks the highest fencing token per key for an in-memory resource. For PostgreSQL, use `fenced`
+ * from `fairlock/pg` instead. See docs/semantics.md, "Fencing tokens".
  *
  * A read-modify-write needs two checks: one before the read, and one that is atomic with the write.
  * Checking only at the write loses updates.
@@ -802,7 +808,7 @@ export class ReleaseUnconfirmed extends FairlockError {
   readonly code: 'ERR_RELEASE_UNCONFIRMED'
 }
 
-/** A {@link Fence} has already recorded a higher token. */
+/** A {@link Fence}, or the table of a fenced transaction, has already recorded a higher token. */
 export class StaleToken extends FairlockError {
   readonly code: 'ERR_STALE_TOKEN'
 }

@@ -3,38 +3,24 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import express from 'express'
 import { Client, ConnectionFailed, StaleToken, WaitTimeout } from 'fairlock'
+import { fenced } from 'fairlock/pg'
 import pg from 'pg'
 
 const app = express().use(express.json())
 const client = new Client()
 const pool = new pg.Pool().on('error', console.error)
 
-async function addDeposit(account, amount, token) {
-  const { rows } = await pool.query(
-    'UPDATE accounts SET token = $2 WHERE id = $1 AND token <= $2 RETURNING balance',
-    [account, token],
+async function addDeposit(lock, account, amount) {
+  const { rows } = await fenced(pool, lock, (db) =>
+    db.query('SELECT balance FROM accounts WHERE id = $1', [account]),
   )
-  if (rows.length === 0) throw new StaleToken(`account ${account} is missing or has a later holder`)
   const balance = Number(rows[0].balance) + amount
   await sleep(20) // Slow work, such as a fraud check.
-
-  const db = await pool.connect()
-  try {
-    await db.query('BEGIN')
+  await fenced(pool, lock, async (db) => {
     await db.query('INSERT INTO deposits (account, amount) VALUES ($1, $2)', [account, amount])
-    const { rowCount } = await db.query(
-      'UPDATE accounts SET balance = $3 WHERE id = $1 AND token = $2',
-      [account, token, balance],
-    )
-    if (rowCount === 0) throw new StaleToken(`account ${account} has a later holder`)
-    await db.query('COMMIT')
-    return balance
-  } catch (error) {
-    await db.query('ROLLBACK')
-    throw error
-  } finally {
-    db.release()
-  }
+    await db.query('UPDATE accounts SET balance = $2 WHERE id = $1', [account, balance])
+  })
+  return balance
 }
 
 app.post('/accounts/:account/deposit', async (request, response) => {
@@ -42,7 +28,7 @@ app.post('/accounts/:account/deposit', async (request, response) => {
   let balance
   try {
     await client.withLock(`account:${account}`, { waitMs: 5_000 }, async (lock) => {
-      balance = await addDeposit(account, Number(request.body.amount), lock.token)
+      balance = await addDeposit(lock, account, Number(request.body.amount))
     })
   } catch (error) {
     // Ignore a LockLost that follows the commit.

@@ -4,7 +4,7 @@ const { AsyncResource } = require('node:async_hooks')
 const { nextTick } = require('node:process')
 const { setTimeout } = require('node:timers')
 const { throwIfAborted } = require('./abort')
-const { fromNative, rangeError, typeError } = require('./errors')
+const { convertErrors, fromNative, rangeError, typeError } = require('./errors')
 const native = require('./native')
 const { LOCK_OPTIONS } = require('./options')
 const { call, getQueue, submit } = require('./queue')
@@ -30,6 +30,9 @@ function registerRecent() {
   recent.clear()
 }
 
+/** Returns what a fenced transaction claims for a lock. `name` is a key with its namespace. */
+let fenceRows
+
 /** Documented in index.d.ts. */
 class Lock {
   /** Identifies the lock to the addon, until `#released`. */
@@ -40,6 +43,16 @@ class Lock {
   #leaseMsAtRelease
   /** Created on first use, because most locks are never watched. */
   #lostController
+
+  static {
+    fenceRows = (lock) => {
+      if (!(lock instanceof Lock)) throw typeError('lock must be a Lock')
+      if (lock.#released) throw rangeError('lock was released or detached')
+      return convertErrors(() => locks().fenceRows(lock.#handle)).map(([name, token], index) => {
+        return { name, token, keyBytes: toBytes(lock.#keysAndTokens[2 * index]) }
+      })
+    }
+  }
 
   constructor(guard, grant, onLost, acquireSignal) {
     if (guard !== internal) throw typeError('illegal constructor; use client.acquire()')
@@ -62,7 +75,7 @@ class Lock {
   }
 
   get keyBytes() {
-    return new Uint8Array(Buffer.from(this.#keysAndTokens[0], 'latin1'))
+    return toBytes(this.#keysAndTokens[0])
   }
 
   get token() {
@@ -169,6 +182,7 @@ async function requestLock(options, start) {
   return grant && new Lock(internal, grant, onLost, signal)
 }
 
+const toBytes = (key) => new Uint8Array(Buffer.from(key, 'latin1'))
 const toText = (key) => Buffer.from(key, 'latin1').toString()
 
 /** Defined outside the class so that the callback does not keep a discarded `Lock` reachable. */
@@ -181,4 +195,4 @@ function abortOnLoss(handle, controller) {
   submit((id) => locks().waitLost(id, handle), onEnd)
 }
 
-module.exports = { Lock, RENEW_OPTIONS, requestLock }
+module.exports = { Lock, RENEW_OPTIONS, fenceRows, requestLock }

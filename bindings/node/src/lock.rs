@@ -5,6 +5,7 @@ use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
 use fairlock::Lock;
+use napi::bindgen_prelude::{BigInt, Buffer};
 use napi_derive::napi;
 use std::convert::identity;
 
@@ -52,6 +53,15 @@ impl Locks {
     #[napi(catch_unwind)]
     pub fn check(&self, handle: Handle) -> Result<Option<ErrorInfo>> {
         Ok(self.get(handle)?.check().err().map(ErrorInfo::from))
+    }
+
+    /// Returns the keys with their namespace, and their tokens, in key order.
+    #[napi(catch_unwind)]
+    pub fn fence_rows(&self, handle: Handle) -> Result<Vec<(Buffer, BigInt)>> {
+        let rows = self.get(handle)?.fence_rows()?.into_iter();
+        Ok(rows
+            .map(|(name, token)| (name.into(), token.get().into()))
+            .collect())
     }
 
     #[napi(catch_unwind)]

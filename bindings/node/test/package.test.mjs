@@ -50,6 +50,10 @@ test('the packed package works without cargo', async (t) => {
       'index.js',
       'index.mjs',
       'package.json',
+      'pg.d.mts',
+      'pg.d.ts',
+      'pg.js',
+      'pg.mjs',
     ].sort(),
   )
 
@@ -74,17 +78,17 @@ test('the packed package works without cargo', async (t) => {
   for (const script of ['preinstall', 'install', 'postinstall'])
     assert.equal(scripts[script], undefined)
   const use = `const client = new Client('${server.address}')
-    client.withLock('packed', (lock) => console.log(typeof lock.token))`
+    client.withLock('packed', (lock) => console.log(typeof lock.token, typeof fenced))`
   for (const [type, prelude] of [
-    ['module', "import { Client } from 'fairlock'"],
-    ['commonjs', "const { Client } = require('fairlock')"],
+    ['module', "import { Client } from 'fairlock'; import { fenced } from 'fairlock/pg'"],
+    ['commonjs', "const { Client } = require('fairlock'), { fenced } = require('fairlock/pg')"],
   ]) {
     const used = await run(
       process.execPath,
       [`--input-type=${type}`, '--eval', `${prelude}; ${use}`],
       { cwd: app, env: withoutCargo },
     )
-    assert.equal(used.stdout, 'bigint\n')
+    assert.equal(used.stdout, 'bigint function\n')
   }
 })
 

@@ -1,4 +1,4 @@
-// Checks index.d.ts with the TypeScript compiler and against the runtime exports.
+// Checks the declarations with the TypeScript compiler and against the runtime exports.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -19,7 +19,7 @@ test('the fixture passes tsc --strict', async (t) => {
   t.after(() => fs.rmSync(dir, { recursive: true }))
   fs.mkdirSync(path.join(dir, 'node_modules'))
   fs.symlinkSync(packageDir, path.join(dir, 'node_modules/fairlock'), 'dir')
-  for (const name of ['@types', 'undici-types']) {
+  for (const name of ['@types', 'undici-types', 'pg-protocol', 'pg-types']) {
     fs.symlinkSync(
       path.join(tools, 'node_modules', name),
       path.join(dir, 'node_modules', name),

@@ -1,0 +1,65 @@
+/**
+ * Fenced transactions for node-postgres. This module does not load `pg` or its types.
+ *
+ * @module fairlock/pg
+ */
+
+import type { Lock } from './index.js'
+
+/** A connected `pg.Client`, or a client that was checked out of a pool. */
+export interface PgClient {
+  query(text: string, values?: any[]): Promise<{ rows: any[]; rowCount: number | null }>
+  on(event: 'error', listener: (error: Error) => void): unknown
+  off(event: 'error', listener: (error: Error) => void): unknown
+}
+
+/** A `pg.Pool` of clients of type `C`. */
+export interface PgPool<C extends PgClient = PgClient> {
+  readonly totalCount: number
+  connect(): Promise<C>
+  /** Not used. TypeScript infers `C` only if the overloads match those of `pg.Pool`. */
+  connect(callback: never): void
+}
+
+/** The client that the body of {@link fenced} receives for a pool or client of type `D`. */
+export type ClientOf<D> = D extends PgPool<infer C> ? C : D
+
+export interface FencedOptions {
+  /** The isolation level of the body's transaction. Default: that of the connection. */
+  isolation?: 'read committed' | 'repeatable read' | 'serializable' | undefined
+}
+
+/**
+ * Claims the keys of `lock` in the table `fairlock_fence`, runs `body` in a transaction and commits
+ * it. Resolves to the result of `body`. If `body` throws, the transaction is rolled back. Read and
+ * write inside `fenced`, and await it before you release the lock. See docs/fencing.md.
+ *
+ * `body` must use the client that it receives, and must not commit, roll back or call `fenced`. If
+ * it leaves the transaction idle for the lock's lease, rounded up to seconds, PostgreSQL closes the
+ * connection and `fenced` rejects with that error. A broken connection does not return to its pool.
+ *
+ * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
+ * @throws `RangeError` if the lock is shared, a permit, released or detached, or if the client is
+ * in a transaction.
+ * @throws `Error` if the table is missing, or if `body` ignored the failure of a statement, after
+ * which PostgreSQL cannot commit. Other errors of `pg` are passed on.
+ *
+ * @example
+ * await client.withLock('invoice:42', async (lock) => {
+ *   const invoice = await fenced(pool, lock, (db) => load(db, 42))
+ *   const pdf = await render(invoice) // Holds no database connection.
+ *   await fenced(pool, lock, (db) => save(db, invoice, pdf))
+ * })
+ */
+export function fenced<D extends PgPool | PgClient, T>(
+  db: D,
+  lock: Lock,
+  body: (client: ClientOf<D>) => T,
+): Promise<Awaited<T>>
+/** The same, with options. */
+export function fenced<D extends PgPool | PgClient, T>(
+  db: D,
+  lock: Lock,
+  options: FencedOptions | undefined,
+  body: (client: ClientOf<D>) => T,
+): Promise<Awaited<T>>

@@ -1,0 +1,3 @@
+import pg from './pg.js'
+
+export const { fenced } = pg

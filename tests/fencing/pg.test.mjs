@@ -1,0 +1,132 @@
+// What the worker's commands cannot reach in fairlock/pg. Run by test_programs.py.
+
+import assert from 'node:assert/strict'
+import { createRequire } from 'node:module'
+import test, { after, beforeEach } from 'node:test'
+import { Client, StaleToken } from '../../bindings/node/index.mjs'
+import { fenced } from '../../bindings/node/pg.mjs'
+
+const pg = createRequire(import.meta.url)('pg')
+const connectionString = process.argv.at(-1)
+const pool = new pg.Pool({ connectionString, max: 1 })
+const client = new Client({ namespace: 'node/' })
+const lock = await client.acquire('job')
+after(() => Promise.all([lock.release(), pool.end()]))
+beforeEach(() => pool.query('DELETE FROM ledger'))
+
+const insert = (db) => db.query('INSERT INTO ledger VALUES (1)')
+const count = async () => (await pool.query('SELECT * FROM ledger')).rowCount
+const unreachable = () => assert.fail('the body ran')
+
+async function connect(t) {
+  const db = new pg.Client({ connectionString })
+  await db.connect()
+  t.after(() => db.end())
+  return db
+}
+
+test('a client is passed to the body and stays usable', async (t) => {
+  const db = await connect(t)
+  assert.equal(await fenced(db, lock, (inner) => insert(inner).then(() => inner)), db)
+  const failure = new Error('failure')
+  const fail = () => insert(db).then(() => Promise.reject(failure))
+  await assert.rejects(fenced(db, lock, fail), failure)
+  await fenced(db, lock, insert)
+  assert.equal(await count(), 2)
+  assert.equal(db.listenerCount('error'), 0)
+})
+
+test('an open transaction is refused and left as it is', async (t) => {
+  const db = await connect(t)
+  await db.query('BEGIN')
+  await insert(db)
+  await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
+  assert.equal(await count(), 0)
+  await db.query('COMMIT')
+  assert.equal(await count(), 1)
+})
+
+test('concurrent calls on one client are refused', async (t) => {
+  const db = await connect(t)
+  const first = fenced(db, lock, insert)
+  await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
+  await first
+  assert.equal(await count(), 1)
+})
+
+test('an ignored error is not reported as a commit', async () => {
+  const body = (db) => insert(db).then(() => db.query('SELECT 1 / 0').catch(() => {}))
+  await assert.rejects(fenced(pool, lock, body), /rolled back/)
+  assert.equal(await count(), 0)
+})
+
+test('the isolation level is an option', async (t) => {
+  const db = await connect(t)
+  const show = async () => (await db.query('SHOW transaction_isolation')).rows[0]
+  await db.query("SET default_transaction_isolation = 'repeatable read'")
+  for (const isolation of ['read committed', 'serializable', undefined]) {
+    const row = await fenced(db, lock, { isolation }, show)
+    assert.equal(row.transaction_isolation, isolation ?? 'repeatable read')
+  }
+  await assert.rejects(fenced(db, lock, { isolation: 'none; --' }, unreachable), RangeError)
+})
+
+test('the idle limit is reported, and does not crash the process', async (t) => {
+  const short = await client.acquire('idle', { leaseMs: 1000, keepAlive: true })
+  t.after(() => short.release())
+  // `events.once` would add an error listener.
+  const event = (db, name) => new Promise((resolve) => db.once(name, resolve))
+  const idleUntil = (name) => (db) => event(db, name).then(() => insert(db))
+  await assert.rejects(fenced(pool, short, idleUntil('end')), { code: '25P03' })
+  // Here the socket closes, with a second error event, after `fenced` has returned.
+  const db = await connect(t)
+  const ended = event(db, 'end')
+  await assert.rejects(fenced(db, short, idleUntil('error')), { code: '25P03' })
+  await ended
+})
+
+test('a pool keeps its connection unless it is broken', async () => {
+  const divide = (db) => db.query('SELECT 1 / 0')
+  await assert.rejects(fenced(pool, lock, divide), { code: '22012' })
+  assert.equal(pool.idleCount, 1)
+  const terminate = (db) => db.query('SELECT pg_terminate_backend(pg_backend_pid())')
+  await assert.rejects(fenced(pool, lock, terminate), { code: '57P01' })
+  assert.equal(pool.totalCount, 0)
+})
+
+test('a connection that cannot roll back leaves the pool', async (t) => {
+  const impatient = new pg.Pool({ connectionString })
+  t.after(() => impatient.end())
+  const hang = (db) => {
+    db.connectionParameters.query_timeout = 50
+    return db.query('SELECT pg_sleep(2)')
+  }
+  await assert.rejects(fenced(impatient, lock, hang), /timeout/)
+  assert.equal(impatient.totalCount, 0)
+})
+
+test('StaleToken has the key of a set that was claimed, without the namespace', async () => {
+  await client.withLockAll(['b', 'a'], async (set) => {
+    await pool.query("INSERT INTO fairlock_fence VALUES ('node/b', $1)", [set.tokenFor('b') + 1n])
+    const isStale = (error) => error instanceof StaleToken && error.key === 'b'
+    await assert.rejects(fenced(pool, set, unreachable), isStale)
+  })
+})
+
+test('the error for a missing table has a cause', async (t) => {
+  const db = await connect(t)
+  await db.query('SET search_path = pg_catalog')
+  await assert.rejects(fenced(db, lock, unreachable), (error) => error.cause.code === '42P01')
+})
+
+test('invalid arguments are refused', async () => {
+  const [released, detached] = [await client.acquire('released'), await client.acquire('detached')]
+  await released.release()
+  detached.detach()
+  for (const ended of [released, detached]) {
+    await assert.rejects(fenced(pool, ended, unreachable), /^RangeError.*released or detached/)
+  }
+  await assert.rejects(fenced(pool, lock.token, unreachable), /^TypeError.*must be a Lock/)
+  await assert.rejects(fenced(lock, pool, unreachable), /^TypeError.*Pool or Client/)
+  await assert.rejects(fenced(pool, lock), /^TypeError.*must be a function/)
+})
