@@ -6,6 +6,7 @@ the line before a block adds a directive:
     <!-- test: expect REGEX -->   the block's standard output must match
     <!-- test: until REGEX -->    repeat the block until its standard output matches
     <!-- test: skip -->           only for commands that build or test the project
+    <!-- test: source DIALECT --> the SQL that test_fence_sql.py and tests/fencing read
 
 test_protocol.py replays `transcript` blocks. Any other block must be an excerpt of a file in
 examples/. The test suite of each binding runs the examples in its language.
@@ -47,11 +48,12 @@ EXAMPLES = {
     "java": "examples/**/*.java",
     "js": "examples/*/*.mjs",
     "python": "examples/*/*.py",
-    "rust": "examples/rust/src/bin/*.rs",
+    "rust": "examples/**/*.rs",
     "sql": "examples/recipes/*.sql",
     "text": "examples/expected/*.txt",
 }
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
+EXCERPTS = [b for b in EXCERPTS if b.directive != "source"]
 EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
 
 
@@ -104,10 +106,17 @@ def test_readme_quotes_the_demo(sandbox):
     assert normalize("".join(f"   {line}\n" for line in quoted)) in normalize(output)
 
 
-@pytest.mark.parametrize("name", sorted(path.stem for path in ROOT.glob(EXAMPLES["rust"])))
+@pytest.mark.parametrize("name", sorted(p.stem for p in ROOT.glob("examples/rust/src/bin/*.rs")))
 def test_rust_example(sandbox, name):
     sandbox.serve()
     program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)
     output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
     expected = (ROOT / f"examples/expected/{name}.txt").read_text()
     assert re.sub(r"token \d+", "token N", output) == expected
+
+
+def test_shielded_scope_outlives_its_caller(sandbox):
+    sandbox.serve()
+    program = Path(os.environ["CARGO_TARGET_DIR"], "debug", "shield")
+    output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
+    assert output == "caller cancelled\norder 42 shipped\nnext holder acquired the lock\n"
