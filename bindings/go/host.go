@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
+	"fairlock.example/fairlock/internal/fencehook"
 )
 
 // host implements the functions that the core imports. adapter/src/host.rs defines them. They are
@@ -149,6 +150,11 @@ func (h host) Xgrant(lock, key, token int64) {
 		h.s.result.grant, h.s.grants[lock] = g, g
 	}
 	g.keys, g.tokens = append(g.keys, h.text(key)), append(g.tokens, uint64(token))
+}
+
+func (h host) Xfence_row(name, token int64) {
+	row := fencehook.Row{Name: []byte(h.text(name)), Token: token}
+	h.s.result.fenceRows = append(h.s.result.fenceRows, row)
 }
 
 func (h host) Xconfirmed() { h.s.result.confirmed = true }

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
+	"fairlock.example/fairlock/internal/fencehook"
 )
 
 const (
@@ -79,6 +80,7 @@ type result struct {
 	count     int
 	holders   []Holder
 	waiters   []Waiter
+	fenceRows []fencehook.Row
 	leader    *Leader
 	status    *Status
 	settings  *settings

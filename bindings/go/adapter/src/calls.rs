@@ -3,9 +3,9 @@
 //! A function that starts a call returns its ID. If an argument is invalid, it reports the error
 //! and returns zero.
 
-use crate::memory::Input;
+use crate::memory::{Input, lend};
 use crate::options::{self, count, duration};
-use crate::{driver, report};
+use crate::{driver, host, report};
 use fairlock_protocol::{Key, Millis, Token, Wait};
 use fairlock_session::{Command, Error, LogLevel, LogRecord, Namespace, Target, validate};
 use std::time::Duration;
@@ -206,6 +206,22 @@ extern "C" fn renew_lock(lock: u64, has_lease: bool, lease: i64) -> u64 {
 extern "C" fn check_lock(lock: u64) -> u64 {
     let status = driver::with(|driver, now| driver.session.lock_status(lock.into(), now));
     report::nanos(status.remaining)
+}
+
+/// Reports the rows that a fenced transaction claims, and returns the length of the lease.
+#[unsafe(no_mangle)]
+extern "C" fn fence_rows(lock: u64) -> u64 {
+    driver::with(|driver, now| {
+        match driver.session.fence_rows(lock.into()) {
+            Ok(rows) => {
+                for (name, token) in &rows {
+                    host::fence_row(lend(name), token.get());
+                }
+            }
+            Err(error) => report::error(&error),
+        }
+        report::nanos(driver.session.lock_status(lock.into(), now).lease)
+    })
 }
 
 /// Forgets a lock without releasing it.

@@ -52,6 +52,7 @@ unsafe extern "C" {
     );
     /// Called for each key of a lock.
     pub(crate) safe fn grant(lock: u64, key: Output<'_>, token: u64);
+    pub(crate) safe fn fence_row(name: Output<'_>, token: u64);
     pub(crate) safe fn confirmed();
     pub(crate) safe fn count(count: u64);
     pub(crate) safe fn next_page(after: Output<'_>);
