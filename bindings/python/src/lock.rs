@@ -84,6 +84,15 @@ impl Lock {
         self.inner.token_for(key).map(fairlock::Token::get)
     }
 
+    fn fence_rows(&self, py: Python<'_>) -> PyResult<Vec<(Vec<u8>, u64)>> {
+        let rows = self.inner.fence_rows();
+        let rows = rows.map_err(|error| error::from_client(py, &error))?;
+        Ok(rows
+            .into_iter()
+            .map(|(name, token)| (name, token.get()))
+            .collect())
+    }
+
     fn renew(&self, lease: Option<f64>) -> PyResult<Call> {
         let call = match lease {
             Some(lease) => self.inner.renew_for(convert::duration(lease)?),

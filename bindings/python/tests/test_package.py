@@ -150,8 +150,13 @@ ship(42)
 {run_or_skip}
 {modes}
 {election}
+import sqlite3
+db, render = sqlite3.connect(":memory:"), str
+db.execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)")
+db.execute("CREATE TABLE invoices AS SELECT 42 AS id, 7 AS total, NULL AS pdf")
 {fencing}
-assert balances["alice"] == 110
+assert db.execute("SELECT pdf FROM invoices").fetchone() == ("7",)
+db.close()
 async def write_order(token): print("written")
 async def main():
 {"".join(f"    {line}" + chr(10) for line in asynchronous.splitlines())}

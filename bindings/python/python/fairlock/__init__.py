@@ -6,6 +6,8 @@
 
 `AsyncClient` is the asyncio equivalent, and `Server` is an embedded server for tests. All durations
 are seconds or `timedelta` objects. Pages such as docs/semantics.md are in this package's directory.
+
+`fairlock.dbapi`, `fairlock.django` and `fairlock.sqlalchemy` provide fenced transactions.
 """
 
 from typing import TYPE_CHECKING

@@ -17,7 +17,7 @@ class Fence:
             fence.check(lock.key, lock.token)
             account.balance = balance + 10
 
-    A `Fence` lives in memory. A persistent resource must store the token with its data.
+    A `Fence` lives in memory. For a database, see `fairlock.dbapi.fenced`.
     """
 
     def __init__(self) -> None:

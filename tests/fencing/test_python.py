@@ -1,0 +1,457 @@
+"""Python's helpers: ORM caches, open transactions, and drivers and modes that no worker uses."""
+
+import asyncio
+import contextlib
+import sqlite3
+import threading
+
+import django
+import MySQLdb
+import psycopg
+import psycopg2
+import pymysql
+import pytest
+import sqlalchemy as sa
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connections, transaction
+from django.http import HttpResponse
+from django.test import Client, TestCase, override_settings
+from django.urls import path
+from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+import fairlock
+import fairlock.dbapi
+import fairlock.django
+import fairlock.sqlalchemy
+from holders import NAMESPACE
+from polling import wait_for
+
+READ = "SELECT balance FROM account"
+ENTRY = "INSERT INTO ledger VALUES (1)"
+DUPLICATE = "INSERT INTO account VALUES (1, 0)"
+
+with_control = pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
+only_postgresql = pytest.mark.dialects("postgresql")
+
+
+def refused():
+    return pytest.raises(ValueError, match="inside an open transaction")
+
+
+@pytest.fixture
+def lock(client, key):
+    with client.lock(key, lease=45) as lock:
+        yield lock
+
+
+def query(connection, statement):
+    with contextlib.closing(connection.cursor()) as cursor:
+        cursor.execute(statement)
+        return cursor.fetchall()[0][0] if cursor.description else None
+
+
+def deposit(connection):
+    query(connection, f"UPDATE account SET balance = {query(connection, READ) + 1}")
+    query(connection, ENTRY)
+
+
+# DB-API
+
+
+def connect_psycopg2(db, autocommit):
+    connection = psycopg2.connect(db.url)
+    connection.autocommit = autocommit
+    return connection
+
+
+def connect_mysql(driver):
+    return lambda db, autocommit: driver.connect(
+        host="127.0.0.1", port=db.port, user="root", database="test", autocommit=autocommit
+    )
+
+
+DRIVERS = {
+    "psycopg": lambda db, autocommit: psycopg.connect(db.url, autocommit=autocommit),
+    "psycopg2": connect_psycopg2,
+    "pymysql": connect_mysql(pymysql),
+    "mysqlclient": connect_mysql(MySQLdb),
+    "sqlite3": lambda db, autocommit: sqlite3.connect(
+        db.path, isolation_level=None if autocommit else ""
+    ),
+}
+POSTGRESQL = [("postgresql", "psycopg"), ("postgresql", "psycopg2")]
+MYSQL = [("mysql", "pymysql"), ("mysql", "mysqlclient")]
+each_driver = pytest.mark.parametrize(
+    ("dialect", "driver"), [*POSTGRESQL, *MYSQL, ("sqlite", "sqlite3")]
+)
+each_mode = pytest.mark.parametrize("autocommit", [False, True], ids=["manual", "autocommit"])
+
+
+@pytest.fixture
+def autocommit():
+    return False
+
+
+@pytest.fixture
+def connection(db, driver, autocommit):
+    with contextlib.closing(DRIVERS[driver](db, autocommit)) as connection:
+        yield connection
+
+
+@each_driver
+@each_mode
+def test_dbapi_owns_the_transaction(db, connection, autocommit, lock):
+    with pytest.raises(LookupError), fairlock.dbapi.fenced(connection, lock):
+        deposit(connection)
+        raise LookupError
+    with fairlock.dbapi.fenced(connection, lock):
+        deposit(connection)
+        assert db.totals()["deposits"] == 0
+    assert db.totals() == {"deposits": 1, "lost": 0}
+    query(connection, ENTRY)
+    assert db.totals()["deposits"] == 1 + autocommit
+
+
+@each_driver
+def test_dbapi_stale_token_names_the_key(db, connection, server, key):
+    binary = key.encode() + b"\xff\0'\\"
+    with fairlock.Client(server, namespace=NAMESPACE) as client:
+        with client.lock_all([key, binary]) as lock:
+            with fairlock.dbapi.fenced(connection, lock):
+                pass
+            name = NAMESPACE.encode() + binary
+            db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", name)
+            with pytest.raises(fairlock.StaleToken) as error:
+                with fairlock.dbapi.fenced(connection, lock):
+                    pytest.fail("the block ran")
+    assert error.value.key_bytes == binary
+
+
+@each_driver
+def test_dbapi_refusal_leaves_the_open_transaction(db, connection, lock):
+    deposit(connection)
+    with refused(), fairlock.dbapi.fenced(connection, lock):
+        pass
+    assert db.totals()["deposits"] == 0
+    connection.commit()
+    with fairlock.dbapi.fenced(connection, lock):
+        with refused(), fairlock.dbapi.fenced(connection, lock):
+            pass
+        deposit(connection)
+    assert db.totals() == {"deposits": 2, "lost": 0}
+
+
+@pytest.mark.parametrize(("dialect", "driver"), MYSQL)
+@with_control
+def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference, key, fenced):
+    query(connection, "SELECT count(*) FROM ledger")
+    reference().deposit(key)
+    with client.lock(NAMESPACE + key) as lock:
+        if fenced:
+            with refused(), fairlock.dbapi.fenced(connection, lock):
+                pass
+            connection.rollback()
+            with fairlock.dbapi.fenced(connection, lock):
+                deposit(connection)
+        else:
+            deposit(connection)
+            connection.commit()
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+@pytest.mark.parametrize(("dialect", "driver"), POSTGRESQL)
+def test_dbapi_reports_an_aborted_transaction(db, connection, lock):
+    with pytest.raises(connection.Error, match="aborted"), fairlock.dbapi.fenced(connection, lock):
+        deposit(connection)
+        with pytest.raises(connection.IntegrityError):
+            query(connection, DUPLICATE)
+    assert db.totals()["deposits"] == 0
+
+
+@only_postgresql
+def test_psycopg_isolation_level_applies(db, lock):
+    with psycopg.connect(db.url, autocommit=True) as connection:
+        connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        with fairlock.dbapi.fenced(connection, lock):
+            assert query(connection, "SHOW transaction_isolation") == "serializable"
+
+
+@only_postgresql
+def test_dbapi_refuses_an_async_connection(db, lock):
+    async def main():
+        async with await psycopg.AsyncConnection.connect(db.url) as connection:
+            with pytest.raises(TypeError), fairlock.dbapi.fenced(connection, lock):
+                pass
+
+    asyncio.run(main())
+
+
+# SQLAlchemy
+
+
+class Account(orm.declarative_base()):
+    __tablename__ = "account"
+    id = sa.Column(sa.Integer, primary_key=True, autoincrement=False)
+    balance = sa.Column(sa.Integer)
+
+
+def engine_url(db, **drivers):
+    address = f"/{db.path}" if db.dialect == "sqlite" else db.url.partition("://")[2]
+    return f"{db.dialect}+{drivers[db.dialect]}://{address}"
+
+
+def engine_options(autocommit):
+    mode = {"isolation_level": "AUTOCOMMIT"} if autocommit else {}
+    return {"pool_size": 1, "max_overflow": 0, **mode}
+
+
+@pytest.fixture
+def engine(db, autocommit):
+    url = engine_url(db, postgresql="psycopg", mysql="pymysql", sqlite="pysqlite")
+    engine = sa.create_engine(url, **engine_options(autocommit))
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def session(engine):
+    with orm.Session(engine, expire_on_commit=False) as session:
+        yield session
+
+
+def orm_deposit(session):
+    session.scalars(sa.select(Account)).one().balance += 1
+    session.execute(sa.text(ENTRY))
+
+
+@with_control
+def test_orm_read_before_the_lock(db, session, client, reference, key, fenced):
+    cached = session.get(Account, 1)
+    reference().deposit(key)
+    with client.lock(NAMESPACE + key) as lock:
+        with refused(), fairlock.sqlalchemy.fenced(session, lock):
+            pass
+        session.commit()  # Keeps the cached object.
+        with fairlock.sqlalchemy.fenced(session, lock) if fenced else session.begin():
+            orm_deposit(session)
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+    assert cached.balance == db.sql(READ)
+
+
+@each_mode
+@pytest.mark.parametrize("kind", ["session", "scoped_session", "connection"])
+def test_sqlalchemy_owns_the_transaction(db, engine, lock, kind, autocommit):
+    create = {
+        "session": orm.sessionmaker(engine),
+        "scoped_session": lambda: orm.scoped_session(orm.sessionmaker(engine)),
+        "connection": engine.connect,
+    }
+    with contextlib.closing(create[kind]()) as target:
+        with pytest.raises(LookupError), fairlock.sqlalchemy.fenced(target, lock):
+            target.execute(sa.text(ENTRY))
+            raise LookupError
+        with fairlock.sqlalchemy.fenced(target, lock):
+            target.execute(sa.text(ENTRY))
+            assert db.totals()["deposits"] == 0
+        assert db.totals()["deposits"] == 1
+        target.execute(sa.text(ENTRY))
+        assert db.totals()["deposits"] == 1 + autocommit
+
+
+@each_mode
+@pytest.mark.parametrize("kind", ["session", "connection"])
+def test_async_sqlalchemy_owns_the_transaction(db, lock, kind, autocommit):
+    async def main():
+        url = engine_url(db, postgresql="asyncpg", mysql="asyncmy", sqlite="aiosqlite")
+        engine = create_async_engine(url, **engine_options(autocommit))
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(engine.dispose)
+            target = AsyncSession(engine) if kind == "session" else engine.connect()
+            await stack.enter_async_context(target)
+            with pytest.raises(asyncio.CancelledError):
+                async with fairlock.sqlalchemy.fenced(target, lock):
+                    await target.execute(sa.text(ENTRY))
+                    raise asyncio.CancelledError
+            async with fairlock.sqlalchemy.fenced(target, lock):
+                await target.execute(sa.text(ENTRY))
+                assert db.totals()["deposits"] == 0
+            if db.dialect == "postgresql":
+                with pytest.raises(sa.exc.DBAPIError, match="aborted"):
+                    async with fairlock.sqlalchemy.fenced(target, lock):
+                        with pytest.raises(sa.exc.IntegrityError):
+                            await target.execute(sa.text(DUPLICATE))
+
+    asyncio.run(main())
+    assert db.totals()["deposits"] == 1
+
+
+def test_session_on_a_connection_in_a_transaction_is_refused(engine, lock):
+    with engine.begin() as connection, orm.Session(connection) as session:
+        with refused(), fairlock.sqlalchemy.fenced(session, lock):
+            pass
+
+
+def test_session_reports_a_swallowed_flush_error(db, session, lock):
+    with pytest.raises(sa.exc.InvalidRequestError), fairlock.sqlalchemy.fenced(session, lock):
+        session.execute(sa.text(ENTRY))
+        session.add(Account(id=1, balance=0))
+        with pytest.raises(sa.exc.IntegrityError):
+            session.flush()
+    assert db.totals()["deposits"] == 0
+
+
+@pytest.mark.dialects("mysql")
+def test_session_that_ends_the_transaction_leaks_no_limit(db, session, lock):
+    for end in session.commit, session.rollback:
+        with fairlock.sqlalchemy.fenced(session, lock):
+            end()
+        with session.begin():
+            assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
+
+
+@only_postgresql
+def test_sqlalchemy_isolation_level_applies(engine, lock):
+    with orm.Session(engine.execution_options(isolation_level="SERIALIZABLE")) as session:
+        with fairlock.sqlalchemy.fenced(session, lock):
+            assert session.scalar(sa.text("SHOW transaction_isolation")) == "serializable"
+
+
+@pytest.mark.dialects("sqlite")
+@pytest.mark.parametrize("autocommit", [True])
+def test_sqlite_with_begin_from_an_event_listener(db, engine, session, lock):
+    sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with fairlock.sqlalchemy.fenced(session, lock):
+        orm_deposit(session)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+# Django
+
+
+@pytest.fixture
+def alias(db):
+    """Add the database to Django's settings, with ATOMIC_REQUESTS."""
+    if not settings.configured:
+        settings.configure(ALLOWED_HOSTS=["*"], SECRET_KEY="test")
+        django.setup()
+    if db.dialect == "sqlite":
+        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": db.path}
+    else:
+        url = sa.make_url(db.url)
+        database = {"ENGINE": f"django.db.backends.{db.dialect}", "NAME": url.database}
+        database |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
+    configured = connections.configure_settings({"default": database | {"ATOMIC_REQUESTS": True}})
+    connections.settings[db.dialect] = configured["default"]
+    yield db.dialect
+    connections[db.dialect].close()
+    del connections[db.dialect], connections.settings[db.dialect]
+
+
+def post(view):
+    with override_settings(ROOT_URLCONF=(path("", view),)):
+        return Client().post("/")
+
+
+@only_postgresql
+@with_control
+def test_atomic_requests(db, alias, client, reference, key, fenced):
+    successor, loads = reference(), []
+
+    def view(request):
+        with client.lock(NAMESPACE + key) as lock:
+            with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
+                deposit(connections[alias])
+        successor.lock(key)
+        loads.append(successor.load())
+        return HttpResponse()
+
+    if fenced:
+        with pytest.raises(ValueError, match="non_atomic_requests"):
+            post(view)
+        view = transaction.non_atomic_requests(alias)(view)
+    post(view)
+    successor.save(*loads)
+    successor.release()
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+@only_postgresql
+@with_control
+def test_thread_outlives_a_cancelled_async_view(
+    db, alias, server, reference, key, background, fenced
+):
+    has_read, resume = threading.Event(), threading.Event()
+
+    def work(lock):
+        with contextlib.closing(connections[alias]) as connection:
+            with fairlock.django.fenced(alias, lock) if fenced else transaction.atomic(alias):
+                balance = query(connection, READ)
+                has_read.set()
+                resume.wait(60)
+                query(connection, f"UPDATE account SET balance = {balance + 1}")
+                query(connection, ENTRY)
+
+    async def view():
+        async with fairlock.AsyncClient(server) as client, client.lock(NAMESPACE + key) as lock:
+            await sync_to_async(work)(lock)
+
+    async def main():
+        task = asyncio.create_task(view())
+        assert await asyncio.to_thread(has_read.wait, 60)
+        successor = background(reference().deposit, key)
+        task.cancel()
+        await asyncio.wait([task])
+        wait_for(lambda: successor.done() or db.has_waiters())
+        resume.set()
+        successor.result()
+        await sync_to_async(lambda: None)()  # Runs after `work`, in the same thread.
+
+    asyncio.run(main())
+    assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+
+
+def test_django_refuses_manual_transactions(alias, lock):
+    transaction.set_autocommit(False, alias)
+    with refused(), fairlock.django.fenced(alias, lock):
+        pass
+
+
+@only_postgresql
+def test_django_reports_a_transaction_that_cannot_commit(db, alias, lock):
+    with pytest.raises(transaction.TransactionManagementError), fairlock.django.fenced(alias, lock):
+        transaction.set_rollback(True, alias)
+    with pytest.raises(django.db.Error, match="aborted"), fairlock.django.fenced(alias, lock):
+        with pytest.raises(django.db.IntegrityError):
+            query(connections[alias], DUPLICATE)
+
+
+@pytest.mark.dialects("mysql")
+def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
+    def callback():
+        with fairlock.django.fenced(alias, lock):
+            deposit(connections[alias])
+
+    with fairlock.django.fenced(alias, lock):
+        transaction.on_commit(callback, alias)
+    assert db.totals()["deposits"] == 1
+    assert query(connections[alias], db.show_limit) == db.sql(db.show_limit)
+
+
+def test_django_allows_the_transaction_of_a_test_case(db, alias, lock):
+    class Case(TestCase):
+        databases = {alias}
+
+        def runTest(self):
+            with fairlock.django.fenced(alias, lock):
+                deposit(connections[alias])
+            assert query(connections[alias], READ) == 1
+
+    Case.setUpClass()
+    try:
+        Case().debug()
+    finally:
+        Case.tearDownClass()
+        Case.doClassCleanups()
+    assert db.totals()["deposits"] == 0

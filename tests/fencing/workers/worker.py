@@ -1,0 +1,240 @@
+"""A worker for Python's helpers, as described in holders.py. Usage: worker.py FLAVOUR URL
+
+The flavours are dbapi, django, sqlalchemy and sqlalchemy-async.
+"""
+
+import asyncio
+import contextlib
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
+
+import fairlock
+
+
+def first_value(cursor, statement):
+    cursor.execute(statement)
+    rows = cursor.fetchall() if cursor.description else ()
+    return rows[0][0] if rows else None
+
+
+class Blocking:
+    """Runs a driver in one thread, which continues if its caller is cancelled."""
+
+    def __init__(self):
+        self.thread = ThreadPoolExecutor(1)
+
+    async def call(self, function, *arguments):
+        return await asyncio.get_running_loop().run_in_executor(self.thread, function, *arguments)
+
+    async def begin(self, lock):
+        self.block = self.fenced(lock) if lock else self.plain()
+        await self.call(self.block.__enter__)
+
+    async def end(self, *error):
+        await self.call(self.block.__exit__, *error)
+
+    async def sql(self, statement):
+        return await self.call(self.execute, statement)
+
+    async def close(self):
+        self.thread.shutdown()
+
+
+class DbApi(Blocking):
+    def __init__(self, url):
+        super().__init__()
+        self.url, self.connection = url, None
+
+    def connect(self):
+        """Replace a connection that the server has closed, as a pool would."""
+        if self.url.scheme == "postgresql":
+            import psycopg
+
+            if not self.connection or self.connection.closed:
+                self.connection = psycopg.connect(self.url.geturl(), autocommit=True)
+        elif self.url.scheme == "mysql":
+            import pymysql
+
+            if not self.connection or not self.connection.open:
+                url = self.url
+                self.connection = pymysql.connect(
+                    host=url.hostname,
+                    port=url.port,
+                    user=url.username,
+                    database=url.path[1:],
+                    autocommit=True,
+                    ssl_disabled=True,
+                )
+        elif not self.connection:
+            import sqlite3
+
+            self.connection = sqlite3.connect(self.url.path, 60, isolation_level=None)
+        return self.connection
+
+    @contextlib.contextmanager
+    def fenced(self, lock):
+        from fairlock.dbapi import fenced
+
+        with fenced(self.connect(), lock):
+            yield
+
+    @contextlib.contextmanager
+    def plain(self):
+        self.execute("BEGIN")
+        try:
+            yield
+        except BaseException:
+            self.execute("ROLLBACK")
+            raise
+        self.execute("COMMIT")
+
+    def execute(self, statement):
+        return first_value(self.connect().cursor(), statement)
+
+
+class Django(Blocking):
+    def __init__(self, url):
+        super().__init__()
+        from django import db
+        from django.conf import settings
+
+        from fairlock.django import fenced
+
+        if url.scheme == "sqlite":
+            database = {"NAME": url.path, "OPTIONS": {"timeout": 60}}
+        else:
+            address = {"HOST": url.hostname, "PORT": url.port, "USER": url.username}
+            database = {"NAME": url.path[1:], **address}
+        engine = f"django.db.backends.{url.scheme.replace('sqlite', 'sqlite3')}"
+        settings.configure(DATABASES={"default": {"ENGINE": engine, **database}})
+        self.db = db
+        self.fenced = lambda lock: fenced(db.connection, lock)
+        self.plain = lambda: db.transaction.atomic()
+
+    def execute(self, statement):
+        with self.db.connection.cursor() as cursor:
+            return first_value(cursor, statement)
+
+
+def engine_arguments(url, drivers):
+    address = f"/{url.path}" if url.scheme == "sqlite" else f"{url.netloc}{url.path}"
+    return {
+        "url": f"{url.scheme}+{drivers[url.scheme]}://{address}",
+        "pool_size": 1,
+        "max_overflow": 0,
+        "connect_args": {"timeout": 60} if url.scheme == "sqlite" else {},
+    }
+
+
+def session_value(session, statement):
+    with contextlib.nullcontext() if session.in_transaction() else session.begin():
+        result = session.connection().exec_driver_sql(statement)
+        return result.scalar() if result.returns_rows else None
+
+
+class SqlAlchemy(Blocking):
+    def __init__(self, url):
+        super().__init__()
+        from sqlalchemy import create_engine, orm
+
+        from fairlock.sqlalchemy import fenced
+
+        drivers = {"postgresql": "psycopg2", "mysql": "mysqldb", "sqlite": "pysqlite"}
+        session = orm.Session(create_engine(**engine_arguments(url, drivers)))
+        self.fenced = lambda lock: fenced(session, lock)
+        self.plain = session.begin
+        self.execute = lambda statement: session_value(session, statement)
+
+
+class AsyncSqlAlchemy:
+    def __init__(self, url):
+        from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+        drivers = {"postgresql": "asyncpg", "mysql": "asyncmy", "sqlite": "aiosqlite"}
+        self.engine = create_async_engine(**engine_arguments(url, drivers))
+        self.session = AsyncSession(self.engine)
+
+    async def begin(self, lock):
+        from fairlock.sqlalchemy import fenced
+
+        self.block = fenced(self.session, lock) if lock else self.session.begin()
+        await self.block.__aenter__()
+
+    async def end(self, *error):
+        await self.block.__aexit__(*error)
+
+    async def sql(self, statement):
+        return await self.session.run_sync(session_value, statement)
+
+    async def close(self):
+        await self.session.close()
+        await self.engine.dispose()
+
+
+class Worker:
+    def __init__(self, database):
+        self.database = database
+        self.client = fairlock.AsyncClient()
+        self.held = self.abandoned = None
+
+    async def lock(self, arguments):
+        keys, lease_ms, *shared = arguments.split()
+        lease = int(lease_ms) / 1000
+        if "," in keys:
+            self.held = await self.client.acquire_all(keys.split(","), lease=lease)
+        else:
+            self.held = await self.client.acquire(keys, lease=lease, shared=bool(shared))
+        return self.held.token
+
+    async def release(self, _):
+        await self.held.release()
+
+    async def begin(self, plain):
+        await self.database.begin(None if plain else self.held)
+
+    async def sql(self, statement):
+        return await self.database.sql(statement)
+
+    async def commit(self, _):
+        await self.database.end(None, None, None)
+
+    async def rollback(self, _):
+        await self.database.end(LookupError, LookupError("rollback"), None)
+
+    async def cancel(self, _):
+        self.abandoned = asyncio.create_task(self.commit(""))
+        await asyncio.sleep(0.1)
+        self.abandoned.cancel()
+        await self.held.release()
+
+    async def run(self, line):
+        if self.abandoned:
+            await asyncio.gather(self.abandoned, return_exceptions=True)
+        command, _, arguments = line.strip().partition(" ")
+        try:
+            value = await getattr(self, command)(arguments)
+        except fairlock.StaleToken:
+            return "stale"
+        except Exception as error:
+            return " ".join(f"error {type(error).__name__}: {error}".split())
+        return "ok" if value is None else f"ok {value}"
+
+
+FLAVOURS = {
+    "dbapi": DbApi,
+    "django": Django,
+    "sqlalchemy": SqlAlchemy,
+    "sqlalchemy-async": AsyncSqlAlchemy,
+}
+
+
+async def main(flavour, url):
+    worker = Worker(FLAVOURS[flavour](urlsplit(url)))
+    print("ready", flush=True)
+    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+        print(await worker.run(line.decode()), flush=True)
+    await worker.database.close()
+
+
+asyncio.run(main(*sys.argv[1:]))
