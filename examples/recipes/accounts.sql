@@ -1,7 +1,6 @@
 CREATE TABLE accounts (
     id      bigint PRIMARY KEY,
-    balance bigint NOT NULL DEFAULT 0,
-    token   bigint NOT NULL DEFAULT 0
+    balance bigint NOT NULL DEFAULT 0
 );
 
 CREATE TABLE deposits (
@@ -9,3 +8,5 @@ CREATE TABLE deposits (
     account bigint NOT NULL,
     amount  bigint NOT NULL
 );
+
+CREATE TABLE fairlock_fence (name bytea PRIMARY KEY, token bigint NOT NULL);

@@ -1,40 +1,32 @@
 """Run with: uvicorn api:app"""
 
+import asyncio
 import logging
-import time
 from typing import Annotated
 
-import accounts
 import fairlock
 import fastapi
-import psycopg
+from api_models import Account, Deposit
+from fairlock.sqlalchemy import fenced
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 app = fastapi.FastAPI()
 client = fairlock.AsyncClient()
-
-
-async def lock_account(account: int):
-    async with client.lock(f"account:{account}", wait=30, raise_on_lost=False) as lock:
-        yield lock
-
-
-def get_db():
-    with psycopg.connect() as db:  # Commits after the response, when the lock is already released.
-        yield db
+engine = create_async_engine("postgresql+psycopg://")
 
 
 @app.post("/accounts/{account}/deposit")
-def deposit(
-    account: int,
-    amount: Annotated[int, fastapi.Body(embed=True)],
-    # The lock comes first, so that waiters do not hold database connections.
-    lock: Annotated[fairlock.AsyncLock, fastapi.Depends(lock_account, scope="function")],
-    db: Annotated[psycopg.Connection, fastapi.Depends(get_db)],
-):
-    balance = accounts.read_balance(db, account, lock.token) + amount
-    time.sleep(0.02)  # Slow work, such as a fraud check.
-    db.execute("INSERT INTO deposits (account, amount) VALUES (%s, %s)", (account, amount))
-    accounts.commit_balance(db, account, lock.token, balance)  # Commit here, not in get_db.
+async def deposit(account: int, amount: Annotated[int, fastapi.Body(embed=True)]):
+    async with (
+        client.lock(f"account:{account}", wait=30, raise_on_lost=False) as lock,
+        AsyncSession(engine) as session,
+    ):
+        async with fenced(session, lock):
+            balance = (await session.get_one(Account, account)).balance + amount
+        await asyncio.sleep(0.02)  # Slow work, which holds no database connection.
+        async with fenced(session, lock):
+            session.add(Deposit(account=account, amount=amount))
+            (await session.get_one(Account, account)).balance = balance
     return {"balance": balance}
 
 

@@ -1,60 +1,60 @@
-"""A Django view that is safe with ATOMIC_REQUESTS, with its models and its route."""
+"""A blocking and an async Django view, and their routes."""
 
 import json
 import logging
 import time
 
 import fairlock
-from django.db import models, transaction
+from asgiref.sync import sync_to_async
+from django.db import transaction
 from django.http import HttpResponse, JsonResponse
 from django.urls import path
 from django.views.decorators.http import require_POST
+from django_models import Account, Deposit
+from fairlock.django import fenced
+
+client, async_client = fairlock.Client(), fairlock.AsyncClient()
 
 
-class Account(models.Model):
-    balance = models.BigIntegerField(default=0)
-    token = models.BigIntegerField(default=0)
-
-    class Meta:
-        app_label = "bank"
-        db_table = "accounts"
-
-
-class Deposit(models.Model):
-    account = models.BigIntegerField()
-    amount = models.BigIntegerField()
-
-    class Meta:
-        app_label = "bank"
-        db_table = "deposits"
+def add_deposit(lock, account, amount):
+    with fenced("default", lock):
+        row = Account.objects.get(id=account)
+    time.sleep(0.02)  # Slow work, such as a fraud check.
+    with fenced("default", lock):
+        Deposit.objects.create(account=account, amount=amount)
+        row.balance += amount
+        row.save()
+    return JsonResponse({"balance": row.balance})
 
 
-client = fairlock.Client()
+def try_again(error):
+    logging.warning("%s", error)  # No deposit was committed, so the request is safe to repeat.
+    return HttpResponse("try again later", status=503, headers={"Retry-After": "1"})
 
 
-@transaction.non_atomic_requests  # ATOMIC_REQUESTS would commit after the release.
+@transaction.non_atomic_requests
 @require_POST
 def deposit(request, account):
     amount = json.loads(request.body)["amount"]
     try:
         with client.lock(f"account:{account}", wait=5, raise_on_lost=False) as lock:
-            return JsonResponse({"balance": add_deposit(account, amount, lock.token)})
-    except fairlock.Error as error:  # No deposit was committed, so the request is safe to repeat.
-        logging.warning("%s", error)
-        return HttpResponse("try again later", status=503, headers={"Retry-After": "1"})
+            return add_deposit(lock, account, amount)
+    except fairlock.Error as error:
+        return try_again(error)
 
 
-def add_deposit(account, amount, token):
-    row = Account.objects.filter(id=account)
-    if not row.filter(token__lte=token).update(token=token):
-        raise fairlock.StaleToken(f"account {account} is missing or has a later holder")
-    balance = row.get().balance + amount
-    time.sleep(0.02)  # Slow work, such as a fraud check.
-    with transaction.atomic(durable=True):  # Raises an error inside another transaction.
-        Deposit.objects.create(account=account, amount=amount)
-        if not row.filter(token=token).update(balance=balance):
-            raise fairlock.StaleToken(f"account {account} has a later holder")
-    return balance
+@transaction.non_atomic_requests
+@require_POST
+async def deposit_async(request, account):
+    amount = json.loads(request.body)["amount"]
+    try:
+        async with async_client.lock(f"account:{account}", wait=5, raise_on_lost=False) as lock:
+            return await sync_to_async(add_deposit)(lock, account, amount)
+    except fairlock.Error as error:
+        return try_again(error)
 
 
-urlpatterns = [path("accounts/<int:account>/deposit", deposit)]
+urlpatterns = [
+    path("accounts/<int:account>/deposit", deposit),
+    path("async/accounts/<int:account>/deposit", deposit_async),
+]

@@ -1,7 +1,5 @@
 """Run with: gunicorn --worker-class gevent --workers 2 web:app"""
 
-import time
-
 import accounts
 import fairlock
 import flask
@@ -18,11 +16,7 @@ def deposit(account):
         client.lock(f"account:{account}", wait=5, raise_on_lost=False) as lock,
         psycopg.connect() as db,
     ):
-        balance = accounts.read_balance(db, account, lock.token) + amount
-        time.sleep(0.02)  # Slow work, such as a fraud check.
-        db.execute("INSERT INTO deposits (account, amount) VALUES (%s, %s)", (account, amount))
-        accounts.commit_balance(db, account, lock.token, balance)
-    return {"balance": balance}
+        return {"balance": accounts.deposit(db, lock, account, amount)}
 
 
 @app.errorhandler(fairlock.WaitTimeout)

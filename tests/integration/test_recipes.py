@@ -1,5 +1,6 @@
 """Runs the recipes. The sandbox replaces ports 7420 to 7439 with free ones."""
 
+import asyncio
 import importlib
 import json
 import os
@@ -162,27 +163,31 @@ def test_rate_limit(sandbox, client, monkeypatch):
     assert times[-1] < 10
 
 
-def test_postgres_rejects_stale_holder(client, db):
-    slow = client.acquire("account:1", lease=0.5).detach()
-    assert accounts.read_balance(db, 1, slow) == 0
-    with client.lock("account:1") as fast:
-        assert accounts.read_balance(db, 1, fast.token) == 0
-        with pytest.raises(fairlock.StaleToken):
-            accounts.commit_balance(db, 1, slow, 5)
-        with pytest.raises(fairlock.StaleToken):
-            accounts.read_balance(db, 1, slow)
-        accounts.commit_balance(db, 1, fast.token, 7)
-        assert accounts.read_balance(db, 1, fast.token) == 7
+@pytest.mark.parametrize("shielded", [True, False], ids=["shielded", "control"])
+def test_shield_holds_the_lock_until_the_work_ends(sandbox, client, monkeypatch, shielded):
+    shield = import_recipe("shield", sandbox, monkeypatch)
+    if not shielded:
+        monkeypatch.setattr(asyncio, "shield", lambda task: task)
 
+    async def main():
+        started, finish = asyncio.Event(), asyncio.Event()
 
-def test_fenced_write_commits_without_autocommit(postgres, db):
-    with psycopg.connect(host=postgres, user="postgres") as writer:
-        accounts.commit_balance(writer, 1, 5, accounts.read_balance(writer, 1, 5) + 1)
-        assert db.execute("SELECT balance FROM accounts WHERE id = 1").fetchone() == (1,)
-        # A holder that stalls after its read does not block the next one.
-        accounts.read_balance(writer, 1, 6)
-        db.execute("SET lock_timeout = '5s'")
-        assert accounts.read_balance(db, 1, 7) == 1
+        async def work():
+            started.set()
+            await finish.wait()
+
+        async with shield.client:
+            caller = asyncio.create_task(shield.run_shielded("report", work))
+            await started.wait()
+            caller.cancel()
+            await asyncio.wait([caller])
+            assert caller.cancelled()
+            assert await shield.client.locked("report") == shielded
+            finish.set()
+            await asyncio.gather(*shield.running, return_exceptions=True)
+            assert not await shield.client.locked("report")
+
+    asyncio.run(main())
 
 
 DJANGO_SETTINGS = """
@@ -197,11 +202,14 @@ DATABASES = {
 """
 WEB_SERVERS = {
     "django": "gunicorn -w 2 --threads 4 -b 127.0.0.1:7430 django.core.wsgi:get_wsgi_application()",
+    "django-async": "uvicorn --factory django.core.asgi:get_asgi_application --port 7430",
     "fastapi": "uvicorn api:app --port 7430 --log-level warning",
     "flask": "gunicorn -k gevent -w 2 -b 127.0.0.1:7430 web:app",
     "flask-preload": "gunicorn -k gevent -w 2 -b 127.0.0.1:7430 --preload web:app",
 }
-each_framework = pytest.mark.parametrize("framework", ["django", "express", "fastapi", "flask"])
+each_framework = pytest.mark.parametrize(
+    "framework", ["django", "django-async", "express", "fastapi", "flask"]
+)
 
 
 @pytest.fixture
@@ -217,7 +225,8 @@ def deposit(sandbox, client, db, framework):
         process = spawn_python(sandbox, WEB_SERVERS[framework])
 
     def deposit(account):
-        url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/deposit")
+        prefix = "/async" if framework == "django-async" else ""
+        url = sandbox.map_ports(f"http://127.0.0.1:7430{prefix}/accounts/{account}/deposit")
         request = Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})
         with urlopen(request) as response:
             return json.load(response)["balance"]
@@ -276,11 +285,15 @@ def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
     assert stored(db) == (1, 1)
 
 
-# A later holder records its token between the handler's read and its write.
+# A later holder claims the key between the handler's read and its write, that is, just before the
+# handler's second claim.
 OVERTAKE = """
-CREATE FUNCTION overtake() RETURNS trigger LANGUAGE plpgsql
-    AS 'BEGIN NEW.token = NEW.token + 1; RETURN NEW; END';
-CREATE TRIGGER overtake BEFORE UPDATE OF token ON accounts FOR EACH ROW EXECUTE FUNCTION overtake();
+CREATE FUNCTION overtake() RETURNS trigger LANGUAGE plpgsql AS '
+    BEGIN
+        UPDATE fairlock_fence SET token = token + 1 WHERE token = NEW.token;
+        IF FOUND THEN RETURN NULL; ELSE RETURN NEW; END IF;
+    END';
+CREATE TRIGGER overtake BEFORE INSERT ON fairlock_fence FOR EACH ROW EXECUTE FUNCTION overtake();
 """
 
 
@@ -306,7 +319,7 @@ def test_gunicorn_with_gevent(client, deposit):
 
 
 @pytest.mark.parametrize("framework", ["fastapi"])
-def test_fastapi_with_more_waiters_than_threads(client, deposit):
+def test_fastapi_with_more_waiters_than_connections(client, deposit):
     with ThreadPoolExecutor(60) as pool:
         with client.lock("account:1"):
             balances = pool.map(deposit, [1] * 60)
