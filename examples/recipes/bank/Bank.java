@@ -5,7 +5,7 @@ import org.springframework.boot.autoconfigure.SpringBootApplication;
 
 @SpringBootApplication
 class Bank {
-  public static void main(String[] args) throws InterruptedException {
+  public static void main(String[] args) {
     try (var context = SpringApplication.run(Bank.class, args)) {
       System.out.println("balance: " + context.getBean(Deposits.class).deposit(1, 10));
     }

@@ -1,42 +1,33 @@
 package bank;
 
-import io.fairlock.FairlockClient;
-import io.fairlock.LockLostException;
-import io.fairlock.LockOptions;
-import java.time.Duration;
+import io.fairlock.spring.CurrentLock;
+import io.fairlock.spring.FencedTransactionTemplate;
+import io.fairlock.spring.Locked;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.stereotype.Service;
-import org.springframework.transaction.IllegalTransactionStateException;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 @Service
 class Deposits {
-  private static final LockOptions WAIT = LockOptions.defaults().maxWait(Duration.ofSeconds(5));
+  private final FencedTransactionTemplate fenced;
+  private final JdbcTemplate db;
 
-  private final FairlockClient client;
-  private final Accounts accounts;
-
-  Deposits(FairlockClient client, Accounts accounts) {
-    this.client = client;
-    this.accounts = accounts;
+  Deposits(FencedTransactionTemplate fenced, JdbcTemplate db) {
+    this.fenced = fenced;
+    this.db = db;
   }
 
-  long deposit(long id, long amount) throws InterruptedException {
-    // A caller's transaction would commit after the release. Propagation.NEVER also refuses one,
-    // but keeps the connection of an earlier query during the wait, which can exhaust the pool.
-    if (TransactionSynchronizationManager.isActualTransactionActive()) {
-      throw new IllegalTransactionStateException("deposit must not run in a transaction");
-    }
-    Long committed = null;
-    try (var lock = client.lock("account:" + id, WAIT)) {
-      long balance = accounts.readBalance(id, lock.token()) + amount;
-      accounts.recordDeposit(id, lock.token(), amount, balance);
-      committed = balance;
-    } catch (LockLostException e) {
-      // Ignore a loss that follows the commit, or a retry would deposit twice.
-      if (committed == null) {
-        throw e;
-      }
-    }
-    return committed;
+  @Locked(key = "'account:' + #id", maxWait = "5s", throwOnLost = false)
+  public long deposit(long id, long amount) {
+    var lock = CurrentLock.get();
+    String query = "SELECT balance FROM accounts WHERE id = ?";
+    long balance = fenced.execute(lock, status -> db.queryForObject(query, Long.class, id));
+    // Slow work, such as a fraud check, goes here.
+    return fenced.execute(
+        lock,
+        status -> {
+          db.update("INSERT INTO deposits (account, amount) VALUES (?, ?)", id, amount);
+          db.update("UPDATE accounts SET balance = ? WHERE id = ?", balance + amount, id);
+          return balance + amount;
+        });
   }
 }

@@ -16,6 +16,11 @@ pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
         "is_held" => Reply::of(lock.is_some_and(|lock| lock.is_held())),
         "remaining" => Reply::of(lock.map_or(Duration::ZERO, |lock| lock.remaining())),
         "check" => Reply::of(check(lock.as_ref())?),
+        "fence_rows" => {
+            let released = || Failure::argument("lock was released or detached".to_owned());
+            let lock = lock.ok_or_else(released)?;
+            Reply::of((lock.fence_rows()?, lock.lease()))
+        }
         "detach" => Reply::of(lock.map(|lock| lock.detach())),
         "discard" => {
             QUEUE.discard(number);

@@ -57,7 +57,10 @@ class ExamplesIT {
     assertEquals("balance: 10\n", java("-jar", "target/bank-boot.jar"));
   }
 
-  /** A snippet is an excerpt of a tested example, or else statements that use {@code client}. */
+  /**
+   * A snippet is an excerpt of a tested example, or else statements that use {@code client} and
+   * {@code dataSource}.
+   */
   @Test
   void readmeSnippetsRun() throws Exception {
     String examples = "";
@@ -84,6 +87,11 @@ class ExamplesIT {
         class Readme {
           public static void main(String[] args) throws Exception {
             var client = FairlockClient.builder().build();
+            var dataSource = new org.sqlite.SQLiteDataSource();
+            dataSource.setUrl("jdbc:sqlite:" + args[0]);
+            try (var connection = dataSource.getConnection()) {
+              connection.createStatement().executeUpdate(args[1]);
+            }
             %s
           }
         }
@@ -91,7 +99,10 @@ class ExamplesIT {
     Path source =
         Files.writeString(directory.resolve("Readme.java"), program.formatted(statements));
     String classPath = System.getProperty("java.class.path");
-    assertTrue(java("-cp", classPath, source.toString()).contains("running the report"));
+    String database = directory.resolve("readme.db").toString();
+    String schema = Files.readString(ROOT.resolve("examples/recipes/accounts.sql"));
+    String output = java("-cp", classPath, source.toString(), database, schema);
+    assertTrue(output.contains("running the report"));
   }
 
   void checkExample(Path source) throws Exception {

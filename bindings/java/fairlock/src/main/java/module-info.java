@@ -5,6 +5,7 @@
  * --enable-native-access=io.fairlock}, or {@code =ALL-UNNAMED} on the class path.
  */
 module io.fairlock {
+  requires static java.sql;
   requires static org.jspecify;
 
   exports io.fairlock;

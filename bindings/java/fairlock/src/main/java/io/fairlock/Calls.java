@@ -16,13 +16,15 @@ final class Calls {
 
   final ClientLog log;
   private final long number;
+  private final Runnable beforeAcquire;
   private final Cleaner.Cleanable cleanable;
   private final AtomicInteger locks = new AtomicInteger();
   private volatile boolean closeCompleted;
 
-  Calls(long number, ClientLog log) {
+  Calls(long number, ClientLog log, Runnable beforeAcquire) {
     this.number = number;
     this.log = log;
+    this.beforeAcquire = beforeAcquire;
     cleanable = Threads.CLEANER.register(this, new Request("client.free").add(number)::call);
   }
 
@@ -146,6 +148,7 @@ final class Calls {
   }
 
   private Call<LockHandle> grant(Request request, LockOptions options) {
+    beforeAcquire.run();
     return new Call<>(
         options.addTo(request.add(log.logsLocks())),
         reply -> readGrant(reply, options).orElseThrow(),
@@ -154,6 +157,7 @@ final class Calls {
   }
 
   private Call<Optional<LockHandle>> optionalGrant(Request request, LockOptions options) {
+    beforeAcquire.run();
     return new Call<>(
         options.addTo(request.add(log.logsLocks())),
         reply -> readGrant(reply, options),

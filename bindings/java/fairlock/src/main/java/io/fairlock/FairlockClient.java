@@ -293,6 +293,7 @@ public final class FairlockClient implements AutoCloseable {
     private final Map<String, Object> options = new HashMap<>();
     private Consumer<LogRecord> onLog = record -> {};
     private boolean logLocks;
+    private Runnable beforeAcquire = () -> {};
 
     private Builder() {}
 
@@ -417,6 +418,20 @@ public final class FairlockClient implements AutoCloseable {
     }
 
     /**
+     * Adds a hook that runs on the calling thread before each request for a lock, so that a
+     * framework can inspect the thread's state. Re-entering a lock is not a request.
+     */
+    public Builder beforeAcquire(Runnable hook) {
+      Runnable earlier = beforeAcquire;
+      beforeAcquire =
+          () -> {
+            earlier.run();
+            hook.run();
+          };
+      return this;
+    }
+
+    /**
      * Creates the client, without waiting for a connection.
      *
      * <p>The first client loads the native library. It is extracted to the directory in the system
@@ -432,7 +447,7 @@ public final class FairlockClient implements AutoCloseable {
       long number = reply.number();
       var log = new ClientLog(reply.number(), onLog, logLocks);
       log.follow();
-      return new FairlockClient(new Calls(number, log), reply.list(Reply::text));
+      return new FairlockClient(new Calls(number, log, beforeAcquire), reply.list(Reply::text));
     }
 
     private Builder set(String name, Object value) {

@@ -196,6 +196,11 @@ public final class FencedLock implements Lock {
     return "FencedLock[key=" + key + "]";
   }
 
+  /** Returns this thread's grant, which may have been lost. */
+  LockHandle handle() {
+    return requireHold().lock;
+  }
+
   private void lockInterruptibly(LockOptions options) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();

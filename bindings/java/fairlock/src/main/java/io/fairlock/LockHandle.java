@@ -24,8 +24,8 @@ import org.jspecify.annotations.Nullable;
  * a warning and stops a renewal that was not requested explicitly.
  *
  * <p>After a forced release, lost server state or split brain, another client may hold the lock
- * before you are notified. Protect the resource with the fencing {@link #token}. See "Leases" in
- * docs/semantics.md.
+ * before you are notified. Protect the resource with the fencing {@link #token}, or a database with
+ * a {@link FencedTransaction}. See "Leases" in docs/semantics.md.
  *
  * <p>Only {@link #waitLost} responds to an interrupt. The other methods complete, and leave the
  * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
@@ -178,6 +178,11 @@ public final class LockHandle implements AutoCloseable {
   @Override
   public String toString() {
     return "LockHandle[key=" + key() + ", token=" + token() + "]";
+  }
+
+  /** Returns a reply with the rows that a fenced transaction claims, and then the lease. */
+  Reply fenceRows() {
+    return call("lock.fence_rows");
   }
 
   /** Checks a lock that is about to be passed to the application, which gets it only if held. */

@@ -5,30 +5,45 @@ import io.fairlock.shedlock.FairlockLockProvider;
 import io.micrometer.core.instrument.MeterRegistry;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.config.BeanDefinition;
+import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
+import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEnabledHealthIndicator;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Role;
 import org.springframework.integration.support.locks.LockRegistry;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.util.function.SingletonSupplier;
 
 /**
  * Creates a {@link FairlockClient} from the {@code fairlock.*} properties. The client connects in
- * the background, so the application starts even if no server is reachable.
+ * the background, so the application starts even if no server is reachable. It warns once if it
+ * locks inside a transaction or with an open-in-view {@code EntityManager}. This also enables
+ * {@link Locked}.
  *
  * <p>If their libraries are present, this also creates a health indicator, the timers {@code
- * fairlock.wait} and {@code fairlock.hold}, a {@link LockRegistry} and a {@link LockProvider}. An
- * application's own client, registry or provider takes precedence.
+ * fairlock.wait} and {@code fairlock.hold}, a {@link FencedTransactionTemplate}, a {@link
+ * LockRegistry} and a {@link LockProvider}. An application's own client, template, registry or
+ * provider takes precedence.
  */
 @AutoConfiguration(
     afterName = {
       "org.springframework.boot.micrometer.metrics.autoconfigure.CompositeMeterRegistryAutoConfiguration",
-      "org.springframework.boot.actuate.autoconfigure.metrics.CompositeMeterRegistryAutoConfiguration"
+      "org.springframework.boot.actuate.autoconfigure.metrics.CompositeMeterRegistryAutoConfiguration",
+      "org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration",
+      "org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration"
     })
 @EnableConfigurationProperties(FairlockProperties.class)
 public final class FairlockAutoConfiguration {
@@ -38,10 +53,34 @@ public final class FairlockAutoConfiguration {
   @ConditionalOnMissingBean
   FairlockClient fairlockClient(
       FairlockProperties properties, ObjectProvider<FairlockClientCustomizer> customizers) {
-    var builder = FairlockClient.builder();
+    var builder = FairlockClient.builder().beforeAcquire(new TransactionWarning());
     properties.applyTo(builder);
     customizers.orderedStream().forEach(customizer -> customizer.customize(builder));
     return builder.build();
+  }
+
+  /** Without proxies, as with {@code spring.aop.auto=false}, methods would run unlocked. */
+  @Bean
+  static BeanFactoryPostProcessor fairlockProxyCreator() {
+    return factory ->
+        AopConfigUtils.registerAutoProxyCreatorIfNecessary((BeanDefinitionRegistry) factory);
+  }
+
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static Advisor fairlockLockedAdvisor(ObjectProvider<FairlockClient> client) {
+    return new LockedAdvisor(SingletonSupplier.of(client::getObject));
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass({TransactionTemplate.class, JdbcTemplate.class})
+  static class TransactionConfiguration {
+    @Bean
+    @ConditionalOnSingleCandidate(TransactionTemplate.class)
+    @ConditionalOnMissingBean
+    FencedTransactionTemplate fencedTransactionTemplate(TransactionTemplate template) {
+      return new FencedTransactionTemplate(template);
+    }
   }
 
   @Configuration(proxyBeanMethods = false)

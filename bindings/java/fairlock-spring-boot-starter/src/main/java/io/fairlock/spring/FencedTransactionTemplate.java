@@ -1,0 +1,134 @@
+package io.fairlock.spring;
+
+import io.fairlock.FencedLock;
+import io.fairlock.FencedTransaction;
+import io.fairlock.LockHandle;
+import io.fairlock.StaleTokenException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import org.springframework.jdbc.core.ConnectionCallback;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.ResourceTransactionManager;
+import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/**
+ * Runs a {@link FencedTransaction} through Spring's transaction manager for JDBC or JPA, so that
+ * repositories and {@code @Transactional} methods take part in it. The starter creates one from the
+ * application's {@link TransactionTemplate}.
+ *
+ * <pre>{@code
+ * try (var lock = client.lock("invoice:42")) {
+ *   Invoice invoice = fenced.execute(lock, status -> invoices.findById(42).orElseThrow());
+ *   invoice.setPdf(render(invoice));
+ *   fenced.execute(lock, status -> invoices.save(invoice));
+ * }
+ * }</pre>
+ *
+ * <p>Each call clears an open-in-view {@code EntityManager}. That detaches its entities and
+ * discards their unsaved changes, so load what you loaded before the lock again. A second-level
+ * cache is not cleared.
+ */
+public final class FencedTransactionTemplate {
+  private final TransactionTemplate transactions;
+
+  /** Uses the manager, the isolation level and the timeout of {@code template}. */
+  public FencedTransactionTemplate(TransactionTemplate template) {
+    transactions = new TransactionTemplate(template.getTransactionManager(), template);
+    transactions.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+  }
+
+  /**
+   * Claims the lock's keys, runs {@code body} in a new transaction, commits and returns its result.
+   *
+   * @throws StaleTokenException if a later holder has claimed a key; nothing is written
+   * @throws IllegalArgumentException if a transaction is active, or the lock is shared, a permit,
+   *     released or detached
+   * @throws IllegalStateException if the table is missing, or the manager has no JDBC connection
+   */
+  public <T extends @Nullable Object> T execute(LockHandle lock, TransactionCallback<T> body) {
+    return execute(FencedTransaction.of(lock), body);
+  }
+
+  /** Like {@link #execute(LockHandle, TransactionCallback)}, for a lock that this thread holds. */
+  public <T extends @Nullable Object> T execute(FencedLock lock, TransactionCallback<T> body) {
+    return execute(FencedTransaction.of(lock), body);
+  }
+
+  private <T extends @Nullable Object> T execute(
+      FencedTransaction fenced, TransactionCallback<T> body) {
+    if (TransactionSynchronizationManager.isActualTransactionActive()) {
+      throw new IllegalArgumentException(
+          "a fenced transaction cannot run inside an open transaction;"
+              + " remove @Transactional from this method and its callers");
+    }
+    DataSource dataSource = prepare(transactions.getTransactionManager());
+    inTransaction(
+        dataSource,
+        (connection, status) -> {
+          fenced.claim(connection);
+          return null;
+        });
+    return inTransaction(
+        dataSource,
+        (connection, status) -> fenced.check(connection, same -> runAndFlush(body, status)));
+  }
+
+  /** JPA would otherwise write during the commit, when MySQL's idle limit has been reset. */
+  private static <T extends @Nullable Object> T runAndFlush(
+      TransactionCallback<T> body, TransactionStatus status) {
+    T result = body.doInTransaction(status);
+    if (!status.isRollbackOnly()) {
+      status.flush();
+    }
+    return result;
+  }
+
+  private interface Step<T extends @Nullable Object> {
+    T run(Connection connection, TransactionStatus status) throws SQLException;
+  }
+
+  private <T extends @Nullable Object> T inTransaction(DataSource dataSource, Step<T> step) {
+    return transactions.execute(
+        status -> {
+          // The fence would protect nothing on a connection other than the transaction's.
+          if (!TransactionSynchronizationManager.hasResource(dataSource)) {
+            throw unsupported(transactions.getTransactionManager());
+          }
+          ConnectionCallback<T> callback = connection -> step.run(connection, status);
+          return new JdbcTemplate(dataSource).execute(callback);
+        });
+  }
+
+  /** Drops the manager's cached objects, and returns its data source. */
+  private static DataSource prepare(@Nullable PlatformTransactionManager manager) {
+    if (manager instanceof ResourceTransactionManager resources
+        && resources.getResourceFactory() instanceof DataSource dataSource) {
+      return dataSource;
+    }
+    if (Transactions.HAS_JPA
+        && manager instanceof JpaTransactionManager jpa
+        && jpa.getDataSource() != null) {
+      // This precedes the claim, whose commit would flush changes without a fence.
+      if (TransactionSynchronizationManager.getResource(jpa.getResourceFactory())
+          instanceof EntityManagerHolder holder) {
+        holder.getEntityManager().clear();
+      }
+      return jpa.getDataSource();
+    }
+    throw unsupported(manager);
+  }
+
+  private static IllegalStateException unsupported(@Nullable PlatformTransactionManager manager) {
+    return new IllegalStateException(
+        "a fenced transaction needs a transaction manager with a JDBC connection, got " + manager);
+  }
+}

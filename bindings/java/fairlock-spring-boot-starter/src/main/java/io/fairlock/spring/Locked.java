@@ -1,0 +1,51 @@
+package io.fairlock.spring;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.LockLostException;
+import io.fairlock.WaitTimeoutException;
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+
+/**
+ * Runs a bean's method with a {@linkplain FairlockClient#reentrantLock reentrant lock}, which
+ * {@link CurrentLock} returns.
+ *
+ * <pre>{@code
+ * @Locked(key = "'order:' + #id", maxWait = "5s")
+ * public void ship(long id) {
+ *   fenced.execute(CurrentLock.get(), status -> orders.ship(id));
+ * }
+ * }</pre>
+ *
+ * <p>The lock is acquired after {@code @Async} has changed threads, and before
+ * {@code @Transactional} begins. Under a caller's transaction, it is released when that has
+ * completed. An interrupt ends the wait with an {@link IllegalStateException}, and the thread's
+ * flag stays set.
+ *
+ * <p>Like {@code @Transactional}, it applies only to calls from another bean. The bean cannot be
+ * created if the method is private, static or final, or if it returns a future or a reactive type,
+ * whose work would outlast the lock. Use {@link io.fairlock.AsyncClient#withLock} for those.
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target(ElementType.METHOD)
+public @interface Locked {
+  /** The key, as a SpEL expression in which arguments are {@code #name} or {@code #p0}. */
+  String key();
+
+  /**
+   * The time to wait before throwing {@link WaitTimeoutException}, such as {@code 5s} or {@code
+   * 200ms}. Default: zero, which means no limit.
+   */
+  String maxWait() default "0";
+
+  /**
+   * Whether a lost lock throws {@link LockLostException} when the method returns, or rolls back a
+   * caller's transaction. Turn this off if all writes are fenced: they are valid once committed,
+   * and a caller that retried would repeat them.
+   */
+  boolean throwOnLost() default true;
+}

@@ -1,0 +1,191 @@
+package io.fairlock.spring;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.FencedLock;
+import io.fairlock.LockLostException;
+import io.fairlock.WaitTimeoutException;
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Flow;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Supplier;
+import java.util.stream.Stream;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.jspecify.annotations.Nullable;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
+import org.springframework.boot.convert.DurationStyle;
+import org.springframework.context.expression.MethodBasedEvaluationContext;
+import org.springframework.core.DefaultParameterNameDiscoverer;
+import org.springframework.core.KotlinDetector;
+import org.springframework.core.ParameterNameDiscoverer;
+import org.springframework.core.ReactiveAdapterRegistry;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.expression.Expression;
+import org.springframework.expression.spel.standard.SpelExpressionParser;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+
+/** Implements {@link Locked}. */
+@SuppressWarnings("serial")
+final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
+  private static final ParameterNameDiscoverer NAMES = new DefaultParameterNameDiscoverer();
+
+  private final Supplier<FairlockClient> client;
+  private final Map<Method, Settings> settings = new ConcurrentHashMap<>();
+
+  private record Settings(Method method, Expression key, Duration maxWait, boolean throwOnLost) {}
+
+  LockedAdvisor(Supplier<FairlockClient> client) {
+    this.client = client;
+    // @Transactional has the lowest precedence, and @Async puts itself before all advisors.
+    setOrder(LOWEST_PRECEDENCE - 1);
+    setClassFilter(this::hasLockedMethods);
+    setAdvice((MethodInterceptor) this::invoke);
+  }
+
+  @Override
+  public boolean matches(Method method, Class<?> type) {
+    return find(method, type) != null;
+  }
+
+  /** Visits every method, so that a mistake in any of them fails the creation of the bean. */
+  private boolean hasLockedMethods(Class<?> type) {
+    boolean found = false;
+    if (AnnotationUtils.isCandidateClass(type, Locked.class)) {
+      for (Method method : ReflectionUtils.getAllDeclaredMethods(ClassUtils.getUserClass(type))) {
+        found |= matches(method, type);
+      }
+    }
+    return found;
+  }
+
+  private @Nullable Settings find(Method method, Class<?> type) {
+    return settings.computeIfAbsent(
+        AopUtils.getMostSpecificMethod(method, type), LockedAdvisor::parse);
+  }
+
+  private static @Nullable Settings parse(Method method) {
+    Locked locked = AnnotatedElementUtils.findMergedAnnotation(method, Locked.class);
+    if (locked == null) {
+      return null;
+    }
+    if ((method.getModifiers() & (Modifier.PRIVATE | Modifier.STATIC | Modifier.FINAL)) != 0) {
+      throw new IllegalStateException(
+          "@Locked cannot intercept a private, static or final method: " + method);
+    }
+    if (isAsynchronous(method)) {
+      throw new IllegalStateException(
+          "@Locked would release before an asynchronous result is complete;"
+              + " use client.async().withLock in "
+              + method);
+    }
+    Expression key = new SpelExpressionParser().parseExpression(locked.key());
+    Duration maxWait = DurationStyle.detectAndParse(locked.maxWait());
+    return new Settings(method, key, maxWait, locked.throwOnLost());
+  }
+
+  private static boolean isAsynchronous(Method method) {
+    Class<?> result = method.getReturnType();
+    return Stream.of(Future.class, CompletionStage.class, Flow.Publisher.class)
+            .anyMatch(type -> type.isAssignableFrom(result))
+        || ReactiveAdapterRegistry.getSharedInstance().getAdapter(result) != null
+        || result.getName().startsWith("org.springframework.web.context.request.async.")
+        || KotlinDetector.isSuspendingFunction(method);
+  }
+
+  private @Nullable Object invoke(MethodInvocation call) throws Throwable {
+    Settings settings = find(call.getMethod(), AopUtils.getTargetClass(call.getThis()));
+    String key = key(settings, call.getArguments());
+    var hold = new Hold(client.get().reentrantLock(key), settings.throwOnLost);
+    acquire(hold.lock, key, settings.maxWait);
+    boolean deferred = Transactions.isActive();
+    if (deferred) {
+      UntilCompletion.register(hold);
+    }
+    FencedLock outer = CurrentLock.LOCK.get();
+    CurrentLock.LOCK.set(hold.lock);
+    try (Hold released = deferred ? null : hold) {
+      return call.proceed();
+    } finally {
+      CurrentLock.LOCK.set(outer);
+    }
+  }
+
+  private static String key(Settings settings, @Nullable Object[] arguments) {
+    var context =
+        new MethodBasedEvaluationContext(null, settings.method, arguments, NAMES) {
+          /** A misspelled name would otherwise yield a key such as "order:null". */
+          @Override
+          public @Nullable Object lookupVariable(String name) {
+            Object value = super.lookupVariable(name);
+            if (value == null) {
+              throw new IllegalArgumentException(
+                  "#" + name + " is null or not a parameter of " + settings.method);
+            }
+            return value;
+          }
+        };
+    String key = settings.key.getValue(context, String.class);
+    if (key == null) {
+      throw new IllegalArgumentException("the key of " + settings.method + " is null");
+    }
+    return key;
+  }
+
+  private static void acquire(FencedLock lock, String key, Duration maxWait) {
+    try {
+      if (maxWait.isZero()) {
+        lock.lockInterruptibly();
+      } else if (!lock.tryLock(maxWait.toNanos(), TimeUnit.NANOSECONDS)) {
+        throw new WaitTimeoutException(
+            "timed out after " + maxWait.toMillis() + "ms waiting for lock \"" + key + "\"");
+      }
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new IllegalStateException("interrupted while waiting for lock \"" + key + "\"", e);
+    }
+  }
+
+  private record Hold(FencedLock lock, boolean throwOnLost) implements AutoCloseable {
+    @Override
+    public void close() {
+      try {
+        lock.unlock();
+      } catch (LockLostException e) {
+        if (throwOnLost) {
+          throw e;
+        }
+      }
+    }
+  }
+
+  /** Only an application with Spring's transactions loads this class. */
+  private record UntilCompletion(Hold hold) implements TransactionSynchronization {
+    static void register(Hold hold) {
+      TransactionSynchronizationManager.registerSynchronization(new UntilCompletion(hold));
+    }
+
+    @Override
+    public void beforeCommit(boolean readOnly) {
+      if (hold.throwOnLost) {
+        // This throws if the lock was lost.
+        hold.lock.token();
+      }
+    }
+
+    @Override
+    public void afterCompletion(int status) {
+      hold.close();
+    }
+  }
+}

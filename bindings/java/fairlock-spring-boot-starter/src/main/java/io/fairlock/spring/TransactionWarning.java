@@ -1,0 +1,34 @@
+package io.fairlock.spring;
+
+import java.util.concurrent.atomic.AtomicBoolean;
+
+/** Warns once about each way in which Spring makes a correct lock lose updates. */
+final class TransactionWarning implements Runnable {
+  private static final System.Logger LOGGER = System.getLogger("io.fairlock");
+
+  private final AtomicBoolean warnedOfTransaction = new AtomicBoolean();
+  private final AtomicBoolean warnedOfEntityManager = new AtomicBoolean();
+
+  @Override
+  public void run() {
+    if (Transactions.isActive()) {
+      warn(
+          warnedOfTransaction,
+          "a lock is being acquired inside a transaction, which can lose updates by reading before"
+              + " the acquire or committing after the release; lock first, for example with @Locked"
+              + " on the outermost @Transactional method, or use FencedTransactionTemplate");
+    } else if (Transactions.hasEntityManager()) {
+      warn(
+          warnedOfEntityManager,
+          "a lock is being acquired while an open-in-view EntityManager is bound, which can lose"
+              + " updates by returning entities that it loaded before the lock; set"
+              + " spring.jpa.open-in-view=false, or use FencedTransactionTemplate");
+    }
+  }
+
+  private static void warn(AtomicBoolean warned, String message) {
+    if (warned.compareAndSet(false, true)) {
+      LOGGER.log(System.Logger.Level.WARNING, message, new Throwable("the lock is acquired here"));
+    }
+  }
+}

@@ -1,0 +1,33 @@
+package io.fairlock.spring;
+
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+
+/** Inspects the current thread, also in an application without Spring's transactions or JPA. */
+final class Transactions {
+  private static final boolean HAS_TRANSACTIONS =
+      isPresent("org.springframework.transaction.TransactionManager");
+  static final boolean HAS_JPA =
+      isPresent("org.springframework.orm.jpa.EntityManagerHolder")
+          && isPresent("jakarta.persistence.EntityManager");
+
+  private Transactions() {}
+
+  /** Returns whether a transaction is open and accepts callbacks. */
+  static boolean isActive() {
+    return HAS_TRANSACTIONS
+        && TransactionSynchronizationManager.isActualTransactionActive()
+        && TransactionSynchronizationManager.isSynchronizationActive();
+  }
+
+  static boolean hasEntityManager() {
+    return HAS_JPA
+        && TransactionSynchronizationManager.getResourceMap().values().stream()
+            .anyMatch(resource -> resource instanceof EntityManagerHolder);
+  }
+
+  private static boolean isPresent(String name) {
+    return ClassUtils.isPresent(name, Transactions.class.getClassLoader());
+  }
+}

@@ -1,0 +1,394 @@
+package shop;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.FencedTransaction;
+import io.fairlock.LockLostException;
+import io.fairlock.Server;
+import io.fairlock.StaleTokenException;
+import io.fairlock.WaitTimeoutException;
+import io.fairlock.spring.CurrentLock;
+import io.fairlock.spring.FencedTransactionTemplate;
+import io.fairlock.spring.Locked;
+import jakarta.persistence.Entity;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.Id;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.logging.Logger;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.beans.factory.BeanCreationException;
+import org.springframework.beans.factory.annotation.Value;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.orm.jpa.JpaTransactionManager;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
+import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+import reactor.core.publisher.Mono;
+
+/** Runs on Spring Boot 4 and, in boot3-test, on 3. tests/fencing has the other hazards. */
+@Timeout(120)
+class TransactionsTest {
+  @TempDir static Path directory;
+  static Server server;
+  static ConfigurableApplicationContext context;
+
+  final FairlockClient client = context.getBean(FairlockClient.class);
+  final Orders orders = context.getBean(Orders.class);
+  final TransactionTemplate plain = context.getBean(TransactionTemplate.class);
+  final FencedTransactionTemplate fenced = context.getBean(FencedTransactionTemplate.class);
+  final JdbcTemplate db = new JdbcTemplate(context.getBean(DataSource.class));
+  final EntityManagerFactory factory = context.getBean(EntityManagerFactory.class);
+  final EntityManager entities = SharedEntityManagerCreator.createSharedEntityManager(factory);
+
+  @Entity(name = "Account")
+  public static class Account {
+    @Id long id;
+    long balance;
+  }
+
+  static class Orders {
+    @Locked(key = "'order:' + #id", maxWait = "200ms")
+    public void run(long id, Runnable body) {
+      body.run();
+    }
+
+    @Locked(key = "'order:1'", throwOnLost = false)
+    public void runIgnoringLoss(Runnable body) {
+      body.run();
+    }
+
+    @Transactional
+    @Locked(key = "'order:1'")
+    public void runInTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Async
+    @Locked(key = "'order:1'")
+    public void runLater(Runnable body) {
+      body.run();
+    }
+
+    @Locked(key = "'order:' + #di")
+    public void misspelled(long id) {}
+  }
+
+  @EnableAsync
+  @EnableAutoConfiguration
+  @Import(Orders.class)
+  static class Application {
+    @Bean
+    DataSource dataSource(@Value("${url}") String url) {
+      return new DriverManagerDataSource(url);
+    }
+
+    @Bean
+    LocalContainerEntityManagerFactoryBean entityManagerFactory(DataSource dataSource) {
+      var factory = new LocalContainerEntityManagerFactoryBean();
+      factory.setDataSource(dataSource);
+      factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
+      factory.setManagedTypes(PersistenceManagedTypes.of(Account.class.getName()));
+      factory.setJpaPropertyMap(Map.of("hibernate.hbm2ddl.auto", "create"));
+      return factory;
+    }
+
+    @Bean
+    JpaTransactionManager transactionManager(EntityManagerFactory factory) {
+      return new JpaTransactionManager(factory);
+    }
+  }
+
+  static ConfigurableApplicationContext run(String database) {
+    return SpringApplication.run(
+        Application.class,
+        "--url=jdbc:sqlite:" + directory.resolve(database),
+        "--fairlock.servers=" + server.address(),
+        "--spring.main.banner-mode=off",
+        "--logging.level.root=off",
+        "--logging.level.io.fairlock=warn");
+  }
+
+  @BeforeAll
+  static void start() {
+    server = Server.builder().listen("127.0.0.1:0").start();
+    context = run("shop.db");
+    new JdbcTemplate(context.getBean(DataSource.class))
+        .execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)");
+  }
+
+  @AfterAll
+  static void stop() {
+    context.close();
+    server.close();
+  }
+
+  @BeforeEach
+  void reset() {
+    db.update("DELETE FROM fairlock_fence");
+    db.update("REPLACE INTO Account (id, balance) VALUES (1, 0)");
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void entityLoadedBeforeTheLockLosesAnUpdateUnlessFenced(boolean fence) {
+    openInView(
+        factory,
+        () -> {
+          account();
+          // The previous holder deposits.
+          db.update("UPDATE Account SET balance = balance + 1");
+          orders.run(
+              1,
+              () -> {
+                if (fence) {
+                  fenced.execute(CurrentLock.get(), status -> account().balance++);
+                } else {
+                  plain.execute(status -> account().balance++);
+                }
+              });
+        });
+    assertEquals(fence ? 2 : 1, balance());
+  }
+
+  @Test
+  void staleHolderFlushesNothing() {
+    Runnable body =
+        () -> {
+          Account account = fenced.execute(CurrentLock.get(), status -> account());
+          db.update("UPDATE fairlock_fence SET token = token + 1");
+          account.balance++;
+          fenced.execute(CurrentLock.get(), status -> entities.merge(account));
+        };
+    var error =
+        assertThrows(
+            StaleTokenException.class, () -> openInView(factory, () -> orders.run(1, body)));
+    assertEquals("order:1", error.key().orElseThrow());
+    assertEquals(0, balance());
+  }
+
+  @Test
+  void fenceRefusesAnOpenTransactionAndAReleasedLock() throws Exception {
+    var lock = client.lock("order:1");
+    var jdbc = FencedTransaction.of(lock);
+    try (lock;
+        var connection = db.getDataSource().getConnection()) {
+      assertThrows(
+          IllegalArgumentException.class,
+          () -> plain.execute(outer -> fenced.execute(lock, status -> 1)));
+      assertEquals(1, jdbc.<Integer>execute(connection, same -> 1));
+      assertTrue(connection.getAutoCommit());
+      connection.setAutoCommit(false);
+      assertThrows(IllegalArgumentException.class, () -> jdbc.execute(connection, same -> 1));
+    }
+    assertThrows(IllegalArgumentException.class, () -> jdbc.execute(db.getDataSource(), same -> 1));
+  }
+
+  @Test
+  void lockedIsReentrantAndRestoresTheCurrentLock() {
+    orders.run(
+        1,
+        () -> {
+          long token = CurrentLock.get().token();
+          orders.run(1, () -> assertEquals(2, CurrentLock.get().getHoldCount()));
+          orders.run(2, () -> assertNotEquals(token, CurrentLock.get().token()));
+          assertEquals(token, CurrentLock.get().token());
+          assertTrue(client.locked("order:1"));
+        });
+    assertFalse(client.locked("order:1"));
+    assertThrows(IllegalStateException.class, CurrentLock::get);
+  }
+
+  @Test
+  void lockedReleasesAfterAnException() {
+    assertThrows(ArithmeticException.class, () -> orders.run(1, () -> Math.floorDiv(1, 0)));
+    assertFalse(client.locked("order:1"));
+  }
+
+  @Test
+  void lockedWaitEndsWithATimeoutOrAnInterrupt() throws Exception {
+    try (var lock = client.lock("order:1")) {
+      assertThrows(WaitTimeoutException.class, () -> orders.run(1, () -> {}));
+      Thread.currentThread().interrupt();
+      assertThrows(IllegalStateException.class, () -> orders.runIgnoringLoss(() -> {}));
+      assertTrue(Thread.interrupted());
+    }
+  }
+
+  @Test
+  void lockedSurroundsItsOwnTransaction() {
+    assertEquals(
+        List.of(true, true), lockedAtBeginAndCommit(() -> orders.runInTransaction(() -> {})));
+    assertFalse(client.locked("order:1"));
+  }
+
+  @Test
+  void lockedOutlastsACallersTransaction() {
+    Runnable caller = () -> plain.executeWithoutResult(status -> orders.run(1, () -> {}));
+    assertEquals(List.of(false, true), lockedAtBeginAndCommit(caller));
+    assertFalse(client.locked("order:1"));
+  }
+
+  @Test
+  void lockedRunsOnTheThreadOfAsync() throws Exception {
+    var holds = new CompletableFuture<Integer>();
+    try (var lock = client.lock("order:1")) {
+      orders.runLater(() -> holds.complete(client.reentrantLock("order:1").getHoldCount()));
+    }
+    assertEquals(1, holds.get());
+    client.lock("order:1").close();
+  }
+
+  @Test
+  void lossThrowsUnlessTurnedOff() {
+    assertThrows(LockLostException.class, () -> orders.run(1, this::loseTheLock));
+    orders.runIgnoringLoss(this::loseTheLock);
+  }
+
+  @Test
+  void lossRollsBackACallersTransaction() {
+    assertThrows(
+        LockLostException.class,
+        () ->
+            plain.executeWithoutResult(
+                status -> {
+                  orders.run(1, () -> account().balance++);
+                  loseTheLock();
+                }));
+    assertEquals(0, balance());
+  }
+
+  @Test
+  void unknownVariableIsNotAKey() {
+    assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+  }
+
+  static class ReturnsFuture {
+    @Locked(key = "'a'")
+    public CompletableFuture<Void> run() {
+      return null;
+    }
+  }
+
+  static class ReturnsMono {
+    @Locked(key = "'a'")
+    public Mono<Void> run() {
+      return null;
+    }
+  }
+
+  static class Final {
+    @Locked(key = "'a'")
+    public final void run() {}
+  }
+
+  @ParameterizedTest
+  @ValueSource(classes = {ReturnsFuture.class, ReturnsMono.class, Final.class})
+  void methodThatWouldRunUnlockedIsRefused(Class<?> type) {
+    var beans = context.getAutowireCapableBeanFactory();
+    var error = assertThrows(BeanCreationException.class, () -> beans.createBean(type));
+    assertTrue(error.getMostSpecificCause().getMessage().startsWith("@Locked"));
+  }
+
+  @Test
+  void warnsOnceOfEachHazard() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("fresh.db")) {
+      logger.setFilter(record -> record.getThrown() != null && !warnings.add(record.getMessage()));
+      Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
+      lock.run();
+      fresh.getBean(Orders.class).runInTransaction(() -> {});
+      assertEquals(List.of(), warnings);
+      for (int i = 0; i < 2; i++) {
+        fresh.getBean(TransactionTemplate.class).executeWithoutResult(status -> lock.run());
+        openInView(fresh.getBean(EntityManagerFactory.class), lock);
+      }
+    } finally {
+      logger.setFilter(null);
+    }
+    assertEquals(2, warnings.size());
+    assertTrue(warnings.get(0).contains("@Locked"));
+    assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
+  }
+
+  Account account() {
+    return entities.find(Account.class, 1L);
+  }
+
+  long balance() {
+    return db.queryForObject("SELECT balance FROM Account", Long.class);
+  }
+
+  void loseTheLock() {
+    assertTrue(client.forceRelease("order:1"));
+    while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
+      Thread.yield();
+    }
+  }
+
+  List<Boolean> lockedAtBeginAndCommit(Runnable action) {
+    var locked = new ArrayList<Boolean>();
+    var manager = context.getBean(JpaTransactionManager.class);
+    manager.addListener(
+        new TransactionExecutionListener() {
+          @Override
+          public void beforeBegin(TransactionExecution transaction) {
+            locked.add(client.locked("order:1"));
+          }
+
+          @Override
+          public void beforeCommit(TransactionExecution transaction) {
+            locked.add(client.locked("order:1"));
+          }
+        });
+    try {
+      action.run();
+    } finally {
+      manager.setTransactionExecutionListeners(new ArrayList<>());
+    }
+    return locked;
+  }
+
+  /** Does what Spring's OpenEntityManagerInViewInterceptor does around a request. */
+  static void openInView(EntityManagerFactory factory, Runnable request) {
+    try (EntityManager entities = factory.createEntityManager()) {
+      TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(entities));
+      request.run();
+    } finally {
+      TransactionSynchronizationManager.unbindResource(factory);
+    }
+  }
+}
