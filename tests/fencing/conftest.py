@@ -20,7 +20,11 @@ WORKERS = {
     "python-sqlalchemy": ALL,
     "python-sqlalchemy-async": ALL,
     "node": ("postgresql",),
+    "java-jdbc": ALL,
+    "java-spring": ALL,
+    "go": ALL,
 }
+BUILDER = ThreadPoolExecutor(1)
 KEYS = (f"account:{number}" for number in itertools.count())
 
 
@@ -40,6 +44,18 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize(("language", "dialect"), pairs)
     else:
         metafunc.parametrize("dialect", dialects)
+
+
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: "workers" in item.fixturenames)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def build_workers(request):
+    """Build the selected workers while the tests that need none run."""
+    for item in request.session.items:
+        if "language" in item.fixturenames:
+            build_worker(item.callspec.params["language"])
 
 
 @pytest.fixture(scope="session")
@@ -115,12 +131,17 @@ def reference(db, client):
 
 
 @functools.cache
-def worker_command(name):
+def build_worker(name):
+    """Return a future of the worker's command, which is empty without its toolchain."""
     script = f"""
         . packaging/common.sh && . tests/fencing/workers.sh || exit
         ! has_toolchain {name} fencing || worker_command {name}
     """
-    return subprocess.check_output(["bash", "-c", script], text=True).split()
+    return BUILDER.submit(subprocess.check_output, ["bash", "-c", script], text=True)
+
+
+def worker_command(name):
+    return build_worker(name).result().split()
 
 
 @pytest.fixture(scope="session")
@@ -134,8 +155,10 @@ def running():
 @pytest.fixture
 def workers(request, running, db, server):
     """Return a function that finds or starts the worker of a name."""
+    used = set()
 
     def get(name):
+        used.add((name, db))
         if (name, db) not in running:
             command = worker_command(name) or pytest.skip("the toolchain is missing")
             worker = running[name, db] = Worker([*command, db.url], server)
@@ -149,8 +172,8 @@ def workers(request, running, db, server):
     yield get
     # A failed test may leave a worker inside a transaction.
     if request.session.testsfailed > failures:
-        while running:
-            running.popitem()[1].close()
+        for entry in used & running.keys():
+            running.pop(entry).close()
 
 
 @pytest.fixture

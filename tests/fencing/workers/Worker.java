@@ -1,0 +1,136 @@
+import com.zaxxer.hikari.HikariDataSource;
+import io.fairlock.FairlockClient;
+import io.fairlock.FencedTransaction;
+import io.fairlock.LockHandle;
+import io.fairlock.LockOptions;
+import io.fairlock.StaleTokenException;
+import io.fairlock.spring.FencedTransactionTemplate;
+import java.net.URI;
+import java.nio.charset.StandardCharsets;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Scanner;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/** Usage: Worker jdbc|spring URL. holders.py describes the commands. */
+class Worker {
+  final Scanner input = new Scanner(System.in, StandardCharsets.UTF_8);
+  final FairlockClient client = FairlockClient.builder().build();
+  final HikariDataSource pool = new HikariDataSource();
+  final TransactionTemplate plain = new TransactionTemplate(new JdbcTransactionManager(pool));
+  final boolean spring;
+  LockHandle lock;
+  CompletableFuture<Void> cancellation;
+
+  static class Rollback extends RuntimeException {}
+
+  interface Command {
+    String run() throws Exception;
+  }
+
+  Worker(boolean spring, URI url) {
+    this.spring = spring;
+    String scheme = url.getScheme().replace("mysql", "mariadb");
+    pool.setJdbcUrl(
+        scheme.equals("sqlite")
+            ? "jdbc:sqlite:" + url.getPath() + "?busy_timeout=60000"
+            : "jdbc:" + scheme + "://" + url.getHost() + ":" + url.getPort() + url.getPath());
+    pool.setUsername(url.getUserInfo());
+    pool.setMaximumPoolSize(1);
+  }
+
+  public static void main(String[] args) {
+    var worker = new Worker(args[0].equals("spring"), URI.create(args[1]));
+    System.out.println("ready");
+    while (worker.input.hasNextLine()) {
+      String line = worker.input.nextLine();
+      String reply = reply(() -> worker.run(line));
+      if (worker.cancellation == null) {
+        System.out.println(reply);
+      } else {
+        worker.cancellation.join();
+        worker.cancellation = null;
+      }
+    }
+  }
+
+  static String reply(Command command) {
+    try {
+      return "ok " + command.run();
+    } catch (Rollback e) {
+      return "ok";
+    } catch (StaleTokenException e) {
+      return "stale";
+    } catch (Exception e) {
+      return "error " + e.toString().replace('\n', ' ');
+    }
+  }
+
+  String run(String line) throws Exception {
+    String[] words = line.split(" ");
+    switch (words[0]) {
+      case "lock" -> {
+        var options = LockOptions.defaults().lease(Duration.ofMillis(Long.parseLong(words[2])));
+        options = words.length > 3 ? options.shared() : options;
+        List<String> keys = List.of(words[1].split(","));
+        lock = keys.size() > 1 ? client.lockAll(keys, options) : client.lock(words[1], options);
+        return Long.toString(lock.token());
+      }
+      case "release" -> lock.release();
+      case "begin" -> {
+        TransactionCallback<String> body = status -> body(DataSourceUtils.getConnection(pool));
+        if (words.length > 1) {
+          plain.execute(body);
+        } else if (spring) {
+          new FencedTransactionTemplate(plain).execute(lock, body);
+        } else {
+          FencedTransaction.of(lock).execute(pool, this::body);
+        }
+      }
+      case "sql" -> {
+        try (Connection connection = pool.getConnection()) {
+          return sql(connection, line);
+        }
+      }
+      default -> throw new IllegalArgumentException(line);
+    }
+    return "";
+  }
+
+  /** Answers `begin`, and then commands until one ends the transaction. */
+  String body(Connection connection) {
+    System.out.println("ok");
+    while (true) {
+      String line = input.nextLine();
+      switch (line) {
+        case "commit":
+          return "";
+        case "rollback":
+          throw new Rollback();
+        case "cancel":
+          var later = CompletableFuture.delayedExecutor(100, TimeUnit.MILLISECONDS);
+          cancellation =
+              CompletableFuture.runAsync(
+                  () -> System.out.println(reply(() -> run("release"))), later);
+          return "";
+        default:
+          System.out.println(
+              reply(() -> line.startsWith("sql ") ? sql(connection, line) : run(line)));
+      }
+    }
+  }
+
+  static String sql(Connection connection, String line) throws SQLException {
+    try (var statement = connection.createStatement()) {
+      var rows = statement.execute(line.substring(4)) ? statement.getResultSet() : null;
+      return rows != null && rows.next() ? rows.getString(1) : "";
+    }
+  }
+}
