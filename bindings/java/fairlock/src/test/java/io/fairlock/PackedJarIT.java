@@ -20,6 +20,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Assumptions;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -132,6 +133,7 @@ class PackedJarIT extends Fixture {
   }
 
   @Test
+  @Timeout(300) // Each of the sequential handoffs waits for the scheduler of a busy machine.
   void tenThousandVirtualThreadsWaitOnOneCarrier() throws Exception {
     Process waiters =
         java(
