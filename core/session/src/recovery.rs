@@ -135,7 +135,7 @@ pub(crate) fn resend_overdue(may_probe: bool, cx: &mut OpContext) {
     let is_probing = || (cx.replay.probe).is_some_and(|id| cx.scheduler.exchange(id).is_some());
     if cx.replay.has_overdue() && cx.router.pool.is_any_up() && !is_probing() {
         for request in cx.replay.take_overdue(may_probe) {
-            cx.replay.probe = start_replay(request, None, cx);
+            cx.replay.probe = Some(start_replay(request, None, cx));
         }
     }
 }
@@ -150,21 +150,14 @@ fn start_replay(
     request: Replay,
     confirmed_at: Option<Timestamp>,
     cx: &mut OpContext,
-) -> Option<OperationId> {
+) -> OperationId {
     match request {
         Replay::Release {
             key,
             token,
             force,
             cancel_tag,
-        } => Some(ReleaseOp::replay(
-            key,
-            token,
-            force,
-            cancel_tag,
-            confirmed_at,
-            cx,
-        )),
+        } => ReleaseOp::replay(key, token, force, cancel_tag, confirmed_at, cx),
         Replay::Cancel { key, tag } => CancelOp::replay(key, tag, confirmed_at, cx),
     }
 }

@@ -36,12 +36,12 @@ impl CancelOp {
         tag: Tag,
         confirmed_at: Option<Timestamp>,
         cx: &mut OpContext,
-    ) -> Option<OperationId> {
+    ) -> OperationId {
         let cancel = CancelOp {
             confirmed_at,
             ..CancelOp::new(key, tag, cx.now)
         };
-        cx.router.tag_owner(tag).is_none().then(|| cancel.spawn(cx))
+        (cx.router.tag_owner(tag)).unwrap_or_else(|| cancel.spawn(cx))
     }
 
     fn new(key: Key, tag: Tag, now: Timestamp) -> CancelOp {
