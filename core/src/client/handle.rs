@@ -119,8 +119,8 @@ impl Handle {
         self.shared.with(|state, now| {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
                 state.defer(move || on_lost(reason));
-            } else if let Some(watchers) = state.watchers(lock) {
-                watchers.push(on_lost);
+            } else if let Some(loss_listeners) = state.loss_listeners(lock) {
+                loss_listeners.push(on_lost);
             } else {
                 state.defer(move || drop(on_lost));
             }
@@ -150,7 +150,7 @@ impl Handle {
         self.shared.with(|state, now| {
             let status = state.session.lock_status(lock, now);
             let in_flight = state.session.in_flight();
-            state.unwatch(lock);
+            state.forget_listeners(lock);
             state.session.drop_lock(lock, now);
             state.drain_events();
             // Write a release immediately, because the process may be about to exit.
@@ -162,7 +162,7 @@ impl Handle {
 
     pub(super) fn discard_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
-            state.unwatch(lock);
+            state.forget_listeners(lock);
             state.session.discard_lock(lock, now);
             state.flush(now);
         });
@@ -173,7 +173,7 @@ impl Handle {
             let was_held = state.session.is_held(lock, now);
             state.session.detach_lock(lock, now);
             state.drain_events();
-            state.unwatch(lock);
+            state.forget_listeners(lock);
             // Turn `release_after_disconnect` off immediately: the process may be about to exit.
             if was_held {
                 state.flush(now);

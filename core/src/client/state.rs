@@ -124,7 +124,7 @@ pub(super) struct ClientState {
     transports: BTreeMap<PoolConnectionId, Box<dyn Transport>>,
     completions: FxHashMap<CallId, Completion>,
     /// The loss listeners of each held lock.
-    watchers: FxHashMap<LockId, Vec<LostCallback>>,
+    loss_listeners: FxHashMap<LockId, Vec<LostCallback>>,
     /// Completions, listeners and their destructors.
     deferred: Vec<Deferred>,
     /// Like `deferred`, for log records.
@@ -150,7 +150,7 @@ impl ClientState {
             dials: BTreeMap::new(),
             transports: BTreeMap::new(),
             completions: FxHashMap::default(),
-            watchers: FxHashMap::default(),
+            loss_listeners: FxHashMap::default(),
             deferred: Vec::new(),
             logs: Vec::new(),
             driver: Waker::noop().clone(),
@@ -187,7 +187,7 @@ impl ClientState {
         self.completions.insert(call, completion);
         self.drain_events();
         if let Some(lock) = released {
-            self.unwatch(lock);
+            self.forget_listeners(lock);
         }
         if let Some(barrier) = barrier {
             // The driver may finish the close before this thread has queued the losses.
@@ -197,16 +197,16 @@ impl ClientState {
     }
 
     /// Returns a lock's listeners, or `None` if it is no longer held.
-    pub(super) fn watchers(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
-        self.watchers.get_mut(&lock)
+    pub(super) fn loss_listeners(&mut self, lock: LockId) -> Option<&mut Vec<LostCallback>> {
+        self.loss_listeners.get_mut(&lock)
     }
 
     /// Removes a lock's listeners without reporting a loss.
-    pub(super) fn unwatch(&mut self, lock: LockId) {
-        if let Some(watchers) = maps::remove(&mut self.watchers, &lock)
-            && !watchers.is_empty()
+    pub(super) fn forget_listeners(&mut self, lock: LockId) {
+        if let Some(loss_listeners) = maps::remove(&mut self.loss_listeners, &lock)
+            && !loss_listeners.is_empty()
         {
-            self.defer(move || drop(watchers));
+            self.defer(move || drop(loss_listeners));
         }
     }
 
@@ -318,7 +318,7 @@ impl ClientState {
     }
 
     fn next_deadline(&self, now: Timestamp) -> Timestamp {
-        let suspend_check = (!self.watchers.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
+        let suspend_check = (!self.loss_listeners.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
         let deadlines = [
             self.session.poll_timeout(),
             self.corked_until,
@@ -366,22 +366,22 @@ impl ClientState {
             }
             ClientEvent::Completed { call, result } => {
                 if let Ok(CallOutcome::Acquired { lock, .. }) = result {
-                    self.watchers.insert(lock, Vec::new());
+                    self.loss_listeners.insert(lock, Vec::new());
                 }
                 if let Some(complete) = maps::remove(&mut self.completions, &call) {
                     self.deferred.push(Deferred::Completion(complete, result));
                 }
             }
             ClientEvent::Lost { lock, reason } => {
-                for on_lost in maps::remove(&mut self.watchers, &lock).unwrap_or_default() {
+                for on_lost in maps::remove(&mut self.loss_listeners, &lock).unwrap_or_default() {
                     self.defer(move || on_lost(reason));
                 }
             }
             ClientEvent::Log(record) => self.logs.push(record),
             ClientEvent::Finished => {
                 self.finished = true;
-                let watchers = mem::take(&mut self.watchers);
-                self.defer(move || drop(watchers));
+                let loss_listeners = mem::take(&mut self.loss_listeners);
+                self.defer(move || drop(loss_listeners));
                 self.wake_driver();
             }
         }
