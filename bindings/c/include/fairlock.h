@@ -71,7 +71,7 @@
  *   exits if the callback returns.
  *
  * Exit
- *   Neither closing a client nor exiting releases a lock. See "Exit" in docs/semantics.md. All
+ *   Neither closing a client nor exiting releases a lock. See "Clients" in docs/semantics.md. All
  *   functions work in atexit handlers and thread-local destructors.
  *
  *   The call that frees the process's last client or lock also waits up to 1 s for the library's
@@ -813,7 +813,7 @@ enum fairlock_status fairlock_client_wait_connected(const struct fairlock_client
  * Pending calls that take the client fail with FAIRLOCK_CLOSED, including those already blocked in
  * other threads. Held locks stay held, renewed and usable. A leadership is lost with
  * FAIRLOCK_LOST_CLOSED, and must still resign. Waits at most 1 s for resignations, and for
- * cancellations and releases in flight. See "Close" in docs/semantics.md.
+ * cancellations and releases in flight. See "Clients" in docs/semantics.md.
  *
  * Also blocks until `on_log` and the callbacks of the calls that take the client have returned. In
  * a callback it does not, and the remaining callbacks run later; they must not use the client.

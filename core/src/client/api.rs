@@ -582,7 +582,7 @@ impl Client {
     /// [`Closed`](crate::LostReason::Closed), and keeps its key until it resigns.
     ///
     /// The call waits at most 1 s for those resignations, and for releases and cancellations in
-    /// flight. See "Close" under "Clients" in `docs/semantics.md`.
+    /// flight. See "Clients" in `docs/semantics.md`.
     ///
     /// # Errors
     ///

@@ -15,7 +15,7 @@ pub struct ClientGroup(Arc<PerProcess<Mutex<Vec<Weak<SharedClient>>>>>);
 
 impl ClientGroup {
     /// Ends the sessions without releasing their locks, and blocks for at most 1 s while releases
-    /// and cancels are in flight. See "Exit" under "Clients" in `docs/semantics.md`.
+    /// and cancels are in flight. See "Clients" in `docs/semantics.md`.
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
         // The channel closes when the last busy session has ended.

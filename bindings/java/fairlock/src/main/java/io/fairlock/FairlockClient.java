@@ -268,7 +268,7 @@ public final class FairlockClient implements AutoCloseable {
    * Closes the client. Pending and later calls fail with {@link ClientClosedException}. Held locks
    * stay held and usable until they are released. Leaders are notified of the loss {@link
    * LostReason#CLOSED}, and this waits at most a second for them to resign and for releases in
-   * flight. It is idempotent. See "Close" in docs/semantics.md.
+   * flight. It is idempotent. See "Clients" in docs/semantics.md.
    */
   @Override
   public void close() {
