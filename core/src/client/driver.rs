@@ -29,10 +29,16 @@ pub(super) async fn run(shared: Arc<SharedClient>) {
 async fn drive(shared: Arc<SharedClient>) {
     let mut buffer = vec![0; READ_BUFFER_BYTES];
     while drive_until_timeout(&shared, &mut buffer).await {
-        // Let the runtime poll the sockets first. After the process was paused, replies that have
-        // arrived in the meantime must take precedence over timeouts.
-        tokio::task::yield_now().await;
+        // After the process was paused, replies that have arrived in the meantime must take
+        // precedence over timeouts.
+        poll_sockets().await;
     }
+}
+
+/// Returns once the runtime has updated the readiness of its sockets.
+async fn poll_sockets() {
+    // A yield ends at any wake-up, and callers wake the driver's task, so another task must yield.
+    let _ = tokio::spawn(tokio::task::yield_now()).await;
 }
 
 /// Fires due timeouts, then performs I/O until the next one. Returns false if the session is over.
@@ -65,4 +71,33 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         timer.as_mut().poll(cx).map(|()| true)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+
+    #[tokio::test]
+    async fn wake_up_by_a_caller_does_not_hide_a_reply() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let socket = TcpStream::connect(address).expect("a connection");
+        let (mut server, _) = listener.accept().expect("a connection");
+        server.write_all(b"T").expect("a write");
+        socket.peek(&mut [0]).expect("the reply");
+        socket.set_nonblocking(true).expect("a mode");
+        let driver = async move {
+            let socket = tokio::net::TcpStream::from_std(socket).expect("a socket");
+            let mut polled = pin!(poll_sockets());
+            poll_fn(|cx| {
+                cx.waker().wake_by_ref();
+                polled.as_mut().poll(cx)
+            })
+            .await;
+            socket.try_read(&mut [0]).ok()
+        };
+        assert_eq!(tokio::spawn(driver).await.ok(), Some(Some(1)));
+    }
 }
