@@ -39,8 +39,8 @@ export interface FencedOptions {
  * connection and `fenced` rejects with that error. A broken connection does not return to its pool.
  *
  * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
- * @throws `RangeError` if the lock is shared, a permit, released or detached, or if the client is
- * in a transaction.
+ * @throws `RangeError` if the lock is shared, a permit, released or detached, if the client is
+ * in a transaction, or if the call is inside the body of another on the same `db`.
  * @throws `Error` if the table is missing, or if `body` ignored the failure of a statement, after
  * which PostgreSQL cannot commit. Other errors of `pg` are passed on.
  *

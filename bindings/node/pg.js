@@ -2,6 +2,7 @@
 
 // Documented in pg.d.ts. The SQL is a copy of docs/fencing.md.
 
+const { AsyncLocalStorage } = require('node:async_hooks')
 const { fromNative, rangeError, typeError } = require('./lib/errors')
 const { fenceRows } = require('./lib/lock')
 const validate = require('./lib/validate')
@@ -16,17 +17,24 @@ const CHECK = 'SELECT token FROM fairlock_fence WHERE name = $1 AND token = $2 F
 const IN_TRANSACTION = 'SELECT 1 WHERE transaction_timestamp() <> statement_timestamp()'
 
 const UNDEFINED_TABLE = '42P01'
+const IN_FAILED_TRANSACTION = '25P02'
 const MAX_IDLE_SECONDS = 86_400
 const ISOLATION_LEVELS = ['read committed', 'repeatable read', 'serializable']
 
 /** The clients that `fenced` is using. Concurrent calls on one would share a transaction. */
 const busy = new WeakSet()
+/** The calls whose bodies enclose the caller. A nested call would wait for their row locks. */
+const enclosing = new AsyncLocalStorage()
 
 async function fenced(db, lock, options, body) {
   if (body === undefined) [options, body] = [undefined, options]
   if (typeof db?.query !== 'function') throw typeError('db must be a pg Pool or Client')
   if (typeof body !== 'function') throw typeError('body must be a function')
   const { isolation } = validate.options(options, { isolation: validateIsolation })
+  const outer = enclosing.getStore()?.filter((call) => call.isRunning) ?? []
+  if (outer.some((call) => call.db === db)) {
+    throw rangeError('fenced cannot be nested; use the client of the open transaction')
+  }
   const rows = fenceRows(lock)
   const limit = `${Math.min(Math.ceil(lock.leaseMs / 1000), MAX_IDLE_SECONDS)}s`
 
@@ -36,7 +44,12 @@ async function fenced(db, lock, options, body) {
     await transaction(client, 'read committed', limit, () => claim(client, rows))
     return transaction(client, isolation, limit, async () => {
       await check(client, rows)
-      return body(client)
+      const call = { db, isRunning: true }
+      try {
+        return await enclosing.run([...outer, call], body, client)
+      } finally {
+        call.isRunning = false
+      }
     })
   })
 }
@@ -53,7 +66,7 @@ async function withClient(db, use) {
   client.on('error', onError)
   let isIdle = false
   try {
-    if ((await client.query(IN_TRANSACTION)).rowCount > 0) throw openTransactionError()
+    if (await inTransaction(client)) throw openTransactionError()
     try {
       const result = await use(client)
       isIdle = true
@@ -69,6 +82,15 @@ async function withClient(db, use) {
     // A broken client emits another error when its socket closes.
     if (connectionError === undefined) client.off('error', onError)
     if (isPool) client.release(!isIdle)
+  }
+}
+
+async function inTransaction(client) {
+  try {
+    return (await client.query(IN_TRANSACTION)).rowCount > 0
+  } catch (error) {
+    if (error.code === IN_FAILED_TRANSACTION) return true
+    throw error
   }
 }
 

@@ -46,6 +46,26 @@ test('an open transaction is refused and left as it is', async (t) => {
   assert.equal(await count(), 1)
 })
 
+test('an aborted transaction is refused', async (t) => {
+  const db = await connect(t)
+  await assert.rejects(db.query('BEGIN; SELECT 1 / 0'), { code: '22012' })
+  await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
+})
+
+test('a nested call on the same pool is refused until the body ends', async (t) => {
+  // Without the refusal, the nested call would wait for the only connection.
+  const single = new pg.Pool({ connectionString, max: 1, connectionTimeoutMillis: 5000 })
+  t.after(() => single.end())
+  let later
+  const outer = fenced(single, lock, async () => {
+    await assert.rejects(fenced(single, lock, unreachable), /^RangeError.*nested/)
+    later = outer.then(() => fenced(single, lock, insert))
+  })
+  await outer
+  await later
+  assert.equal(await count(), 1)
+})
+
 test('concurrent calls on one client are refused', async (t) => {
   const db = await connect(t)
   const first = fenced(db, lock, insert)
