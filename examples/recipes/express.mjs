@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import express from 'express'
-import { Client, ConnectionFailed, StaleToken, WaitTimeout } from 'fairlock'
+import { Client, ConnectionFailed, LockLost, StaleToken, WaitTimeout } from 'fairlock'
 import { fenced } from 'fairlock/pg'
 import pg from 'pg'
 
@@ -31,8 +31,9 @@ app.post('/accounts/:account/deposit', async (request, response) => {
       balance = await addDeposit(lock, account, Number(request.body.amount))
     })
   } catch (error) {
-    // Ignore a LockLost that follows the commit.
     if (balance === undefined) throw error
+    // The deposit has committed, so report success. Losing the lock after that is harmless.
+    if (!(error instanceof LockLost)) console.error(error)
   }
   response.json({ balance })
 })
@@ -45,6 +46,10 @@ app.use((error, request, response, next) => {
 })
 
 const server = app.listen(process.env.PORT)
+// server.close() waits for every connection, and a busy keep-alive connection would never end.
+server.prependListener('request', (_, response) => {
+  if (!server.listening) response.setHeader('Connection', 'close')
+})
 // Let the requests finish and release their locks. After process.exit(), they would only expire.
 const shutDown = () => server.close(() => Promise.all([client.close(), pool.end()]))
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, shutDown)
