@@ -35,8 +35,11 @@ var PostgreSQL = &Dialect{
 // MySQL is the dialect of MySQL and MariaDB.
 var MySQL = &Dialect{
 	table: "CREATE TABLE fairlock_fence (name varbinary(512) PRIMARY KEY, token bigint NOT NULL) ENGINE = InnoDB",
-	limit: "SET @fairlock_wait_timeout = @@SESSION.wait_timeout, SESSION wait_timeout = ?",
-	reset: "SET SESSION wait_timeout = @fairlock_wait_timeout",
+	// The driver leaves autocommit on, which would apply to the statements after a deadlock.
+	limit: "SET @fairlock_wait_timeout = @@SESSION.wait_timeout, SESSION wait_timeout = ?" +
+		", @fairlock_autocommit = @@SESSION.autocommit, SESSION autocommit = 0",
+	reset: "SET SESSION wait_timeout = @fairlock_wait_timeout" +
+		", SESSION autocommit = @fairlock_autocommit",
 	claim: `INSERT INTO fairlock_fence (name, token) VALUES (?, ?)
 		ON DUPLICATE KEY UPDATE token = GREATEST(token, VALUES(token))`,
 	check: "SELECT token FROM fairlock_fence WHERE name = ? AND token = ? FOR UPDATE",

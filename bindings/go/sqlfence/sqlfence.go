@@ -34,7 +34,7 @@ type inTransaction struct{ db *sql.DB }
 // fence table, so it cannot be read-only. Keep slow work outside: except in SQLite, the database
 // ends a transaction that is idle for the lock's lease.
 //
-// If a later holder has claimed a key, Do fails with [fairlock.ErrStaleToken] without calling fn.
+// If a later holder has claimed a key, Do fails with [fairlock.ErrStaleToken] and commits nothing.
 // It fails with [fairlock.ErrInvalidArgument] for a shared lock, a permit, a released or detached
 // lock, and the context of an enclosing Do on db. See "Fenced transactions" in docs/semantics.md.
 func (d *Dialect) Do(
@@ -65,7 +65,7 @@ func (d *Dialect) Do(
 	if err != nil {
 		return err
 	}
-	return d.transact(ctx, db, options, lease, func(tx *sql.Tx) error {
+	check := func(tx *sql.Tx) error {
 		for i, row := range rows {
 			err := tx.QueryRowContext(ctx, d.check, row.Name, row.Token).Scan(new(int64))
 			if errors.Is(err, sql.ErrNoRows) {
@@ -75,7 +75,17 @@ func (d *Dialect) Do(
 				return err
 			}
 		}
-		return fn(context.WithValue(ctx, inTransaction{db}, true), tx)
+		return nil
+	}
+	return d.transact(ctx, db, options, lease, func(tx *sql.Tx) error {
+		if err := check(tx); err != nil {
+			return err
+		}
+		if err := fn(context.WithValue(ctx, inTransaction{db}, true), tx); err != nil {
+			return err
+		}
+		// If fn has ignored a deadlock, MySQL has unlocked the rows and begun another transaction.
+		return check(tx)
 	})
 }
 
@@ -84,21 +94,26 @@ func (d *Dialect) transact(
 	ctx context.Context, db *sql.DB, options *sql.TxOptions, lease time.Duration,
 	fn func(*sql.Tx) error,
 ) error {
-	begin, txContext := db.BeginTx, ctx
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	begin := db.BeginTx
 	if d.reset != "" {
 		conn, err := db.Conn(ctx)
 		if err != nil {
 			return err
 		}
-		// The reset must follow the rollback, which a cancellation would start in the background.
-		begin, txContext = conn.BeginTx, context.WithoutCancel(ctx)
-		defer d.resetAndClose(txContext, conn)
+		begin = conn.BeginTx
+		defer await(ctx, func() { d.resetAndClose(ctx, conn) })
 	}
-	tx, err := begin(txContext, options)
+	tx, err := begin(ctx, options)
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback()
+	defer await(ctx, func() {
+		if err := tx.Rollback(); err != nil && !errors.Is(err, sql.ErrTxDone) {
+			cancel() // Prevents the reset.
+		}
+	})
 
 	if d.limit != "" {
 		seconds := int64((min(lease, maxIdle) + time.Second - 1) / time.Second)
@@ -115,10 +130,28 @@ func (d *Dialect) transact(
 	return tx.Commit()
 }
 
-// resetAndClose returns conn to its pool with the original idle limit, or else discards it.
+// resetAndClose returns conn to its pool with the original settings, or else discards it. Once ctx
+// has ended, the transaction may still be open, and restoring autocommit would commit it.
 func (d *Dialect) resetAndClose(ctx context.Context, conn *sql.Conn) {
-	if _, err := conn.ExecContext(ctx, d.reset); err != nil {
+	err := ctx.Err()
+	if err == nil {
+		_, err = conn.ExecContext(ctx, d.reset)
+	}
+	if err != nil {
 		conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
 	conn.Close()
+}
+
+// await runs fn, and waits until it returns or ctx ends. A driver's rollback takes no context.
+func await(ctx context.Context, fn func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		fn()
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
 }

@@ -2,16 +2,21 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"net"
 	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"fairlock.example/examples/accounts"
 	"fairlock.example/fairlock"
 	"fairlock.example/fairlock/sqlfence"
+	"github.com/go-sql-driver/mysql"
 )
 
 type fixture struct {
@@ -101,6 +106,61 @@ func TestFailedResetDiscardsTheConnection(t *testing.T) {
 	})
 	if after := f.sql("SELECT @@SESSION.wait_timeout"); err != nil || after != before {
 		t.Errorf("got %v and a limit of %s, want %s", err, after, before)
+	}
+}
+
+// A lossyConn drops the packets that contain a statement, and reports each one.
+type lossyConn struct {
+	net.Conn
+	statement string
+	dropped   func()
+}
+
+func (c lossyConn) Write(packet []byte) (int, error) {
+	if !bytes.Contains(packet, []byte(c.statement)) {
+		return c.Conn.Write(packet)
+	}
+	c.dropped()
+	return len(packet), nil
+}
+
+func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
+	address, isMySQL := strings.CutPrefix(os.Getenv("DATABASE_URL"), "mysql://root@")
+	if !isMySQL {
+		t.Skip("needs MySQL")
+	}
+	for _, statement := range []string{"START TRANSACTION", "ROLLBACK", "SET SESSION"} {
+		// The name is sent as the namespace, so it must not match.
+		t.Run(strings.ToLower(statement), func(t *testing.T) {
+			f := setUp(t)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			config := mysql.NewConfig()
+			config.User = "root"
+			config.Addr, config.DBName, _ = strings.Cut(address, "/")
+			config.DialFunc = func(_ context.Context, _, address string) (net.Conn, error) {
+				conn, err := net.Dial("tcp", address)
+				if err == nil {
+					t.Cleanup(func() { conn.Close() })
+				}
+				return lossyConn{conn, statement, cancel}, err
+			}
+			connector, err := mysql.NewConnector(config)
+			if err != nil {
+				t.Fatal(err)
+			}
+			fail := func(context.Context, *sql.Tx) error { return errRollback }
+			finished := make(chan error, 1)
+			go func() { finished <- f.dialect.Do(ctx, sql.OpenDB(connector), f.lock, nil, fail) }()
+			select {
+			case err := <-finished:
+				if ctx.Err() == nil {
+					t.Errorf("got %v before the statement was sent", err)
+				}
+			case <-time.After(5 * time.Second):
+				t.Error("Do ignored its context")
+			}
+		})
 	}
 }
 
