@@ -10,6 +10,7 @@ import pytest
 
 import fairlock
 from holders import NAMESPACE, Reference, Worker
+from polling import wait_for
 from servers import DATABASES, start_nodes
 
 ALL = tuple(DATABASES)
@@ -128,6 +129,26 @@ def reference(db, client):
             return stack.enter_context(contextlib.closing(Reference(db, client, isolation)))
 
         yield create
+
+
+@pytest.fixture
+def deadlock(db, reference, background):
+    """Return a function that makes a fenced transaction on MariaDB the victim of a deadlock."""
+
+    def cause(execute):
+        rival = reference()
+        rival.begin(fenced=False)
+        # InnoDB rolls back the transaction that has written less.
+        for balance in range(20):
+            rival.write(balance)
+        blocked = background(rival.sql, "SELECT token FROM fairlock_fence FOR UPDATE")
+        wait_for(db.has_waiters)
+        with pytest.raises(Exception, match="Deadlock"):
+            execute("UPDATE account SET balance = 0")
+        blocked.result()
+        rival.rollback()
+
+    return cause
 
 
 @functools.cache

@@ -161,6 +161,21 @@ def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key,
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 
+@pytest.mark.dialects("mysql")
+def test_retry_after_a_deadlock_is_fenced(db, worker, reference, key, force_release, deadlock):
+    worker.lock(key)
+    worker.begin()
+    balance = worker.read()
+    deadlock(worker.sql)
+    assert force_release(key)
+    reference().deposit(key)
+    worker.write(balance)
+    with pytest.raises(Stale):
+        worker.commit()
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
 def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
     worker.lock(key)
     balance = worker.load()

@@ -311,6 +311,16 @@ def test_session_that_ends_the_transaction_leaks_no_limit(db, session, lock):
             assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
 
 
+@pytest.mark.dialects("mysql")
+@pytest.mark.parametrize("autocommit", [True])
+def test_sqlalchemy_does_not_autocommit_after_a_deadlock(db, session, lock, deadlock):
+    with pytest.raises(fairlock.StaleToken), fairlock.sqlalchemy.fenced(session, lock):
+        deadlock(lambda statement: session.execute(sa.text(statement)))
+        db.sql("UPDATE fairlock_fence SET token = token + 1")
+        session.execute(sa.text(ENTRY))
+    assert db.totals()["deposits"] == 0
+
+
 @only_postgresql
 def test_sqlalchemy_isolation_level_applies(engine, lock):
     with orm.Session(engine.execution_options(isolation_level="SERIALIZABLE")) as session:

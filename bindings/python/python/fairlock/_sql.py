@@ -11,8 +11,6 @@ from ._errors import Error, StaleToken
 # Runs a statement with `?` placeholders, and returns whether it produced a row.
 Execute = Callable[[str, Sequence[object]], bool]
 
-# libpq's transaction states.
-IDLE, IN_ERROR = 0, 3
 _MAX_IDLE_SECONDS = 24 * 60 * 60
 
 
@@ -89,6 +87,11 @@ class Statements:
             raise Error(f"table fairlock_fence is missing; create it with: {table}") from error
 
     def check(self, execute: Execute) -> None:
+        """Call this before the block, and again after it in case it has swallowed an error.
+
+        After an error, PostgreSQL would turn the commit into a rollback. After a deadlock, MySQL
+        has unlocked the rows and begun another transaction.
+        """
         for key, (name, token) in zip(self._keys, self._rows, strict=True):
             if not execute(self.dialect.check, (name, token)):
                 error = StaleToken(
@@ -97,13 +100,6 @@ class Statements:
                 )
                 error.key, error.key_bytes = _convert.decode(key), key
                 raise error
-
-    def raise_if_aborted(self, execute: Execute, driver_connection: Any) -> None:
-        """After an error, PostgreSQL turns a commit into a rollback, but fails other statements."""
-        if self.dialect is POSTGRESQL:
-            info = getattr(driver_connection, "info", None)  # Only psycopg exposes the state.
-            if info is None or info.transaction_status == IN_ERROR:
-                execute("SELECT 1", ())
 
 
 def cursor_executor(connection: Any, placeholder: str) -> Execute:

@@ -21,6 +21,7 @@ _DATABASES = {
     "sqlite3": "sqlite",
 }
 _ER_CANT_CHANGE_TX_CHARACTERISTICS = 1568
+_PQTRANS_IDLE = 0
 
 
 @contextmanager
@@ -36,7 +37,7 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> Iterator[_C]:
     See docs/fencing.md, which also has the table to create.
 
     Raises:
-        StaleToken: A later holder has claimed a key. The block did not run.
+        StaleToken: A later holder has claimed a key. Nothing was committed.
         ValueError: The lock is shared, a permit, released or detached, or the connection is in a
             transaction. An sqlite3 connection with `autocommit=False` always is.
         TypeError: The connection belongs to another driver, or is asynchronous.
@@ -52,7 +53,7 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> Iterator[_C]:
     with _transaction(connection, statements, execute):
         statements.check(execute)
         yield connection
-        statements.raise_if_aborted(execute, connection)
+        statements.check(execute)
 
 
 def _database(connection: object) -> str:
@@ -69,7 +70,7 @@ def _in_transaction(connection: Any, dialect: _sql.Dialect, execute: _sql.Execut
     if dialect is _sql.SQLITE:
         return bool(connection.in_transaction)
     if dialect is _sql.POSTGRESQL:
-        return not connection.closed and connection.info.transaction_status != _sql.IDLE
+        return not connection.closed and connection.info.transaction_status != _PQTRANS_IDLE
     # Neither driver tracks a transaction that has only read, so ask the server.
     try:
         execute("SET TRANSACTION READ WRITE", ())
@@ -85,29 +86,41 @@ def _transaction(
     connection: Any, statements: _sql.Statements, execute: _sql.Execute
 ) -> Iterator[None]:
     def end(statement: str) -> None:
-        if statements.dialect is not _sql.SQLITE:
+        if not is_sqlite:
             getattr(connection, statement)()
         elif connection.in_transaction:  # With `autocommit=True`, sqlite3 ignores the methods.
             execute(statement, ())
 
-    # Unlike a BEGIN statement, psycopg's own applies the connection's isolation level.
-    is_psycopg = statements.dialect is _sql.POSTGRESQL
-    autocommit = is_psycopg and connection.autocommit
+    def set_autocommit(value: bool) -> None:
+        if is_mysql:
+            connection.autocommit(value)
+        else:
+            connection.autocommit = value
+
+    # A BEGIN statement would ignore psycopg's isolation level, and let MySQL return to autocommit
+    # after a deadlock.
+    is_sqlite, is_mysql = statements.dialect is _sql.SQLITE, statements.dialect is _sql.MYSQL
+    autocommit = not is_sqlite and (
+        connection.get_autocommit() if is_mysql else connection.autocommit
+    )
     try:
         if autocommit:
-            connection.autocommit = False
-        if not is_psycopg:
+            set_autocommit(False)
+        if is_sqlite:
             execute("BEGIN", ())
         statements.limit(execute)
         yield
         end("commit")
     except BaseException:
+        # If the rollback fails, restoring autocommit would make MySQL commit.
+        restore, autocommit = autocommit, False
         with suppress(connection.Error):
             end("rollback")
+            autocommit = restore
         raise
     finally:
         # A broken connection must not hide the outcome of the transaction.
         with suppress(connection.Error):
             statements.reset(execute)
             if autocommit:
-                connection.autocommit = True
+                set_autocommit(True)

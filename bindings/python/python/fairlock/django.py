@@ -41,7 +41,7 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
     See `fairlock.dbapi.fenced` and docs/fencing.md.
 
     Raises:
-        StaleToken: A later holder has claimed a key. The block did not run.
+        StaleToken: A later holder has claimed a key. Nothing was committed.
         ValueError: The lock is shared, a permit, released or detached, or a transaction is open,
             as under `ATOMIC_REQUESTS`. The transaction of a `TestCase` is allowed.
         Error: The table `fairlock_fence` is missing.
@@ -57,7 +57,7 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
         statements.check(execute)
         yield
         connection.validate_no_broken_transaction()
-        statements.raise_if_aborted(execute, connection.connection)
+        statements.check(execute)
 
 
 @contextmanager

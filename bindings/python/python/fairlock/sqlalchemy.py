@@ -51,7 +51,7 @@ def fenced(db: Any, lock: Lock | AsyncLock) -> Any:
     See `fairlock.dbapi.fenced` and docs/fencing.md.
 
     Raises:
-        StaleToken: A later holder has claimed a key. The block did not run.
+        StaleToken: A later holder has claimed a key. Nothing was committed.
         ValueError: The lock is shared, a permit, released or detached, or `db` is in a transaction.
             Any query begins one, so call `commit()` or `rollback()` before you acquire the lock.
         Error: The table `fairlock_fence` is missing.
@@ -70,7 +70,9 @@ def _fenced(given: Any, lock: Lock | AsyncLock) -> Iterator[Any]:
     statements = _sql.Statements(lock, bind.dialect.name)
     # A session would join the transaction of its connection, and not commit it.
     if db.in_transaction() or (isinstance(bind, Connection) and bind.in_transaction()):
-        raise _sql.open_transaction_error()
+        raise _sql.open_transaction_error(
+            "commit or roll back first, also after reading an attribute that a commit has expired"
+        )
     with _transaction(db, statements) as connection:
         statements.claim(partial(_execute, connection))
     with _transaction(db, statements) as connection:
@@ -82,7 +84,7 @@ def _fenced(given: Any, lock: Lock | AsyncLock) -> Iterator[Any]:
         if db.in_transaction():
             if isinstance(db, Session):
                 db.connection()  # Raises if the block has swallowed a failed flush.
-            statements.raise_if_aborted(execute, connection.connection.driver_connection)
+            statements.check(execute)
 
 
 @asynccontextmanager
@@ -100,6 +102,7 @@ def _transaction(db: Session | Connection, statements: _sql.Statements) -> Itera
         connection = db.connection() if isinstance(db, Session) else db
         execute = partial(_execute, connection)
         is_manual = _needs_begin(connection)
+        is_mysql = statements.dialect is _sql.MYSQL
 
         def end(statement: str, _: Connection) -> None:
             if connection.invalidated:
@@ -108,12 +111,15 @@ def _transaction(db: Session | Connection, statements: _sql.Statements) -> Itera
                 statements.reset(execute)
                 if is_manual:
                     execute(statement, ())
+                    if is_mysql:
+                        execute("SET autocommit = 1", ())
             except BaseException:
                 connection.invalidate()  # The transaction may still be open.
                 raise
 
         if is_manual:
-            execute("BEGIN", ())
+            # After BEGIN, a deadlock would return MySQL to autocommit.
+            execute("SET autocommit = 0" if is_mysql else "BEGIN", ())
         # A session returns its connection to the pool as it commits, so this is the last chance.
         for name in "commit", "rollback":
             listener = partial(end, name)
