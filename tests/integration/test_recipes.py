@@ -10,6 +10,8 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import Mock
 from urllib.error import HTTPError
@@ -259,6 +261,22 @@ def test_sigterm_lets_requests_finish(client, db, deposit):
         assert balance.result() == 1
     assert deposit.process.wait(20) == 0
     assert not client.locked("account:1")
+
+
+@pytest.mark.parametrize("framework", ["express"])
+def test_sigterm_ends_busy_keep_alive_connection(sandbox, client, db, deposit):
+    connection = HTTPConnection(sandbox.map_ports("127.0.0.1:7430"))
+    with closing(connection), client.lock("account:1") as lock:
+        headers = {"Content-Type": "application/json"}
+        connection.request("POST", "/accounts/1/deposit", b'{"amount": 1}', headers)
+        eventually(lambda: client.inspect("account:1").waiters == 1)
+        deposit.process.terminate()
+        lock.release()
+        with pytest.raises(ConnectionError):
+            for _ in range(100):
+                connection.getresponse().read()
+                connection.request("POST", "/accounts/1/deposit", b'{"amount": 1}', headers)
+    assert deposit.process.wait(20) == 0
 
 
 # Delays the commit of a new balance for as long as the test holds advisory lock 1.
