@@ -333,8 +333,8 @@ class Client(BaseClient):
         Held locks stay renewed and usable, and the client disconnects when the last one ends. A
         campaign is notified of the loss `"closed"`, and keeps its key until its block ends.
 
-        Idempotent. Waits at most 1 second for those blocks and for releases in flight. See "Clients"
-        in docs/semantics.md.
+        Idempotent. Waits at most 1 second for those blocks and for releases in flight. See
+        "Clients" in docs/semantics.md.
         """
         run(self._handle.close())
 

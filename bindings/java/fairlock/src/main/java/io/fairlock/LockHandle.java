@@ -20,8 +20,8 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  *
  * <p>It is held until it is released or lost. Neither closing the client nor the exit of the JVM
- * releases it: see "Clients" in docs/semantics.md. Nor does garbage collection, which logs
- * a warning and stops a renewal that was not requested explicitly.
+ * releases it: see "Clients" in docs/semantics.md. Nor does garbage collection, which logs a
+ * warning and stops a renewal that was not requested explicitly.
  *
  * <p>After a forced release, lost server state or split brain, another client may hold the lock
  * before you are notified. Protect the resource with the fencing {@link #token}, or a database with
