@@ -71,3 +71,15 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
     with pytest.raises(WorkerError, match="aborted"):
         worker.commit()
     worker.release()
+
+
+@pytest.mark.dialects("mysql")
+def test_spring_keeps_the_idle_limit_until_the_commit(db, workers, key):
+    worker = workers("java-spring")
+    worker.lock(key, lease=45)
+    worker.begin()
+    worker.call("pause-before-commit")
+    limit = worker.sql(db.show_limit)
+    worker.commit()
+    worker.release()
+    assert limit == "45"

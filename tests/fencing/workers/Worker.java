@@ -17,6 +17,8 @@ import java.util.concurrent.TimeUnit;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** Usage: Worker jdbc|spring URL. holders.py describes the commands. */
@@ -111,6 +113,16 @@ class Worker {
       String line = input.nextLine();
       switch (line) {
         case "commit":
+          return "";
+        case "pause-before-commit":
+          // Only for Spring: leaves the body, and answers further commands inside the commit.
+          TransactionSynchronizationManager.registerSynchronization(
+              new TransactionSynchronization() {
+                @Override
+                public void beforeCommit(boolean readOnly) {
+                  body(connection);
+                }
+              });
           return "";
         case "rollback":
           throw new Rollback();

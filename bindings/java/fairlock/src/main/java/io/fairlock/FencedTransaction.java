@@ -85,26 +85,29 @@ public final class FencedTransaction {
   }
 
   /**
+   * For a framework that manages transactions: makes the database close the connection if it is
+   * idle for a lease. Call it first in the transactions of {@link #claim} and {@link #check}, and
+   * close the result after the commit or rollback.
+   */
+  public AutoCloseable limitIdleTime(Connection connection) throws SQLException {
+    return steps(connection).limitIdleTime();
+  }
+
+  /**
    * The first step of {@code execute}, for a framework that manages transactions. Call it in a new
    * transaction, commit that, and continue with {@link #check}.
    */
   public void claim(Connection connection) throws SQLException {
-    Steps steps = steps(connection);
-    try (var limit = steps.limitIdleTime()) {
-      steps.claim();
-    }
+    steps(connection).claim();
   }
 
   /**
-   * The second step, after {@link #claim}: runs {@code body} unless a token is stale. Call it first
-   * in another new transaction, and commit that, or roll it back if this throws.
+   * The second step, after {@link #claim}: runs {@code body} unless a token is stale. Call it in
+   * another new transaction before any query, and commit that, or roll it back if this throws.
    */
   public <T extends @Nullable Object> T check(Connection connection, Body<T> body)
       throws SQLException {
-    Steps steps = steps(connection);
-    try (var limit = steps.limitIdleTime()) {
-      return steps.check(body);
-    }
+    return steps(connection).check(body);
   }
 
   private Steps steps(Connection connection) throws SQLException {
@@ -162,7 +165,8 @@ public final class FencedTransaction {
     <T extends @Nullable Object> T check(Body<T> body) throws SQLException {
       checkTokens();
       T result = body.run(connection);
-      // If the body has swallowed an error, PostgreSQL's commit would silently roll back.
+      // If the body has swallowed an error, PostgreSQL's commit would silently roll back, and
+      // after a deadlock, MySQL's would commit a new transaction that has no fence.
       checkTokens();
       return result;
     }

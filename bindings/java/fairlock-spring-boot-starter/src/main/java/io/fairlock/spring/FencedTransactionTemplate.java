@@ -10,6 +10,7 @@ import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -17,6 +18,7 @@ import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionCallback;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
@@ -35,7 +37,8 @@ import org.springframework.transaction.support.TransactionTemplate;
  *
  * <p>Each call clears an open-in-view {@code EntityManager}. That detaches its entities and
  * discards their unsaved changes, so load what you loaded before the lock again. A second-level
- * cache is not cleared.
+ * cache is not cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
+ * default in Spring, or the connection returns to the pool with the idle limit.
  */
 public final class FencedTransactionTemplate {
   private final TransactionTemplate transactions;
@@ -72,38 +75,49 @@ public final class FencedTransactionTemplate {
     }
     DataSource dataSource = prepare(transactions.getTransactionManager());
     inTransaction(
+        fenced,
         dataSource,
         (connection, status) -> {
           fenced.claim(connection);
           return null;
         });
     return inTransaction(
+        fenced,
         dataSource,
-        (connection, status) -> fenced.check(connection, same -> runAndFlush(body, status)));
+        (connection, status) -> fenced.check(connection, same -> body.doInTransaction(status)));
   }
 
-  /** JPA would otherwise write during the commit, when MySQL's idle limit has been reset. */
-  private static <T extends @Nullable Object> T runAndFlush(
-      TransactionCallback<T> body, TransactionStatus status) {
-    T result = body.doInTransaction(status);
-    if (!status.isRollbackOnly()) {
-      status.flush();
+  /** Spring calls this after the commit or rollback, and before it releases the connection. */
+  private record ResetLimit(AutoCloseable limit) implements TransactionSynchronization {
+    @Override
+    public void afterCompletion(int status) {
+      try {
+        limit.close();
+      } catch (Exception e) {
+        throw new IllegalStateException("cannot reset the connection's idle limit", e);
+      }
     }
-    return result;
   }
 
   private interface Step<T extends @Nullable Object> {
     T run(Connection connection, TransactionStatus status) throws SQLException;
   }
 
-  private <T extends @Nullable Object> T inTransaction(DataSource dataSource, Step<T> step) {
+  private <T extends @Nullable Object> T inTransaction(
+      FencedTransaction fenced, DataSource dataSource, Step<T> step) {
     return transactions.execute(
         status -> {
           // The fence would protect nothing on a connection other than the transaction's.
           if (!TransactionSynchronizationManager.hasResource(dataSource)) {
             throw unsupported(transactions.getTransactionManager());
           }
-          ConnectionCallback<T> callback = connection -> step.run(connection, status);
+          ConnectionCallback<T> callback =
+              connection -> {
+                // JdbcTemplate's proxy would refuse the reset once the transaction has timed out.
+                var limit = fenced.limitIdleTime(DataSourceUtils.getTargetConnection(connection));
+                TransactionSynchronizationManager.registerSynchronization(new ResetLimit(limit));
+                return step.run(connection, status);
+              };
           return new JdbcTemplate(dataSource).execute(callback);
         });
   }
