@@ -66,6 +66,11 @@
       <artifactId>jakarta.persistence-api</artifactId>
       <optional>true</optional>
     </dependency>
+    <dependency>
+      <groupId>org.hibernate.orm</groupId>
+      <artifactId>hibernate-core</artifactId>
+      <optional>true</optional>
+    </dependency>
     <!-- Spring Boot 3 has its health classes in these two. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>

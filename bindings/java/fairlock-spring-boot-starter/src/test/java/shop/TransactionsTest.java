@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.FencedTransaction;
@@ -54,6 +55,7 @@ import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 import reactor.core.publisher.Mono;
@@ -93,6 +95,12 @@ class TransactionsTest {
     @Transactional
     @Locked(key = "'order:1'")
     public void runInTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Transactional
+    @Locked(key = "'order:1'", throwOnLost = false)
+    public void runInTransactionIgnoringLoss(Runnable body) {
       body.run();
     }
 
@@ -170,17 +178,55 @@ class TransactionsTest {
           account();
           // The previous holder deposits.
           db.update("UPDATE Account SET balance = balance + 1");
+          try (var lock = client.tryLock("account:1").orElseThrow()) {
+            if (fence) {
+              fenced.execute(lock, status -> account().balance++);
+            } else {
+              plain.execute(status -> account().balance++);
+            }
+          }
+        });
+    assertEquals(fence ? 2 : 1, balance());
+  }
+
+  @Test
+  void lockedRefusesEntitiesThatWereLoadedBeforeIt() {
+    Runnable deposit = () -> orders.runInTransaction(() -> account().balance++);
+    openInView(
+        factory,
+        () -> {
+          Account account = account();
+          db.update("UPDATE Account SET balance = balance + 1");
+          var error = assertThrows(IllegalStateException.class, deposit::run);
+          assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
+          assertTrue(entities.contains(account));
+          entities.clear();
           orders.run(
               1,
               () -> {
-                if (fence) {
-                  fenced.execute(CurrentLock.get(), status -> account().balance++);
-                } else {
-                  plain.execute(status -> account().balance++);
-                }
+                account();
+                deposit.run();
               });
         });
-    assertEquals(fence ? 2 : 1, balance());
+    assertEquals(2, balance());
+  }
+
+  @Test
+  void lockedRunsInACallbackOfACompletedTransaction() {
+    var ran = new CompletableFuture<Void>();
+    var callback =
+        new TransactionSynchronization() {
+          @Override
+          public void afterCompletion(int status) {
+            orders.run(1, () -> ran.complete(null));
+          }
+        };
+    plain.executeWithoutResult(
+        status -> {
+          account();
+          TransactionSynchronizationManager.registerSynchronization(callback);
+        });
+    assertTrue(ran.isDone());
   }
 
   @Test
@@ -278,6 +324,41 @@ class TransactionsTest {
   }
 
   @Test
+  void nestedCallGetsNoNewGrantAfterALoss() {
+    orders.runIgnoringLoss(
+        () -> {
+          orders.runIgnoringLoss(this::loseTheLock);
+          Runnable save = () -> orders.runIgnoringLoss(() -> fail("got a new grant"));
+          assertThrows(LockLostException.class, save::run);
+          orders.run(2, () -> assertThrows(LockLostException.class, save::run));
+        });
+    orders.run(1, () -> {});
+  }
+
+  @Test
+  void laterCallInACallersTransactionGetsNoNewGrantAfterALoss() {
+    plain.executeWithoutResult(
+        status -> {
+          orders.runIgnoringLoss(this::loseTheLock);
+          assertThrows(LockLostException.class, () -> orders.runIgnoringLoss(() -> {}));
+        });
+    orders.run(1, () -> {});
+  }
+
+  @Test
+  void lossRollsBackTheMethodsTransactionUnlessTurnedOff() {
+    Runnable body =
+        () -> {
+          account().balance++;
+          loseTheLock();
+        };
+    assertThrows(LockLostException.class, () -> orders.runInTransaction(body));
+    assertEquals(0, balance());
+    orders.runInTransactionIgnoringLoss(body);
+    assertEquals(1, balance());
+  }
+
+  @Test
   void lossRollsBackACallersTransaction() {
     assertThrows(
         LockLostException.class,
@@ -331,10 +412,16 @@ class TransactionsTest {
       Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
       lock.run();
       fresh.getBean(Orders.class).runInTransaction(() -> {});
+      openInView(factory, lock);
       assertEquals(List.of(), warnings);
       for (int i = 0; i < 2; i++) {
         fresh.getBean(TransactionTemplate.class).executeWithoutResult(status -> lock.run());
-        openInView(fresh.getBean(EntityManagerFactory.class), lock);
+        openInView(
+            factory,
+            () -> {
+              account();
+              lock.run();
+            });
       }
     } finally {
       logger.setFilter(null);

@@ -30,8 +30,8 @@ import org.springframework.util.function.SingletonSupplier;
 /**
  * Creates a {@link FairlockClient} from the {@code fairlock.*} properties. The client connects in
  * the background, so the application starts even if no server is reachable. It warns once if it
- * locks inside a transaction or with an open-in-view {@code EntityManager}. This also enables
- * {@link Locked}.
+ * locks inside a transaction or after an open-in-view {@code EntityManager} has loaded entities.
+ * This also enables {@link Locked}.
  *
  * <p>If their libraries are present, this also creates a health indicator, the timers {@code
  * fairlock.wait} and {@code fairlock.hold}, a {@link FencedTransactionTemplate}, a {@link
@@ -68,8 +68,14 @@ public final class FairlockAutoConfiguration {
 
   @Bean
   @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
-  static Advisor fairlockLockedAdvisor(ObjectProvider<FairlockClient> client) {
+  static LockedAdvisor fairlockLockedAdvisor(ObjectProvider<FairlockClient> client) {
     return new LockedAdvisor(SingletonSupplier.of(client::getObject));
+  }
+
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static Advisor fairlockCommitCheckAdvisor(LockedAdvisor locked) {
+    return locked.commitCheck();
   }
 
   @Configuration(proxyBeanMethods = false)

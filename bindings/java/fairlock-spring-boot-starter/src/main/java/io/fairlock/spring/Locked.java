@@ -14,7 +14,7 @@ import java.lang.annotation.Target;
  * {@link CurrentLock} returns.
  *
  * <pre>{@code
- * @Locked(key = "'order:' + #id", maxWait = "5s")
+ * @Locked(key = "'order:' + #id", maxWait = "5s", throwOnLost = false)
  * public void ship(long id) {
  *   fenced.execute(CurrentLock.get(), status -> orders.ship(id));
  * }
@@ -22,8 +22,16 @@ import java.lang.annotation.Target;
  *
  * <p>The lock is acquired after {@code @Async} has changed threads, and before
  * {@code @Transactional} begins. Under a caller's transaction, it is released when that has
- * completed. An interrupt ends the wait with an {@link IllegalStateException}, and the thread's
- * flag stays set.
+ * completed, so two transactions that lock two keys in opposite order deadlock unless {@link
+ * #maxWait} is set. An interrupt ends the wait with an {@link IllegalStateException}, and the
+ * thread's flag stays set.
+ *
+ * <p>Until the lock is released, the thread's other calls for its key share the grant. After a loss
+ * they throw {@link LockLostException} without running, whatever {@link #throwOnLost} says.
+ *
+ * <p>Outside a transaction, a call that would acquire the lock throws {@link IllegalStateException}
+ * if Hibernate's open-in-view {@code EntityManager} already holds entities, which may be stale. Set
+ * {@code spring.jpa.open-in-view=false}, or clear it first.
  *
  * <p>Like {@code @Transactional}, it applies only to calls from another bean. The bean cannot be
  * created if the method is private, static or final, or if it returns a future or a reactive type,
@@ -43,9 +51,9 @@ public @interface Locked {
   String maxWait() default "0";
 
   /**
-   * Whether a lost lock throws {@link LockLostException} when the method returns, or rolls back a
-   * caller's transaction. Turn this off if all writes are fenced: they are valid once committed,
-   * and a caller that retried would repeat them.
+   * Whether a lost lock throws {@link LockLostException} when the method returns, and rolls back
+   * its own or a caller's transaction. Turn this off if all writes are fenced: they are valid once
+   * committed, and a caller that retried would repeat them.
    */
   boolean throwOnLost() default true;
 }

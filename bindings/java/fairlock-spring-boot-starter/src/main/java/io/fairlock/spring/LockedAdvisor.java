@@ -7,6 +7,7 @@ import io.fairlock.WaitTimeoutException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
@@ -18,7 +19,9 @@ import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
+import org.springframework.aop.Advisor;
 import org.springframework.aop.support.AopUtils;
+import org.springframework.aop.support.DefaultPointcutAdvisor;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.context.expression.MethodBasedEvaluationContext;
@@ -43,6 +46,9 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private final Supplier<FairlockClient> client;
   private final Map<Method, Settings> settings = new ConcurrentHashMap<>();
 
+  /** The lock of each key that a running method or an open transaction of this thread holds. */
+  private final ThreadLocal<Map<String, FencedLock>> held = ThreadLocal.withInitial(HashMap::new);
+
   private record Settings(Method method, Expression key, Duration maxWait, boolean throwOnLost) {}
 
   LockedAdvisor(Supplier<FairlockClient> client) {
@@ -51,6 +57,21 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     setOrder(LOWEST_PRECEDENCE - 1);
     setClassFilter(this::hasLockedMethods);
     setAdvice((MethodInterceptor) this::invoke);
+  }
+
+  /**
+   * Returns the advisor that checks the lock before a method's own transaction commits. It has the
+   * same order as {@code @Transactional}, and runs inside that because it is registered later.
+   */
+  Advisor commitCheck() {
+    MethodInterceptor advice =
+        call -> {
+          if (settings(call).throwOnLost && Transactions.isActive()) {
+            CommitCheck.register(CurrentLock.get());
+          }
+          return call.proceed();
+        };
+    return new DefaultPointcutAdvisor(this, advice);
   }
 
   @Override
@@ -103,11 +124,13 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
         || KotlinDetector.isSuspendingFunction(method);
   }
 
+  private Settings settings(MethodInvocation call) {
+    return find(call.getMethod(), AopUtils.getTargetClass(call.getThis()));
+  }
+
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
-    Settings settings = find(call.getMethod(), AopUtils.getTargetClass(call.getThis()));
-    String key = key(settings, call.getArguments());
-    var hold = new Hold(client.get().reentrantLock(key), settings.throwOnLost);
-    acquire(hold.lock, key, settings.maxWait);
+    Settings settings = settings(call);
+    Hold hold = enter(key(settings, call.getArguments()), settings);
     boolean deferred = Transactions.isActive();
     if (deferred) {
       UntilCompletion.register(hold);
@@ -119,6 +142,28 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     } finally {
       CurrentLock.LOCK.set(outer);
     }
+  }
+
+  private Hold enter(String key, Settings settings) {
+    Map<String, FencedLock> locks = held.get();
+    FencedLock enclosing = locks.get(key);
+    if (enclosing != null) {
+      // This throws after a loss. A new grant would let what was read before it pass the fence.
+      enclosing.token();
+      enclosing.lock();
+      return new Hold(enclosing, settings.throwOnLost, () -> {});
+    }
+    if (!Transactions.isInScope() && OpenInView.hasEntities()) {
+      throw new IllegalStateException(
+          "@Locked could lose updates, because the open-in-view EntityManager would return"
+              + " entities that it loaded before the lock; set spring.jpa.open-in-view=false, or"
+              + " call EntityManager.clear() before "
+              + settings.method);
+    }
+    FencedLock lock = client.get().reentrantLock(key);
+    acquire(lock, key, settings.maxWait);
+    locks.put(key, lock);
+    return new Hold(lock, settings.throwOnLost, () -> locks.remove(key));
   }
 
   private static String key(Settings settings, @Nullable Object[] arguments) {
@@ -156,9 +201,11 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  private record Hold(FencedLock lock, boolean throwOnLost) implements AutoCloseable {
+  private record Hold(FencedLock lock, boolean throwOnLost, Runnable onClose)
+      implements AutoCloseable {
     @Override
     public void close() {
+      onClose.run();
       try {
         lock.unlock();
       } catch (LockLostException e) {
@@ -169,17 +216,24 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  /** Only an application with Spring's transactions loads this class. */
-  private record UntilCompletion(Hold hold) implements TransactionSynchronization {
-    static void register(Hold hold) {
-      TransactionSynchronizationManager.registerSynchronization(new UntilCompletion(hold));
+  /** Only an application with Spring's transactions loads this class and the next. */
+  private record CommitCheck(FencedLock lock) implements TransactionSynchronization {
+    static void register(FencedLock lock) {
+      TransactionSynchronizationManager.registerSynchronization(new CommitCheck(lock));
     }
 
     @Override
     public void beforeCommit(boolean readOnly) {
+      // This throws if the lock was lost.
+      lock.token();
+    }
+  }
+
+  private record UntilCompletion(Hold hold) implements TransactionSynchronization {
+    static void register(Hold hold) {
+      TransactionSynchronizationManager.registerSynchronization(new UntilCompletion(hold));
       if (hold.throwOnLost) {
-        // This throws if the lock was lost.
-        hold.lock.token();
+        CommitCheck.register(hold.lock);
       }
     }
 

@@ -17,7 +17,7 @@ final class TransactionWarning implements Runnable {
           "a lock is being acquired inside a transaction, which can lose updates by reading before"
               + " the acquire or committing after the release; lock first, for example with @Locked"
               + " on the outermost @Transactional method, or use FencedTransactionTemplate");
-    } else if (Transactions.hasEntityManager()) {
+    } else if (OpenInView.mayHaveEntities()) {
       warn(
           warnedOfEntityManager,
           "a lock is being acquired while an open-in-view EntityManager is bound, which can lose"

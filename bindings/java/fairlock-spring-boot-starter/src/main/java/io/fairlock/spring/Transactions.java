@@ -1,6 +1,5 @@
 package io.fairlock.spring;
 
-import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
@@ -21,13 +20,14 @@ final class Transactions {
         && TransactionSynchronizationManager.isSynchronizationActive();
   }
 
-  static boolean hasEntityManager() {
-    return HAS_JPA
-        && TransactionSynchronizationManager.getResourceMap().values().stream()
-            .anyMatch(resource -> resource instanceof EntityManagerHolder);
+  /** Returns whether any {@code @Transactional} scope is open, or is running its callbacks. */
+  static boolean isInScope() {
+    return HAS_TRANSACTIONS
+        && (TransactionSynchronizationManager.isActualTransactionActive()
+            || TransactionSynchronizationManager.isSynchronizationActive());
   }
 
-  private static boolean isPresent(String name) {
+  static boolean isPresent(String name) {
     return ClassUtils.isPresent(name, Transactions.class.getClassLoader());
   }
 }

@@ -1,0 +1,37 @@
+package io.fairlock.spring;
+
+import java.util.stream.Stream;
+import org.hibernate.Session;
+import org.springframework.orm.jpa.EntityManagerHolder;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Inspects this thread's entity managers. Only Hibernate's reveal whether they hold entities. */
+final class OpenInView {
+  private static final boolean HAS_HIBERNATE = Transactions.isPresent("org.hibernate.Session");
+
+  private OpenInView() {}
+
+  static boolean hasEntities() {
+    return sessions().anyMatch(session -> countEntities(session) > 0);
+  }
+
+  static boolean mayHaveEntities() {
+    return sessions().anyMatch(session -> countEntities(session) != 0);
+  }
+
+  private static Stream<Object> sessions() {
+    if (!Transactions.HAS_JPA) {
+      return Stream.empty();
+    }
+    return TransactionSynchronizationManager.getResourceMap().values().stream()
+        .filter(resource -> resource instanceof EntityManagerHolder)
+        .map(holder -> ((EntityManagerHolder) holder).getEntityManager().getDelegate());
+  }
+
+  /** Returns -1 if the number is unknown. */
+  private static int countEntities(Object session) {
+    return HAS_HIBERNATE && session instanceof Session hibernate
+        ? hibernate.getStatistics().getEntityCount()
+        : -1;
+  }
+}
