@@ -13,8 +13,9 @@ use fairlock_engine::locks::{node_of, term_of};
 use fairlock_protocol::{Millis, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long a client may believe a node that has named the wrong one as active.
-const RUMOUR: Micros = SECOND;
+/// How long a client may believe a node that has named the wrong one as active: until it finds
+/// that one silent (Clients 4).
+const RUMOUR: Micros = 2 * SECOND + 100 * MS;
 
 #[derive(Default)]
 pub(super) struct Calls {

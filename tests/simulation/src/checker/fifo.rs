@@ -41,6 +41,7 @@ impl Waiter {
 pub(super) struct Fifo {
     first_read: BTreeMap<AcquireId, u64>,
     waiters: BTreeMap<AcquireId, Waiter>,
+    serving_since: BTreeMap<usize, Micros>,
     /// The tokens of each key, by the first read of their request.
     grants: BTreeMap<Key, BTreeMap<u64, Token>>,
 }
@@ -68,6 +69,13 @@ impl Fifo {
             if let Some(waiter) = self.waiters.get_mut(&acquire.id) {
                 waiter.connections.push(connection);
             }
+        }
+    }
+
+    pub(super) fn serving(&mut self, now: Micros, nodes: &[usize]) {
+        self.serving_since.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            self.serving_since.entry(*node).or_insert(now);
         }
     }
 
@@ -109,9 +117,12 @@ impl Fifo {
         model: &Model,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
+        // A deferred retry reaches the queue only once its node serves.
+        let serving_since = self.serving_since.get(&request.node).copied();
+        let executed_at = request.read_at.max(serving_since.unwrap_or(0));
         let kept = |waiter: &Waiter| {
             !request.backpressured
-                && request.read_at <= waiter.retry_by
+                && executed_at <= waiter.retry_by
                 && model.is_continuous_since(waiter.request.read_at)
         };
         let queued = self

@@ -247,6 +247,7 @@ impl Checker {
     }
 
     pub(crate) fn serving(&mut self, now: Micros, nodes: &[usize]) {
+        self.fifo.serving(now, nodes);
         if nodes.len() > 1 && !self.model.allowed().split_brain {
             self.fail(
                 now,
