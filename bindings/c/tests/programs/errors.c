@@ -532,7 +532,8 @@ static void no_sigpipe(void)
         fairlock_lock *none;
         CHECK_STATUS(FAIRLOCK_CONNECTION_FAILED, fairlock_acquire(client, KEY("j"), NULL, &none));
     }
-    OK(fairlock_release_async(lock, NULL, NULL));
+    /* A release would still be retrying when the program exits. */
+    fairlock_lock_detach(lock);
     fairlock_client_close(client);
 
     /* The server writes to a reset connection. */
