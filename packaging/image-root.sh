@@ -3,7 +3,7 @@
 #
 #   packaging/image-root.sh BINARY DIR
 #
-# Used by the Dockerfile and by tests/packaging.
+# Used by the Dockerfile and by tests/packaging/deployment.
 set -eu
 
 binary=$1

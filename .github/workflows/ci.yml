@@ -30,7 +30,7 @@ jobs:
           - suites: release cross-check
           - suites: sources variants
           # Network namespaces and the image tests need root.
-          - suites: processes chaos packaging integration fencing
+          - suites: processes chaos deployment recipes fencing
             root: true
     steps:
       - uses: actions/checkout@v4
@@ -61,6 +61,6 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.runner }}
-      - run: tests/release/run artifacts
+      - run: tests/packaging/release/run artifacts
         env:
           FAIRLOCK_PROFILE: dev

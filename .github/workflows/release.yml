@@ -45,7 +45,7 @@ jobs:
             dist/jni
       - run: packaging/build jar go universal
       # The runners cannot load musl libraries, but they can run the static server.
-      - run: tests/release/run artifacts -k "$TESTS"
+      - run: tests/packaging/release/run artifacts -k "$TESTS"
         env:
           FAIRLOCK_DIST: dist
           TESTS: ${{ endsWith(matrix.target, 'musl') && 'test_server or test_licenses' || '' }}

@@ -5,8 +5,8 @@
 set -euo pipefail
 # shellcheck source=packaging/common.sh
 . "$(dirname "$0")/../../packaging/common.sh"
-# shellcheck source=tests/cross/toolchain.sh
-. "$ROOT/tests/cross/toolchain.sh"
+# shellcheck source=tests/packaging/cross/toolchain.sh
+. "$ROOT/tests/packaging/cross/toolchain.sh"
 cd "$ROOT"
 
 target=wasm32-unknown-unknown translator=v0.4.22

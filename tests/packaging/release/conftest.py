@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
-SMOKE = ROOT / "tests/smoke"
+ROOT = Path(__file__).resolve().parents[3]
+SMOKE = ROOT / "tests/packaging/smoke"
 WINDOWS = sys.platform == "win32"
 EXE = ".exe" if WINDOWS else ""
 

@@ -17,7 +17,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 HERE = Path(__file__).absolute().parent
-BINDINGS = HERE.parent.parent / "bindings"
+BINDINGS = HERE.parents[2] / "bindings"
 WINDOWS = sys.platform == "win32"
 TIMEOUT = 60
 

@@ -19,7 +19,7 @@ from polling import wait_for
 
 sys.dont_write_bytecode = True
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PACKAGING = ROOT / "packaging"
 BINARY = Path(os.environ["FAIRLOCK_BIN"])
 # Seconds; generous for slow machines.
