@@ -102,6 +102,7 @@ fn first_chunk(table: &LockTable) -> Bytes {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn snapshot_and_log_reproduce_table() {
     for seed in fairlock_test_seeds::seeds(0..RUNS) {
         let (f, items) = history(&mut Rng::with_seed(seed));
@@ -189,6 +190,7 @@ fn missing_parts_are_detected() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn damaged_input_never_panics() {
     let mut rng = Rng::with_seed(1);
     let (mut accepted, mut rejected) = (0, 0);

@@ -62,6 +62,7 @@ async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn failed_handoffs_back_off_across_leaders() {
     let mut world = World::running(3, 0).await;
     // Probes pass, but vote requests do not.
@@ -81,6 +82,7 @@ async fn failed_handoffs_back_off_across_leaders() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_that_cannot_commit_resigns() {
     // Probes detect the first limit, but not the second.
     let filters: [fn(Packet) -> bool; 2] = [|packet| packet.len > 1000, |packet| packet.len > 3000];
@@ -99,6 +101,7 @@ async fn leader_that_cannot_commit_resigns() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_leader_is_replaced() {
     for (seed, idle) in (0..4).zip([false, true].into_iter().cycle()) {
         let mut world = World::running(3, seed).await;
@@ -119,6 +122,7 @@ async fn stalled_leader_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
     for seed in 0..6 {
         let mut world = World::running(3, seed).await;
@@ -424,6 +428,7 @@ async fn leaving_successor_hands_off_again() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_changes_during_snapshot() {
     for seed in 0..3 {
         let mut world = World::running(3, seed).await;

@@ -27,6 +27,7 @@ async fn kill_all(world: &mut World) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn any_member_can_start_a_new_cluster() {
     // A leader with an uncommitted entry, a lagging follower, and a learner.
     for survivor in [0, 2, 3] {

@@ -174,11 +174,13 @@ fn skips_node_with_bad_disk() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn random_crashes_never_split() {
     random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn converges_after_random_faults() {
     random_walks(|step| match step {
         Step::Link(fault, ..) => fault == Partition,
