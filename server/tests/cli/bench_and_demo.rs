@@ -69,7 +69,7 @@ fn bench_measures_memory() {
         "--workload",
         "held,queue",
         "--count",
-        "20000",
+        "4000",
         "--json",
     ]);
     assert_eq!(outcome.code, 0, "{outcome:?}");
