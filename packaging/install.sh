@@ -9,7 +9,7 @@
 #   DESTDIR  staging directory, for building packages
 #   BINARY   install this binary instead of building a release
 #
-# The systemd files and /etc/fairlock are skipped for non-root users and for prefixes under $HOME.
+# The systemd files and /etc/fairlock are only for root on Linux, and for prefixes outside $HOME.
 # An existing /etc/fairlock/fairlock.toml is kept. For the C library, see bindings/c/install.sh.
 set -eu
 
@@ -48,6 +48,7 @@ case $prefix/ in
 esac
 [ "$(id -u)" = 0 ] || system=
 [ -z "$destdir" ] || system=yes
+[ "$(uname)" = Linux ] || system=
 
 # The binary generates its own man pages and completions.
 target=$destdir$prefix
@@ -72,11 +73,11 @@ for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlo
 done
 install -d "$target/share/doc/fairlock/docs"
 find "$project/docs" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
-    -exec install -m 644 -t "$target/share/doc/fairlock/docs" {} +
+    -exec install -m 644 {} "$target/share/doc/fairlock/docs" \;
 
 "$target/bin/fairlock" --version
 if [ -z "$system" ]; then
-    echo "installed to $target, without the systemd unit and /etc/fairlock (user installation)"
+    echo "installed to $target, without the systemd unit and /etc/fairlock"
     echo "sample configuration: $target/share/doc/fairlock/fairlock.sample.toml"
     exit 0
 fi
@@ -87,7 +88,8 @@ sed "s|/usr/local/bin/fairlock|$prefix/bin/fairlock|" "$here/systemd/fairlock.se
 chmod 644 "$target/lib/systemd/system/fairlock.service"
 install -m 644 "$here/systemd/sysusers.conf" "$target/lib/sysusers.d/fairlock.conf"
 settings=$destdir/etc/fairlock/fairlock.toml
-[ -e "$settings" ] || install -D -m 644 "$project/fairlock.sample.toml" "$settings"
+[ -d "${settings%/*}" ] || install -d "${settings%/*}"
+[ -e "$settings" ] || install -m 644 "$project/fairlock.sample.toml" "$settings"
 
 echo "installed to $target; configuration: $settings"
 case $prefix in

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 
 import pytest
 
@@ -168,6 +169,22 @@ def test_user_install_skips_system_files(tmp_path):
             prefix / "share/doc/fairlock/fairlock.sample.toml"
         ).exists()
         assert not (prefix / "lib").exists()
+
+
+def test_macos(tmp_path):
+    """Simulates its `uname`, and its `install`, which lacks GNU's -t and -D."""
+    gnu_options = 'case " $* " in *" -t "* | *" -D "*) exit 64 ;; esac'
+    for name, script in [
+        ("uname", "echo Darwin"),
+        ("install", f'{gnu_options}\nexec {shutil.which("install")} "$@"'),
+    ]:
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    root, path = tmp_path / "root", f"{tmp_path}:{os.environ['PATH']}"
+    env = {"DESTDIR": str(root), "BINARY": str(BINARY), "PATH": path}
+    succeed(PACKAGING / "install.sh", "/usr/local", env=env)
+    assert (root / "usr/local/share/doc/fairlock/docs/semantics.md").exists()
+    assert not (root / "usr/local/lib").exists() and not (root / "etc").exists()
 
 
 @pytest.mark.parametrize(
