@@ -39,10 +39,16 @@ jobs:
           cache-key: ${{ matrix.suites }}
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@nextest
+      - name: Remove the runner's MySQL, which conflicts with MariaDB
+        if: contains(matrix.suites, 'fencing')
+        run: sudo apt-get purge --yes 'mysql-*' && sudo rm -rf /var/lib/mysql
       - if: ${{ !matrix.root }}
         run: tests/run --strict --install ${{ matrix.suites }}
       - if: ${{ matrix.root }}
         run: sudo --preserve-env env "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
+      # The upload and the cache run without root.
+      - if: ${{ !cancelled() && matrix.root }}
+        run: sudo chown -R "$USER" target ~/.cargo
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -28,7 +28,7 @@ jobs:
           - suites: seed-search simulation-search raft-search
           - suites: mutants
           - suites: fuzz
-          - suites: upgrade oldest-rust oldest-python
+          - suites: upgrade oldest-rust oldest-python newest-go
           # Network namespaces and registering QEMU need root.
           - suites: chaos-search emulation
             root: true
@@ -50,6 +50,9 @@ jobs:
         run: tests/run --strict --install ${{ matrix.suites }}
       - if: ${{ matrix.root }}
         run: sudo --preserve-env env "PATH=$PATH" tests/run --strict --install ${{ matrix.suites }}
+      # The upload and the cache run without root.
+      - if: ${{ !cancelled() && matrix.root }}
+        run: sudo chown -R "$USER" target ~/.cargo /dev/shm
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

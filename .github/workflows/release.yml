@@ -1,5 +1,5 @@
-# Builds and tests the artifacts, and attaches them to a draft release. Uploads nothing to package
-# registries.
+# Builds and tests the artifacts. For a pushed tag, attaches them to a draft release. A manual run is
+# a dry run, which leaves them in the workflow artifact `release`. Uploads nothing to registries.
 name: Release
 
 on:
@@ -15,21 +15,35 @@ defaults:
     shell: bash
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04
+    outputs:
+      version: ${{ steps.manifest.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: manifest
+        run: sed -n 's/^version = "\(.*\)"/version=\1/p' Cargo.toml >>"$GITHUB_OUTPUT"
+      - if: github.event_name == 'push'
+        run: test "$GITHUB_REF_NAME" = "v${{ steps.manifest.outputs.version }}"
+      - run: packaging/check-placeholders
+        continue-on-error: ${{ github.event_name == 'workflow_dispatch' }}
+
   target:
     name: ${{ matrix.target }}
+    needs: check
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
-    strategy:
+    timeout-minutes: 120
+    strategy: &targets
       fail-fast: false
       matrix:
         include:
-          - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04 }
-          - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04 }
-          - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm }
-          - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm }
-          - { target: x86_64-apple-darwin, runner: macos-15-intel }
-          - { target: aarch64-apple-darwin, runner: macos-15 }
-          - { target: x86_64-pc-windows-msvc, runner: windows-2025 }
+          - { target: x86_64-unknown-linux-gnu, runner: ubuntu-24.04, tests: artifacts }
+          - { target: x86_64-unknown-linux-musl, runner: ubuntu-24.04, tests: alpine }
+          - { target: aarch64-unknown-linux-gnu, runner: ubuntu-24.04-arm, tests: artifacts }
+          - { target: aarch64-unknown-linux-musl, runner: ubuntu-24.04-arm, tests: alpine }
+          - { target: x86_64-apple-darwin, runner: macos-15-intel, tests: artifacts }
+          - { target: aarch64-apple-darwin, runner: macos-15, tests: artifacts }
+          - { target: x86_64-pc-windows-msvc, runner: windows-2025, tests: artifacts }
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
@@ -39,48 +53,105 @@ jobs:
       - run: packaging/build --target ${{ matrix.target }} ${{ runner.os == 'Linux' && '--pgo' || '' }} server c npm wheel wheel-ft jni
       - uses: actions/upload-artifact@v4
         with:
-          name: ${{ matrix.target }}
+          name: part-${{ matrix.target }}
           path: |
             dist/*fairlock*
             dist/jni
+      # Only for the tests. `assemble` builds the copies that are released.
       - run: packaging/build jar go universal
-      # The runners cannot load musl libraries, but they can run the static server.
-      - run: tests/packaging/release/run artifacts -k "$TESTS"
+      - run: tests/packaging/release/run ${{ matrix.tests }}
         env:
           FAIRLOCK_DIST: dist
-          TESTS: ${{ endsWith(matrix.target, 'musl') && 'test_server or test_licenses' || '' }}
+
+  image:
+    needs: check
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: x86_64, runner: ubuntu-24.04 }
+          - { arch: aarch64, runner: ubuntu-24.04-arm }
+    env:
+      ARCH: ${{ matrix.arch }}
+      VERSION: ${{ needs.check.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: docker build --file packaging/Dockerfile --tag fairlock:base .
+      - name: Add the licenses of the dependencies
+        run: |
+          mkdir notices
+          python3 packaging/licenses.py notices/THIRD-PARTY-LICENSES "$ARCH-unknown-linux-gnu" -p fairlock-server
+          printf 'FROM fairlock:base\nCOPY . /usr/share/doc/fairlock/\n' |
+            docker build --file - --tag "fairlock:$VERSION" notices
+      - name: Take a lock in the image
+        run: |
+          docker run --detach --name server --env FAIRLOCK_INSECURE=true "fairlock:$VERSION"
+          docker exec server /usr/bin/fairlock acquire --retry-for 30 smoke
+      - run: docker save "fairlock:$VERSION" | gzip >"fairlock-image-$VERSION-$ARCH.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: part-image-${{ matrix.arch }}
+          path: fairlock-image-*.tar.gz
+
+  assemble:
+    needs: [check, target, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    env:
+      VERSION: ${{ needs.check.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: part-*
+          path: dist
+          merge-multiple: true
+      - run: packaging/build-docs target/book && tar -czf dist/fairlock-book.tar.gz -C target book
+      # Helm gives the chart the same file name as the npm package.
+      - run: |
+          helm package packaging/helm --destination target
+          mv "target/fairlock-$VERSION.tgz" "dist/fairlock-chart-$VERSION.tar.gz"
+      # The jar gets the libraries of all targets, and SHA256SUMS lists every file.
+      - run: packaging/build jar go universal && rm -r dist/jni
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: dist
+
+  jar:
+    name: jar on ${{ matrix.target }}
+    needs: assemble
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    strategy: *targets
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: dist
+      - run: tests/packaging/release/run ${{ matrix.tests }} -k TestJava
+        env:
+          FAIRLOCK_DIST: dist
 
   draft:
-    needs: target
+    if: github.event_name == 'push'
+    needs: jar
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
       - uses: actions/download-artifact@v4
         with:
+          name: release
           path: dist
-          merge-multiple: true
-      - run: packaging/build-docs target/book && tar -czf dist/fairlock-book.tar.gz -C target book
-      # The jar gets the libraries of all targets.
-      - run: packaging/build jar go universal && rm -r dist/jni
-      - if: github.ref_type == 'tag'
-        run: |
-          test -e "dist/fairlock-${GITHUB_REF_NAME#v}.crate"
-          gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/*
-        env:
-          GH_TOKEN: ${{ github.token }}
-      # `go get` runs no build step, so the module's tag is on a commit that adds the generated code.
-      - if: github.ref_type == 'tag'
-        run: |
-          cp -R target/go/module/. bindings/go
-          git add --force bindings/go
-          git -c user.name=fairlock -c user.email=release@fairlock.example \
-            commit --message "go: add the generated code of $GITHUB_REF_NAME"
-          gh auth setup-git
-          git push origin "HEAD:refs/tags/bindings/go/$GITHUB_REF_NAME"
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file CHANGELOG.md dist/*
         env:
           GH_TOKEN: ${{ github.token }}

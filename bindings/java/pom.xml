@@ -1,19 +1,37 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <project xmlns="http://maven.apache.org/POM/4.0.0"
          xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
-         xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
+         xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd"
+         child.project.url.inherit.append.path="false">
   <modelVersion>4.0.0</modelVersion>
 
   <groupId>io.fairlock</groupId>
   <artifactId>fairlock-parent</artifactId>
   <version>0.1.0</version>
   <packaging>pom</packaging>
+  <name>fairlock parent</name>
   <description>Fair, fenced distributed locks for Java</description>
+  <url>https://fairlock.example</url>
 
   <licenses>
     <license><name>Apache-2.0</name></license>
     <license><name>MIT</name></license>
   </licenses>
+
+  <developers>
+    <developer>
+      <name>The fairlock contributors</name>
+      <url>https://fairlock.example</url>
+    </developer>
+  </developers>
+
+  <scm child.scm.url.inherit.append.path="false"
+       child.scm.connection.inherit.append.path="false"
+       child.scm.developerConnection.inherit.append.path="false">
+    <url>https://fairlock.example/fairlock</url>
+    <connection>scm:git:https://fairlock.example/fairlock.git</connection>
+    <developerConnection>scm:git:https://fairlock.example/fairlock.git</developerConnection>
+  </scm>
 
   <modules>
     <module>fairlock</module>
@@ -120,6 +138,14 @@
           <version>3.4.0</version>
         </plugin>
         <plugin>
+          <artifactId>maven-javadoc-plugin</artifactId>
+          <version>3.12.0</version>
+          <configuration>
+            <!-- Parameters and results are described in prose. -->
+            <doclint>all,-missing</doclint>
+          </configuration>
+        </plugin>
+        <plugin>
           <artifactId>maven-install-plugin</artifactId>
           <version>3.2.0</version>
         </plugin>
@@ -137,6 +163,30 @@
   </build>
 
   <profiles>
+    <!-- Adds the jars that a public repository requires. -->
+    <profile>
+      <id>release</id>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-source-plugin</artifactId>
+            <executions>
+              <execution>
+                <goals><goal>jar-no-fork</goal></goals>
+              </execution>
+            </executions>
+          </plugin>
+          <plugin>
+            <artifactId>maven-javadoc-plugin</artifactId>
+            <executions>
+              <execution>
+                <goals><goal>jar</goal></goals>
+              </execution>
+            </executions>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
     <!-- These modules only test the documentation and Spring Boot 3, and are not published. -->
     <profile>
       <id>documentation-tests</id>

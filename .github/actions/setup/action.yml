@@ -8,6 +8,10 @@ inputs:
 runs:
   using: composite
   steps:
+    # Ubuntu forbids unprivileged user namespaces, which the Java and release tests use.
+    - if: runner.os == 'Linux'
+      shell: bash
+      run: sudo sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
     - shell: bash
       run: |
         rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt \

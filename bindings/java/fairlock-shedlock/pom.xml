@@ -11,6 +11,7 @@
   </parent>
 
   <artifactId>fairlock-shedlock</artifactId>
+  <name>fairlock for ShedLock</name>
   <description>A ShedLock lock provider that uses fairlock</description>
 
   <dependencies>

@@ -11,6 +11,7 @@
   </parent>
 
   <artifactId>fairlock-spring-boot-starter</artifactId>
+  <name>fairlock Spring Boot starter</name>
   <description>Configures a fairlock client in Spring Boot 3.5 or 4</description>
 
   <dependencyManagement>

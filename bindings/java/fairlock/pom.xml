@@ -11,6 +11,7 @@
   </parent>
 
   <artifactId>fairlock</artifactId>
+  <name>fairlock</name>
   <description>The fairlock client and embedded server</description>
 
   <properties>

@@ -68,6 +68,10 @@ def npm_install(*packages):
     return run("npm", "install", "--offline", "--no-audit", "--no-fund", *packages)
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "alpine: also runs on the musl artifacts")
+
+
 @pytest.fixture(autouse=True)
 def empty_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -11,6 +11,7 @@ import sys
 import tarfile
 import zipfile
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -77,6 +78,7 @@ def test_checksums(dist):
     assert set(listed) == {(hashlib.sha256(f.read_bytes()).hexdigest(), f.name) for f in files}
 
 
+@pytest.mark.alpine
 def test_licenses(dist):
     for archive in dist.glob("*fairlock*"):
         sizes = members(archive)
@@ -102,12 +104,14 @@ def test_library_sizes(dist):
     assert sum(file.compress_size for file in client) <= 4 << 20
 
 
+@pytest.mark.alpine
 def test_server(dist, tmp_path):
     server = unpack(only(dist, ARCHIVE), tmp_path) / f"fairlock{EXE}"
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 
 class TestPython:
+    @pytest.mark.alpine
     def test_install(self, dist):
         check_pip_install("--no-index", only(dist, WHEEL))
 
@@ -143,6 +147,7 @@ class TestNode:
         Path("main.cjs").write_text("new (require('fairlock').Fence)(); console.log('loaded')")
         return only(tmp_path, f"node_modules/@fairlock/*/fairlock{EXE}")
 
+    @pytest.mark.alpine
     def test_manifests(self, server):
         root = json.loads(Path("node_modules/fairlock/package.json").read_text())
         platform = json.loads(server.with_name("package.json").read_text())
@@ -151,6 +156,7 @@ class TestNode:
         assert platform["os"] + platform["cpu"] == host
         assert "scripts" not in root and not Path("node_modules/fairlock/build").exists()
 
+    @pytest.mark.alpine
     def test_client(self, server):
         smoke(server, "node", "node")
 
@@ -195,7 +201,10 @@ class TestNode:
         assert run("node", "dist/main.js") == "loaded\n"
 
 
+@pytest.mark.alpine
 class TestJava:
+    MODULES = ("fairlock", "fairlock-shedlock", "fairlock-spring-boot-starter")
+
     @pytest.fixture
     def repository(self, dist, tmp_path):
         return unpack(dist / f"fairlock-java-{VERSION}.tar.gz", tmp_path / "java") / "repository"
@@ -206,10 +215,26 @@ class TestJava:
 
     def test_repository_has_every_module(self, repository):
         files = {path.name for path in repository.rglob("*") if path.is_file()}
-        modules = ["fairlock", "fairlock-shedlock", "fairlock-spring-boot-starter"]
-        endings = [".pom", ".jar", "-sources.jar"]
-        expected = {f"{module}-{VERSION}{ending}" for module in modules for ending in endings}
-        assert files == expected | {f"fairlock-parent-{VERSION}.pom"}
+        endings = [".pom", ".jar", "-sources.jar", "-javadoc.jar"]
+        names = [f"{module}-{VERSION}{ending}" for module in self.MODULES for ending in endings]
+        names.append(f"fairlock-parent-{VERSION}.pom")
+        assert files == {name + checksum for name in names for checksum in ("", ".md5", ".sha1")}
+
+    def test_poms_have_the_fields_that_publication_requires(self, repository):
+        def fields(module):
+            pom = ElementTree.parse(only(repository, f"**/{module}-{VERSION}.pom"))
+            return {element.tag.partition("}")[2] for element in pom.getroot()}
+
+        assert {"url", "licenses", "developers", "scm"} <= fields("fairlock-parent")
+        for module in ("fairlock-parent", *self.MODULES):
+            assert {"name", "description"} <= fields(module), module
+
+    def test_javadoc_and_sources(self, repository):
+        classes = ("FairlockClient", "FairlockLockProvider", "Locked")
+        for module, name in zip(self.MODULES, classes, strict=True):
+            stem = f"**/{module}-{VERSION}"
+            assert f"{name}.html" in members(only(repository, f"{stem}-javadoc.jar"))
+            assert f"{name}.java" in members(only(repository, f"{stem}-sources.jar"))
 
     def test_jar_has_licenses_and_guides(self, jar):
         names = {"LICENSE-APACHE", "LICENSE-MIT", "THIRD-PARTY-LICENSES", "semantics.md"}
@@ -268,6 +293,23 @@ class TestGo:
             finally:
                 server.terminate()
 
+    def test_tag_has_the_files_of_the_archive(self, tmp_path):
+        # Any difference would change the module's checksum in go.sum.
+        Path("bindings/go").mkdir(parents=True)
+        Path("bindings/go/test.sh").touch()
+        Path(".gitignore").write_text("core.go")
+        run("git", "init")
+        run("git", "config", "user.name", "test")
+        run("git", "config", "user.email", "test@example.org")
+        run("git", "add", "bindings", ".gitignore")
+        run("git", "commit", "--message=release")
+        run("git", "tag", f"v{VERSION}")
+        run(ROOT / "packaging/tag-go-module", f"fairlock-go-{VERSION}.tar.gz")
+        assert run("git", "status", "--short", "--untracked-files=no") == ""
+        run("git", "checkout", f"bindings/go/v{VERSION}")
+        run("diff", "--recursive", "bindings/go", only(tmp_path, f"modules/**/*@v{VERSION}"))
+        assert Path(".gitignore").exists()
+
     @pytest.mark.parametrize("target", ["darwin/arm64", "windows/386"])
     def test_cross_compiles(self, target):
         system, architecture = target.split("/")
@@ -291,6 +333,7 @@ class TestC:
         return prefix
 
     @linux
+    @pytest.mark.alpine
     @pytest.mark.parametrize("static", [False, True])
     def test_pkg_config(self, prefix, static):
         query = ["pkg-config", "--cflags", "--libs", f"fairlock = {VERSION}"]

@@ -1,0 +1,38 @@
+"""Test the parts of the workflows that run without GitHub."""
+
+import re
+
+import yaml
+
+from conftest import PACKAGING, ROOT, run, succeed
+
+# In two parts, so that the check does not find this file.
+PLACEHOLDER = ".".join(["fairlock", "example"])
+
+
+def test_placeholders_stop_publication(tmp_path):
+    def check(module):
+        (tmp_path / "go.mod").write_text(f"module {module}\n")
+        succeed("git", "add", ".", cwd=tmp_path)
+        return run(PACKAGING / "check-placeholders", cwd=tmp_path)
+
+    assert run(PACKAGING / "check-placeholders", cwd=tmp_path).returncode == 2, "no repository"
+    succeed("git", "init", tmp_path)
+    (tmp_path / "CONTRIBUTING.md").write_text(f"Replace {PLACEHOLDER}.\n")
+    done = check(f"{PLACEHOLDER}/fairlock")
+    assert (done.returncode, done.stdout) == (1, f"go.mod:1:module {PLACEHOLDER}/fairlock\n")
+    assert check("fairlock.test/fairlock").returncode == 0
+
+
+def test_workflows_run_every_suite():
+    def matrix(workflow, job):
+        jobs = yaml.safe_load((ROOT / ".github/workflows" / workflow).read_text())["jobs"]
+        rows = jobs[job]["strategy"]["matrix"]["include"]
+        return {suite for row in rows for suite in row["suites"].split()}
+
+    def suites(group):
+        script = (ROOT / "tests/run").read_text()
+        return set(re.search(rf"^{group}=\((.*?)\)", script, re.M | re.S)[1].split())
+
+    assert matrix("ci.yml", "linux") == suites("HEAVY") | {"default"}
+    assert matrix("nightly.yml", "nightly") == suites("NIGHTLY")
