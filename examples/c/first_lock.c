@@ -19,7 +19,6 @@ int main(void)
     fairlock_client *client;
     fairlock_lock *lock;
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.lease_ms = 30000;
     options.wait_ms = 5000;
     check(fairlock_client_open(NULL, NULL, &client));
     check(fairlock_acquire(client, "order:42", strlen("order:42"), &options, &lock));

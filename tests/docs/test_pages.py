@@ -11,6 +11,15 @@ from conftest import CODE_BLOCK, ROOT
 PAGES = subprocess.check_output(
     ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"], cwd=ROOT, text=True
 ).splitlines()
+# In the book, each of these chapters is the README in that directory.
+GUIDES = {
+    "python": "bindings/python",
+    "node": "bindings/node",
+    "go": "bindings/go",
+    "java": "bindings/java",
+    "rust": "core",
+    "c": "bindings/c",
+}
 
 
 def prose(path):
@@ -44,7 +53,7 @@ def test_links(page):
 
 
 @pytest.mark.parametrize(
-    "page", ["core", "server", "bindings/python", "bindings/node", "bindings/go"]
+    "page", ["core", "server", "bindings/python", "bindings/node", "bindings/go", "bindings/java"]
 )
 def test_published_readme_has_no_relative_links(page):
     """A registry shows the README without the files around it."""
@@ -60,6 +69,9 @@ def test_c_readme_links_to_packaged_files():
 
 def test_packaged_guides_link_only_to_each_other():
     for page in ROOT.glob("docs/**/*.md"):
+        if page.stem in GUIDES:
+            assert links(page) == [f"../{GUIDES[page.stem]}/README.md"]
+            continue
         for url in map(urlsplit, links(page)):
             assert url.scheme or (page.parent / url.path).resolve().is_relative_to(ROOT / "docs")
 
@@ -90,29 +102,56 @@ def test_summary_lists_every_page():
     assert set(links(ROOT / "docs/SUMMARY.md")) == pages - {"SUMMARY.md"}
 
 
-@pytest.mark.timeout(1200)
-def test_book_builds(tmp_path):
-    command = [ROOT / "packaging/build-docs", tmp_path]
+@pytest.fixture(scope="module")
+def book(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("book")
+    command = [ROOT / "packaging/build-docs", directory]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0 and "WARN" not in result.stderr, result.stderr
-    references = re.findall(r'href="(api/[^"]+)"', (tmp_path / "api.html").read_text())
-    names = [
-        'id="AsyncLock.token"',
-        "Client.html",
-        "func (c *Client) Do(",
-        "FairlockClient.html",
-        "struct.Server.html",
-        "fairlock_acquire",
-    ]
-    for reference, name in zip(references, names, strict=True):
-        assert name in (tmp_path / reference).read_text()
-    for language in ("python", "node", "rust"):
-        cited = {
-            page.parent / target
-            for page in tmp_path.glob(f"api/{language}/**/*.html")
-            for target in re.findall(r'href="([^"]+)">docs/', page.read_text())
-        }
-        assert cited and all(target.is_file() for target in cited), language
+    return directory
+
+
+@pytest.mark.timeout(1200)
+class TestBook:
+    def test_links(self, book):
+        broken = []
+        for chapter in links(ROOT / "docs/SUMMARY.md"):
+            page = (book / chapter).with_suffix(".html")
+            for link in re.findall(r'<a [^>]*href="([^"]+)"', page.read_text()):
+                url = urlsplit(link)
+                target = page.parent / url.path if url.path else page
+                found = target.is_file() and (
+                    not url.fragment or f'id="{url.fragment}"' in target.read_text()
+                )
+                if not url.scheme and not found:
+                    broken.append((chapter, link))
+        assert not broken
+
+    @pytest.mark.parametrize("chapter", GUIDES)
+    def test_guide_is_the_readme(self, book, chapter):
+        html = (book / f"{chapter}.html").read_text()
+        assert anchors(ROOT / GUIDES[chapter] / "README.md") <= set(re.findall('id="(.*?)"', html))
+        assert 'href="fencing.html"' in html.split("<main>")[1].split("</main>")[0]
+
+    def test_api_references(self, book):
+        references = re.findall(r'href="(api/[^"]+)"', (book / "api.html").read_text())
+        names = [
+            'id="AsyncLock.token"',
+            "Client.html",
+            "func (c *Client) Do(",
+            "FairlockClient.html",
+            "struct.Server.html",
+            "fairlock_acquire",
+        ]
+        for reference, name in zip(references, names, strict=True):
+            assert name in (book / reference).read_text()
+        for language in ("python", "node", "rust"):
+            cited = {
+                page.parent / target
+                for page in book.glob(f"api/{language}/**/*.html")
+                for target in re.findall(r'href="([^"]+)">docs/', page.read_text())
+            }
+            assert cited and all(target.is_file() for target in cited), language
 
 
 def test_architecture_paths_exist():

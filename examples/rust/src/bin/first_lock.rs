@@ -7,7 +7,6 @@ async fn main() -> Result<(), fairlock::Error> {
     let client = fairlock::Client::builder().build()?;
     let lock = client
         .acquire("order:42")
-        .lease(Duration::from_secs(30))
         .wait(Duration::from_secs(5))
         .await?;
     println!("acquired order:42 with token {}", lock.token());
