@@ -3,9 +3,11 @@ package fairlock
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -59,6 +61,22 @@ type Config struct {
 	// every acquire and release. A slow logger delays nothing, but loses records once 1,024 are
 	// waiting. The default is [slog.Default].
 	Logger *slog.Logger
+}
+
+// Format prints the configuration without Secret, the credentials of a URL and the contents of TLS.
+// Package fmt does not call it for a Config in an unexported field.
+func (c Config) Format(f fmt.State, verb rune) {
+	if c.Secret != "" {
+		c.Secret = "xxxxx"
+	}
+	if at := strings.LastIndex(c.Servers, "@"); at >= 0 {
+		c.Servers = "xxxxx" + c.Servers[at:]
+	}
+	if c.TLS != nil {
+		c.TLS = new(tls.Config)
+	}
+	type redacted Config
+	fmt.Fprintf(f, fmt.FormatString(f, verb), redacted(c))
 }
 
 // A Client is a set of connections to one cluster. It is safe for concurrent use, and reconnects

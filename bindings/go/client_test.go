@@ -103,6 +103,29 @@ func TestPrintedClientShowsNoSecret(t *testing.T) {
 	}
 }
 
+func TestPrintedConfigShowsNoSecret(t *testing.T) {
+	t.Parallel()
+	identity := &tls.Config{Certificates: []tls.Certificate{{PrivateKey: "hunter2"}}}
+	for _, config := range []fairlock.Config{
+		{Servers: "lock-a", Secret: "hunter2"},
+		{Servers: "fairlock://user:p@hunter2@lock-a"},
+		{Servers: "lock-a", TLS: identity},
+	} {
+		for _, value := range []any{config, &config, struct{ Locks fairlock.Config }{config}} {
+			var out strings.Builder
+			for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {
+				fmt.Fprintf(&out, verb+"\n", value)
+			}
+			slog.New(slog.NewTextHandler(&out, nil)).Info("start", "config", value)
+			wantEqual(t, strings.Count(out.String(), "lock-a"), 5)
+			slog.New(slog.NewJSONHandler(&out, nil)).Info("start", "config", value)
+			if strings.Contains(out.String(), "hunter2") {
+				t.Errorf("%T shows the secret:\n%s", value, &out)
+			}
+		}
+	}
+}
+
 func TestDialFunctionAndTLSConfig(t *testing.T) {
 	t.Parallel()
 	c, identity, roots := newCertificate(t), newCertificate(t), x509.NewCertPool()
