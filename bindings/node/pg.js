@@ -8,7 +8,8 @@ const { fenceRows } = require('./lib/lock')
 const validate = require('./lib/validate')
 
 const TABLE = 'CREATE TABLE fairlock_fence (name bytea PRIMARY KEY, token bigint NOT NULL)'
-const LIMIT = "SELECT set_config('idle_in_transaction_session_timeout', $1, true)"
+const LIMIT = `SELECT set_config('tcp_user_timeout',
+  set_config('idle_in_transaction_session_timeout', $1, true), true)`
 const CLAIM = `INSERT INTO fairlock_fence (name, token) VALUES ($1, $2)
   ON CONFLICT (name) DO UPDATE SET token = excluded.token
   WHERE fairlock_fence.token < excluded.token`

@@ -53,6 +53,21 @@ def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, back
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
+@pytest.mark.dialects("postgresql")
+def test_pause_during_a_large_result_blocks_for_one_lease(db, reference, key, background):
+    """The server waits to send the result, so the transaction is not idle."""
+    paused = reference()
+    paused.lock(key, lease=1)
+    paused.begin()
+    paused.write(0)
+    query = b"SELECT repeat('x', 1000000) FROM generate_series(1, 1000)"
+    paused.connection.raw.pgconn.send_query(query)
+    successor = reference()
+    background(successor.deposit, key).result(timeout=30)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+    assert successor.sql("SHOW tcp_user_timeout") == "0"
+
+
 @each_level
 @pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
 def test_random_interleavings(db, reference, isolation, key, background, fenced):

@@ -21,7 +21,8 @@ type Dialect struct {
 // PostgreSQL is the dialect of PostgreSQL.
 var PostgreSQL = &Dialect{
 	table: "CREATE TABLE fairlock_fence (name bytea PRIMARY KEY, token bigint NOT NULL)",
-	limit: "SELECT set_config('idle_in_transaction_session_timeout', $1, true)",
+	limit: `SELECT set_config('tcp_user_timeout',
+		set_config('idle_in_transaction_session_timeout', $1, true), true)`,
 	claim: `INSERT INTO fairlock_fence (name, token) VALUES ($1, $2) ON CONFLICT (name)
 		DO UPDATE SET token = excluded.token WHERE fairlock_fence.token < excluded.token`,
 	check: "SELECT token FROM fairlock_fence WHERE name = $1 AND token = $2 FOR UPDATE",

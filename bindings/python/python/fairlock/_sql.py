@@ -24,7 +24,10 @@ class Dialect(NamedTuple):
 
 POSTGRESQL = Dialect(
     table="CREATE TABLE fairlock_fence (name bytea PRIMARY KEY, token bigint NOT NULL)",
-    limit="SELECT set_config('idle_in_transaction_session_timeout', ?, true)",
+    limit="""
+        SELECT set_config('tcp_user_timeout',
+            set_config('idle_in_transaction_session_timeout', ?, true), true)
+    """,
     claim="""
         INSERT INTO fairlock_fence (name, token) VALUES (?, ?) ON CONFLICT (name)
         DO UPDATE SET token = excluded.token WHERE fairlock_fence.token < excluded.token
@@ -112,6 +115,14 @@ def cursor_executor(connection: Any, placeholder: str) -> Execute:
             cursor.close()
 
     return execute
+
+
+def connection_error(expected: str, connection: object) -> TypeError:
+    return TypeError(
+        f"expected {expected}, got {type(connection)}; with an asyncio driver, connect through "
+        "SQLAlchemy's create_async_engine() and use `async with fairlock.sqlalchemy.fenced(...)`, "
+        'or run "The SQL" in docs/fencing.md yourself'
+    )
 
 
 def open_transaction_error(remedy: str = "commit or roll back first") -> ValueError:

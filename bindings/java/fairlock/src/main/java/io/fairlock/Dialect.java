@@ -63,7 +63,11 @@ enum Dialect {
   Undo limitIdleTime(Connection connection, Duration lease) throws SQLException {
     long seconds = Math.min(lease.plusSeconds(1).minusNanos(1).toSeconds(), MAX_IDLE_SECONDS);
     if (this == POSTGRESQL) {
-      String limit = "SELECT set_config('idle_in_transaction_session_timeout', ?, true)";
+      String limit =
+          """
+          SELECT set_config('tcp_user_timeout',
+            set_config('idle_in_transaction_session_timeout', ?, true), true)
+          """;
       execute(connection, limit, seconds + "s");
     } else if (this == MYSQL) {
       String limit =
