@@ -3,8 +3,12 @@
 import asyncio
 import contextlib
 import sqlite3
+import subprocess
+import sys
 import threading
+import warnings
 
+import asyncpg
 import django
 import MySQLdb
 import psycopg
@@ -179,11 +183,15 @@ def test_psycopg_isolation_level_applies(db, lock):
 
 
 @only_postgresql
-def test_dbapi_refuses_an_async_connection(db, lock):
+@pytest.mark.parametrize("module", [fairlock.dbapi, fairlock.sqlalchemy])
+@pytest.mark.parametrize("connect", [psycopg.AsyncConnection.connect, asyncpg.connect])
+def test_error_for_an_async_connection_has_the_remedy(db, lock, module, connect):
     async def main():
-        async with await psycopg.AsyncConnection.connect(db.url) as connection:
-            with pytest.raises(TypeError), fairlock.dbapi.fenced(connection, lock):
+        connection = await connect(db.url)
+        with pytest.raises(TypeError, match="create_async_engine"):
+            async with module.fenced(connection, lock):
                 pass
+        await connection.close()
 
     asyncio.run(main())
 
@@ -364,9 +372,19 @@ def post(view):
         return Client().post("/")
 
 
+@pytest.fixture
+def warned(monkeypatch):
+    """The list of warnings, as in a process that has issued none."""
+    monkeypatch.setattr("fairlock._atomic._has_warned", False)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("ignore")
+        warnings.simplefilter("always", RuntimeWarning)
+        yield caught
+
+
 @only_postgresql
 @with_control
-def test_atomic_requests(db, alias, client, reference, key, fenced):
+def test_atomic_requests(db, alias, client, reference, key, warned, fenced):
     successor, loads = reference(), []
 
     def view(request):
@@ -385,6 +403,47 @@ def test_atomic_requests(db, alias, client, reference, key, fenced):
     successor.save(*loads)
     successor.release()
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
+    [warning] = warned
+    assert key in str(warning.message) and "non_atomic_requests" in str(warning.message)
+    assert warning.filename == __file__
+
+
+@pytest.mark.dialects("sqlite")
+@pytest.mark.parametrize("form", ["scope", "decorator", "with", "release"])
+def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
+    for _ in range(2):
+        with transaction.atomic(alias):
+            if form == "decorator":
+                client.lock(key)(lambda: None)()
+            elif form == "release":
+                client.acquire(key).release()
+            else:
+                with client.lock(key) if form == "scope" else client.acquire(key):
+                    pass
+    assert len(warned) == 1
+
+
+@pytest.mark.dialects("sqlite")
+def test_correct_use_of_atomic_does_not_warn(alias, client, key, warned):
+    with client.lock(key):
+        assert not connections.all(initialized_only=True)
+        with transaction.atomic(alias), client.lock(key, reentrant=True):
+            pass
+    with transaction.atomic(alias), client.semaphore(f"{key}:permits", 2):
+        transaction.on_commit(client.acquire(key).release, alias)
+    assert not warned
+
+
+def test_lock_neither_imports_nor_configures_django(server):
+    program = f"""if True:
+        import sys, fairlock
+        client = fairlock.Client({server!r})
+        client.acquire("unconfigured").release()
+        assert "django" not in sys.modules
+        import django.db.backends.sqlite3.base
+        client.acquire("unconfigured").release()
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 @only_postgresql
@@ -449,14 +508,17 @@ def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
     assert query(connections[alias], db.show_limit) == db.sql(db.show_limit)
 
 
-def test_django_allows_the_transaction_of_a_test_case(db, alias, lock):
+def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, warned):
     class Case(TestCase):
         databases = {alias}
 
         def runTest(self):
-            with fairlock.django.fenced(alias, lock):
+            with client.lock(key) as lock, fairlock.django.fenced(alias, lock):
                 deposit(connections[alias])
             assert query(connections[alias], READ) == 1
+            assert not warned
+            with transaction.atomic(alias), client.lock(key):
+                assert warned
 
     Case.setUpClass()
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from . import _callbacks, _convert, _green, _native
+from ._atomic import warn_in_transaction
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
 from ._green import run
@@ -41,7 +42,9 @@ class Lock(BaseLock):
             ReleaseUnconfirmed: No server confirmed the release within 5 seconds.
             ForkedClient: The lock belongs to the parent process.
         """
-        return run(self._handle.release())
+        was_held = run(self._handle.release())
+        warn_in_transaction(self)
+        return was_held
 
     def resign(self) -> bool:
         """End a leadership from `Election.campaign`. The same as `release`."""
@@ -66,6 +69,7 @@ class Lock(BaseLock):
         block = self._new_block(True, _native.current_task())
         try:
             self._enter(block)
+            warn_in_transaction(self)
             self.check()
             return self
         except BaseException:  # A signal handler can raise after any step.
@@ -99,6 +103,7 @@ class BlockingScope(BaseLockScope):
                 start_callbacks(options)
                 handle = run(self._acquire())
                 lock = Lock(self._client, handle, options)
+                warn_in_transaction(lock)
             block = lock._new_block(options.raise_on_lost, task)
             self._enter(block)
             if handle is not None and options.on_lost is not None:

@@ -1,7 +1,7 @@
 """Fenced transactions for psycopg 2 and 3, PyMySQL, mysqlclient and sqlite3."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _sql
@@ -24,8 +24,7 @@ _ER_CANT_CHANGE_TX_CHARACTERISTICS = 1568
 _PQTRANS_IDLE = 0
 
 
-@contextmanager
-def fenced(connection: _C, lock: "Lock | AsyncLock") -> Iterator[_C]:
+def fenced(connection: _C, lock: "Lock | AsyncLock") -> "AbstractContextManager[_C, None]":
     """Run a `with` block in a transaction, unless a later holder has claimed the lock's key.
 
         with client.lock("invoice:42") as lock, fenced(db, lock):
@@ -43,7 +42,12 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> Iterator[_C]:
         TypeError: The connection belongs to another driver, or is asynchronous.
         Error: The table `fairlock_fence` is missing.
     """
-    database = _database(connection)
+    # `async with` would fail before a generator could check the connection.
+    return _fenced(connection, _database(connection), lock)
+
+
+@contextmanager
+def _fenced(connection: _C, database: str, lock: "Lock | AsyncLock") -> Iterator[_C]:
     statements = _sql.Statements(lock, database)
     execute = _sql.cursor_executor(connection, "?" if database == "sqlite" else "%s")
     if _in_transaction(connection, statements.dialect, execute):
@@ -61,9 +65,7 @@ def _database(connection: object) -> str:
         driver = cls.__module__.partition(".")[0]
         if driver in _DATABASES and cls.__name__.lower() == "connection":
             return _DATABASES[driver]
-    raise TypeError(
-        f"expected a blocking connection of {', '.join(_DATABASES)}, got {type(connection)}"
-    )
+    raise _sql.connection_error(f"a blocking connection of {', '.join(_DATABASES)}", connection)
 
 
 def _in_transaction(connection: Any, dialect: _sql.Dialect, execute: _sql.Execute) -> bool:

@@ -60,7 +60,7 @@ def fenced(db: Any, lock: Lock | AsyncLock) -> Any:
         return _fenced(db, lock)
     if hasattr(db, "run_sync"):
         return _fenced_async(db, lock)
-    raise TypeError(f"expected a session or a connection of SQLAlchemy, got {type(db)}")
+    raise _sql.connection_error("a session or a connection of SQLAlchemy", db)
 
 
 @contextmanager
