@@ -27,7 +27,7 @@ worker_command() { # worker
         # javac is much faster than Maven.
         javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -d "$out/$1" -cp "$(<"$jars")" \
             "$java"/fairlock/src/main/java/io/fairlock/*.java "$sources/Worker.java" \
-            "$java"/*-starter/src/main/java/io/fairlock/spring/{FencedTransactionTemplate,Transactions}.java >&2 &&
+            "$java"/*-starter/src/main/java/io/fairlock/spring/{FencedTransactionTemplate,OpenInView,Transactions}.java >&2 &&
             echo "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED" \
                 "-Dfairlock.native.path=$build/libfairlock_java.so -cp $out/$1:$(<"$jars") Worker ${1#java-}"
         ;;

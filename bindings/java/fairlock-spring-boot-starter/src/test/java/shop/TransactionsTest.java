@@ -25,6 +25,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Function;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
@@ -34,6 +35,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.annotation.Value;
@@ -55,6 +57,7 @@ import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -180,6 +183,8 @@ class TransactionsTest {
           db.update("UPDATE Account SET balance = balance + 1");
           try (var lock = client.tryLock("account:1").orElseThrow()) {
             if (fence) {
+              assertRefused(() -> fenced.execute(lock, status -> account().balance++));
+              entities.clear();
               fenced.execute(lock, status -> account().balance++);
             } else {
               plain.execute(status -> account().balance++);
@@ -187,6 +192,53 @@ class TransactionsTest {
           }
         });
     assertEquals(fence ? 2 : 1, balance());
+  }
+
+  @ParameterizedTest
+  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
+  void entityFromAnEarlierTransactionIsSavedAsInAPlainOne(boolean inView, boolean fence) {
+    try (var lock = client.tryLock("account:1").orElseThrow()) {
+      Function<TransactionCallback<?>, ?> execute =
+          body -> fence ? fenced.execute(lock, body) : plain.execute(body);
+      Runnable request =
+          () -> {
+            Account account = (Account) execute.apply(status -> account());
+            account.balance += 1;
+            execute.apply(status -> account.balance += 10);
+          };
+      if (inView) {
+        openInView(factory, request);
+      } else {
+        request.run();
+      }
+    }
+    assertEquals(inView ? 11 : 0, balance());
+  }
+
+  @Test
+  void changeBetweenTransactionsRollsBackWithTheLaterOne() {
+    Runnable body =
+        () -> {
+          fenced.execute(CurrentLock.get(), status -> account()).balance++;
+          fenced.execute(CurrentLock.get(), status -> Math.floorDiv(1, 0));
+        };
+    assertThrows(ArithmeticException.class, () -> openInView(factory, () -> orders.run(1, body)));
+    assertEquals(0, balance());
+  }
+
+  @Test
+  void fenceRefusesTheEntitiesOfAnEarlierGrant() {
+    openInView(
+        factory,
+        () -> {
+          Account account;
+          try (var lock = client.tryLock("account:1").orElseThrow()) {
+            account = fenced.execute(lock, status -> account());
+          }
+          try (var lock = client.tryLock("account:1").orElseThrow()) {
+            assertRefused(() -> fenced.execute(lock, status -> account.balance++));
+          }
+        });
   }
 
   @Test
@@ -197,8 +249,7 @@ class TransactionsTest {
         () -> {
           Account account = account();
           db.update("UPDATE Account SET balance = balance + 1");
-          var error = assertThrows(IllegalStateException.class, deposit::run);
-          assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
+          assertRefused(deposit);
           assertTrue(entities.contains(account));
           entities.clear();
           orders.run(
@@ -429,6 +480,11 @@ class TransactionsTest {
     assertEquals(2, warnings.size());
     assertTrue(warnings.get(0).contains("@Locked"));
     assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
+  }
+
+  static void assertRefused(Runnable call) {
+    var error = assertThrows(IllegalStateException.class, call::run);
+    assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
   }
 
   Account account() {

@@ -54,6 +54,11 @@ public final class FencedTransaction {
     return new FencedTransaction(lock.handle());
   }
 
+  /** Returns the lock's {@link LockHandle#token}, even after a loss. */
+  public long token() {
+    return lock.token();
+  }
+
   /** Like {@link #execute(Connection, Body)}, with a connection that it borrows for this call. */
   public <T extends @Nullable Object> T execute(DataSource dataSource, Body<T> body)
       throws SQLException {

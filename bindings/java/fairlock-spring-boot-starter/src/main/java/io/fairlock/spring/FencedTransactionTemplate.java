@@ -11,7 +11,6 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
-import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
@@ -35,8 +34,9 @@ import org.springframework.transaction.support.TransactionTemplate;
  * }
  * }</pre>
  *
- * <p>Each call clears an open-in-view {@code EntityManager}. That detaches its entities and
- * discards their unsaved changes, so load what you loaded before the lock again. A second-level
+ * <p>An open-in-view {@code EntityManager} keeps its entities between calls with one lock, as it
+ * does between plain transactions. It must have none at the first call, because they may be stale.
+ * With a provider other than Hibernate, that call clears it instead of throwing. A second-level
  * cache is not cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
  * default in Spring, or the connection returns to the pool with the idle limit.
  */
@@ -55,7 +55,8 @@ public final class FencedTransactionTemplate {
    * @throws StaleTokenException if a later holder has claimed a key; nothing is written
    * @throws IllegalArgumentException if a transaction is active, or the lock is shared, a permit,
    *     released or detached
-   * @throws IllegalStateException if the table is missing, or the manager has no JDBC connection
+   * @throws IllegalStateException if the table is missing, the manager has no JDBC connection, or
+   *     an open-in-view {@code EntityManager} has entities from before the lock's first call
    */
   public <T extends @Nullable Object> T execute(LockHandle lock, TransactionCallback<T> body) {
     return execute(FencedTransaction.of(lock), body);
@@ -73,14 +74,14 @@ public final class FencedTransactionTemplate {
           "a fenced transaction cannot run inside an open transaction;"
               + " remove @Transactional from this method and its callers");
     }
-    DataSource dataSource = prepare(transactions.getTransactionManager());
-    inTransaction(
-        fenced,
-        dataSource,
+    PlatformTransactionManager manager = transactions.getTransactionManager();
+    DataSource dataSource = dataSource(manager);
+    Step<@Nullable Void> claim =
         (connection, status) -> {
           fenced.claim(connection);
           return null;
-        });
+        };
+    OpenInView.claim(manager, fenced.token(), () -> inTransaction(fenced, dataSource, claim));
     return inTransaction(
         fenced,
         dataSource,
@@ -122,8 +123,7 @@ public final class FencedTransactionTemplate {
         });
   }
 
-  /** Drops the manager's cached objects, and returns its data source. */
-  private static DataSource prepare(@Nullable PlatformTransactionManager manager) {
+  private static DataSource dataSource(@Nullable PlatformTransactionManager manager) {
     if (manager instanceof ResourceTransactionManager resources
         && resources.getResourceFactory() instanceof DataSource dataSource) {
       return dataSource;
@@ -131,11 +131,6 @@ public final class FencedTransactionTemplate {
     if (Transactions.HAS_JPA
         && manager instanceof JpaTransactionManager jpa
         && jpa.getDataSource() != null) {
-      // This precedes the claim, whose commit would flush changes without a fence.
-      if (TransactionSynchronizationManager.getResource(jpa.getResourceFactory())
-          instanceof EntityManagerHolder holder) {
-        holder.getEntityManager().clear();
-      }
       return jpa.getDataSource();
     }
     throw unsupported(manager);

@@ -21,8 +21,8 @@ final class TransactionWarning implements Runnable {
       warn(
           warnedOfEntityManager,
           "a lock is being acquired while an open-in-view EntityManager is bound, which can lose"
-              + " updates by returning entities that it loaded before the lock; set"
-              + " spring.jpa.open-in-view=false, or use FencedTransactionTemplate");
+              + " updates by returning entities that it loaded before the lock; "
+              + OpenInView.REMEDY);
     }
   }
 
