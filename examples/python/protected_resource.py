@@ -8,39 +8,45 @@ write, or an increment is lost.
 import sqlite3
 
 import fairlock
+from fairlock.dbapi import fenced
 
 
-def read(db: sqlite3.Connection, token: int) -> int:
-    # Step 1: record the token, then read. Earlier holders can no longer write.
-    db.execute("UPDATE counter SET token = :token WHERE token <= :token", {"token": token})
-    return int(db.execute("SELECT value FROM counter").fetchone()[0])
+def read(db: sqlite3.Connection, lock: fairlock.Lock) -> int:
+    with fenced(db, lock):  # Claims the key, so earlier holders can no longer write.
+        return int(db.execute("SELECT value FROM counter").fetchone()[0])
 
 
-def write(db: sqlite3.Connection, token: int, value: int) -> bool:
-    # Step 2: check the token and write, atomically.
-    sql = "UPDATE counter SET value = :value, token = :token WHERE token <= :token"
-    return db.execute(sql, {"value": value, "token": token}).rowcount == 1
+def write(db: sqlite3.Connection, lock: fairlock.Lock, value: int) -> bool:
+    try:
+        with fenced(db, lock):
+            db.execute("UPDATE counter SET value = ?", [value])
+    except fairlock.StaleToken:
+        return False
+    return True
 
 
-db = sqlite3.connect(":memory:", isolation_level=None)  # Autocommit.
-db.execute("CREATE TABLE counter (value BIGINT NOT NULL, token BIGINT NOT NULL)")
-db.execute("INSERT INTO counter VALUES (0, 0)")
+db = sqlite3.connect(":memory:")
+db.executescript("""
+    CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL);
+    CREATE TABLE counter (value integer NOT NULL);
+    INSERT INTO counter VALUES (0);
+""")
 
 with fairlock.Client() as client:
     slow = client.acquire("counter", lease=0.5)
-    slow_value = read(db, slow.token)
+    slow_value = read(db, slow)
     print(f"slow writer read {slow_value} with token {slow.token}")
 
     # Granted when the slow writer's lease expires.
     fast = client.acquire("counter", lease=30)
-    fast_value = read(db, fast.token)
+    fast_value = read(db, fast)
     print(f"fast writer read {fast_value} with token {fast.token}")
 
-    slow_ok = write(db, slow.token, slow_value + 1)
+    slow_ok = write(db, slow, slow_value + 1)
     print("slow write", "accepted" if slow_ok else "rejected")
-    fast_ok = write(db, fast.token, fast_value + 1)
+    fast_ok = write(db, fast, fast_value + 1)
     print("fast write", "accepted" if fast_ok else "rejected")
 
-    print(f"accepted increments: {slow_ok + fast_ok}, counter: {read(db, fast.token)}")
+    print(f"accepted increments: {slow_ok + fast_ok}, counter: {read(db, fast)}")
     fast.release()
 db.close()

@@ -30,6 +30,7 @@ PAGES = [
     "docs/getting-started.md",
     "docs/introduction.md",
     "docs/lock-modes.md",
+    "docs/migration.md",
     "docs/protocol.md",
     "docs/recipes.md",
     "docs/runbooks/change-mode.md",

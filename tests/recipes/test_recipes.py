@@ -5,12 +5,14 @@ import importlib
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from unittest.mock import Mock
@@ -19,16 +21,17 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import psycopg
 import pytest
-from opentelemetry import metrics, trace
-from opentelemetry.sdk.metrics import MeterProvider
-from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from redis import Redis
+from redis.exceptions import LockError, LockNotOwnedError
 
 import accounts
 import fairlock
 import telemetry
+from both_locks import both_locks
 from polling import wait_for
 
 RECIPES = Path(accounts.__file__).resolve().parent
@@ -95,6 +98,14 @@ def db(postgres, sandbox):
         db.execute("INSERT INTO accounts (id) VALUES (1), (2)")
         yield db
         db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+
+
+@pytest.fixture
+def redis(sandbox):
+    sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
+    eventually(lambda: sandbox.connect(7430))
+    with Redis("127.0.0.1", sandbox.ports[7430]) as redis:
+        yield redis
 
 
 def test_cron_job_runs_once(sandbox, client):
@@ -366,10 +377,8 @@ app, tasks.write_export = tasks.app, write_export
 
 
 @pytest.fixture
-def tasks(sandbox, client, monkeypatch):
-    """Start Redis, and import the Celery recipe."""
-    sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", sandbox.map_ports("7430"))
-    eventually(lambda: sandbox.connect(7430))
+def tasks(sandbox, client, redis, monkeypatch):
+    """Import the Celery recipe."""
     url = sandbox.map_ports("redis://127.0.0.1:7430")
     sandbox.env.update(CELERY_BROKER_URL=url, CELERY_RESULT_BACKEND=url)
     tasks = import_recipe("tasks", sandbox, monkeypatch)
@@ -460,6 +469,57 @@ def test_leader_resigns_on_sigterm(sandbox, client):
     assert election.leader().value == "new"
 
 
+ASGI_LEADER = """
+import contextlib, threading, fairlock, fastapi, web_leader
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    client = fairlock.Client()
+    election = client.election("scheduler")
+    threading.Thread(target=web_leader.lead, args=[election], daemon=True).start()
+    yield
+    client.close()
+
+app = fastapi.FastAPI(lifespan=lifespan)
+"""
+GUNICORN = f"gunicorn --config {RECIPES}/web_leader.py -b 127.0.0.1:0 web:app"
+LEADING_SERVERS = {
+    "gunicorn": GUNICORN,
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "gunicorn-preload": f"{GUNICORN} --threads 2 --preload",
+    "uvicorn": "uvicorn asgi_leader:app --port 0",
+}
+
+
+@pytest.mark.parametrize("server", LEADING_SERVERS)
+def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, server):
+    def leader():
+        return client.election("scheduler").leader().value
+
+    def await_standby():
+        eventually(lambda: client.inspect("scheduler").waiters == 1)
+
+    (sandbox.home / "asgi_leader.py").write_text(ASGI_LEADER)
+    first = spawn_python(sandbox, LEADING_SERVERS[server])
+    eventually(lambda: client.locked("scheduler"))
+    name = leader()
+    second = spawn_python(sandbox, LEADING_SERVERS[server])
+    await_standby()
+    for _ in first, second:
+        client.force_release("scheduler")
+        await_standby()
+    assert leader() == name
+
+    # The lease has at least 6 s left when a process exits, so only a resignation passes this.
+    first.terminate()
+    first.wait()
+    assert leader() != name
+    second.terminate()
+    # uvicorn ends by the signal, which skips atexit.
+    assert second.wait() == (-signal.SIGTERM if server == "uvicorn" else 0)
+    assert not client.locked("scheduler")
+
+
 @pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
 def test_election_example_resigns_on_sigterm(sandbox, client, language):
     source = RECIPES.parent / language / "leader_election"
@@ -509,36 +569,140 @@ def test_haproxy_across_failover(sandbox):
             assert lock.release()
 
 
-def test_telemetry(client, caplog):
-    exporter, reader, provider = InMemorySpanExporter(), InMemoryMetricReader(), TracerProvider()
+@pytest.fixture
+def versions(client, redis):
+    """The lock that each version of a migrating application takes."""
+    return {
+        "old": lambda wait=60: redis.lock("counter", timeout=60, blocking_timeout=wait),
+        "both": lambda wait=60: both_locks(client, redis, "counter", timeout=60, wait=wait),
+        "new": lambda wait=60: client.lock("counter", wait=wait),
+    }
+
+
+@pytest.mark.parametrize(
+    ("pair", "total"), [("old both", 20), ("both new", 20), ("old new", 10)], ids=str
+)
+def test_migration_loses_updates_only_if_it_skips_a_step(redis, versions, pair, total):
+    def increment(version, both_have_read):
+        with versions[version]():
+            value = int(redis.get("value") or 0)
+            # Two holders meet here, so an overlap always loses an update.
+            with suppress(threading.BrokenBarrierError):
+                both_have_read.wait()
+            redis.set("value", value + 1)
+
+    with ThreadPoolExecutor(2) as pool:
+        for _ in range(10):
+            barrier = threading.Barrier(2, timeout=60 if pair == "old new" else 0.2)
+            list(pool.map(increment, pair.split(), [barrier] * 2))
+    assert int(redis.get("value")) == total
+
+
+@pytest.mark.parametrize(("holder", "error"), [("old", LockError), ("new", fairlock.WaitTimeout)])
+@pytest.mark.parametrize("wait", [0, 0.2])
+def test_migration_timeout_leaves_no_lock(client, redis, versions, holder, error, wait):
+    with versions[holder](), ThreadPoolExecutor(1) as pool, pytest.raises(error):
+        pool.submit(versions["both"](wait)(Mock())).result()
+    assert not client.locked("counter") and not redis.exists("counter")
+
+
+def test_migration_has_one_wait_limit(client, redis, versions, monkeypatch):
+    with ThreadPoolExecutor(1) as pool, versions["new"]() as holder:
+        monkeypatch.setattr(redis, "lock", Mock(wraps=redis.lock))
+        entered = pool.submit(versions["both"](60)(Mock()))
+        eventually(lambda: client.inspect("counter").waiters == 1)
+        time.sleep(0.5)
+        # The old lock's timeout does not run during this wait.
+        assert not redis.exists("counter")
+        holder.release()
+        entered.result()
+    assert 0 < redis.lock.call_args.kwargs["blocking_timeout"] < 59.5
+
+
+def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions, caplog):
+    work = Mock()
+    with ThreadPoolExecutor(1) as pool:
+        with versions["old"]():
+            entered = pool.submit(versions["both"]()(work))
+            eventually(lambda: redis.info("commandstats")["cmdstat_set"]["calls"] > 1)
+            client.force_release("counter")
+            eventually(lambda: "lock lost" in caplog.text)
+        with pytest.raises(fairlock.LockLost):
+            entered.result()
+    assert not work.called and not redis.exists("counter")
+
+
+def test_migration_reports_that_the_old_lock_expired(client, redis):
+    with pytest.raises(LockNotOwnedError), both_locks(client, redis, "k", timeout=0.1, wait=5):
+        eventually(lambda: not redis.exists("k"))
+    assert not client.locked("k")
+
+
+@pytest.fixture(scope="session")
+def exporter():
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
-    metrics.set_meter_provider(MeterProvider(metric_readers=[reader]))
-    telemetry.install()
+    return exporter
 
-    with client.lock("order:1") as lock, pytest.raises(fairlock.WaitTimeout):
-        client.acquire("order:1", wait=0.2)
-    client.acquire("order:2", lease=0.5).wait_lost()
-    eventually(lambda: len(exporter.get_finished_spans()) >= 5)
 
-    spans = exporter.get_finished_spans()
-    assert [(s.name, s.attributes["fairlock.outcome"], s.status.is_ok) for s in spans] == [
-        ("fairlock.wait", "granted", True),
-        ("fairlock.wait", "timeout", False),
-        ("fairlock.hold", "released", True),
-        ("fairlock.wait", "granted", True),
-        ("fairlock.hold", "expired", False),
-    ]
-    _, timeout, hold, *_ = spans
-    assert hold.attributes["fairlock.key"] == "order:1"
-    assert hold.attributes["fairlock.token"] == str(lock.token)
-    assert 0.2e9 <= timeout.end_time - timeout.start_time <= hold.end_time - hold.start_time
+def trace_in_threads(servers, waits):
+    def handle(request, wait):
+        with (
+            telemetry.tracer.start_as_current_span(request),
+            suppress(fairlock.Error),
+            telemetry.traced_lock(client, "order:1", wait=wait) as lock,
+        ):
+            assert fairlock.current_lock() is lock
+            if request == "lost":
+                client.force_release("order:1")
 
-    points = {
-        (metric.name, *point.attributes.values()): point
-        for metric in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
-        for point in metric.data.data_points
-    }
-    assert points["fairlock.wait", "order", "granted"].count == 2
-    assert 0.2 <= points["fairlock.hold", "order", "released"].sum < 60
-    assert [record.fairlock_event for record in caplog.records] == ["lock_lost"]
+    with fairlock.Client(servers) as client, ThreadPoolExecutor(len(waits)) as pool:
+        list(pool.map(handle, waits, waits.values()))
+
+
+def trace_in_tasks(servers, waits):
+    async def handle(client, request, wait):
+        with telemetry.tracer.start_as_current_span(request), suppress(fairlock.Error):
+            async with telemetry.traced_async_lock(client, "order:1", wait=wait) as lock:
+                assert fairlock.current_lock() is lock
+                if request == "lost":
+                    await client.force_release("order:1")
+
+    async def main():
+        async with fairlock.AsyncClient(servers) as client:
+            await asyncio.gather(*(handle(client, *item) for item in waits.items()))
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("run", [trace_in_threads, trace_in_tasks])
+def test_lock_spans_are_children_of_the_callers_span(sandbox, client, exporter, run):
+    def spans():
+        return {span.name: span for span in exporter.get_finished_spans()}
+
+    def children(request):
+        caller = spans()[request].context
+        found = [s for s in exporter.get_finished_spans() if s.parent == caller]
+        assert all(s.context.trace_id == caller.trace_id for s in found)
+        assert all(s.attributes == {"fairlock.key": "order:1"} for s in found)
+        return found
+
+    def outcomes(request):
+        return [(s.name, (s.status.description or "ok").split(":")[0]) for s in children(request)]
+
+    exporter.clear()
+    waits = {"granted": 60, "lost": 60, "timeout": 0.2}
+    with ThreadPoolExecutor(1) as pool:
+        with client.lock("order:1"):
+            requests = pool.submit(run, sandbox.env["FAIRLOCK_SERVERS"], waits)
+            eventually(lambda: "timeout" in spans() and client.inspect("order:1").waiters == 2)
+            released = time.time_ns()
+        requests.result()
+
+    assert outcomes("granted") == [("fairlock.wait", "ok"), ("fairlock.hold", "ok")]
+    assert outcomes("lost") == [("fairlock.wait", "ok"), ("fairlock.hold", "LockLost")]
+    assert outcomes("timeout") == [("fairlock.wait", "WaitTimeout")]
+    wait, hold = children("granted")
+    assert wait.start_time < released < wait.end_time <= hold.start_time
+    assert not client.locked("order:1")
