@@ -24,7 +24,7 @@ _ER_CANT_CHANGE_TX_CHARACTERISTICS = 1568
 _PQTRANS_IDLE = 0
 
 
-def fenced(connection: _C, lock: "Lock | AsyncLock") -> "AbstractContextManager[_C, None]":
+def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_C]:
     """Run a `with` block in a transaction, unless a later holder has claimed the lock's key.
 
         with client.lock("invoice:42") as lock, fenced(db, lock):
