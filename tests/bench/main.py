@@ -65,7 +65,7 @@ def parse_arguments():
             parser.error(f"--{name} must be positive")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
-    if not options.save and not {"clients", "contention"} & set(options.sections):
+    if not options.save and not {"clients", "network", "contention"} & set(options.sections):
         options.languages = []
     for language in options.languages:
         if language not in LANGUAGES:

@@ -9,10 +9,12 @@ from report import duration, mebibytes, number, percent, table, throughput_chart
 from systems import (
     LOAD_CORE,
     SERVER_CORE,
+    BenchmarkError,
     Echo,
     Etcd,
     Fairlock,
     PostgreSQL,
+    Proxy,
     Redis,
     ZooKeeper,
     cpu_seconds,
@@ -32,12 +34,27 @@ PEERS = {
     "python-redis-lock": ("python-redis-lock", Redis),
     "postgresql": ("PostgreSQL advisory lock", PostgreSQL),
     "ioredis": ("ioredis", Redis),
+    "ioredis-pipelining": ("ioredis, `enableAutoPipelining`", Redis),
     "redis-semaphore": ("redis-semaphore", Redis),
     "redsync": ("redsync", Redis),
     "redisson": ("Redisson `RLock`", Redis),
     "redisson-fair": ("Redisson fair lock", Redis),
     "curator": ("Curator", ZooKeeper),
 }
+# The language, its peers, and the labels for 1 and 64 tasks.
+REDIS_CLIENTS = [
+    ("python", ["redis-py"], "Python, blocking", "Python, asyncio with 64 tasks"),
+    (
+        "node",
+        ["ioredis", "ioredis-pipelining"],
+        "Node.js, one call at a time",
+        "Node.js, 64 calls in flight",
+    ),
+    ("go", ["redsync"], "Go, one goroutine", "Go, 64 goroutines"),
+    ("java", ["redisson"], "Java, one thread", "Java, 64 threads"),
+]
+# In microseconds. Forwarding and the timer's slack bring the added round-trip time to about 0.5 ms.
+DELAY = 330
 # A limit, not an allocation. Ten million locks are charged 14 GB, but use far less.
 LARGE_BUDGET = ("--max-memory", "20GiB")
 
@@ -211,7 +228,7 @@ def memory(bench):
 
 
 @contextmanager
-def libraries(bench, language, peers, raft=False, processes=1):
+def libraries(bench, language, peers, raft=False, processes=1, delay=0):
     """Starts fairlock's client and its peers in one language, each with its own servers."""
     layout = {"size": 3, "cores": [None] * 3} if raft else {"cores": [None]}
     arguments = ["--cluster-mode", "raft"] if raft else []
@@ -224,45 +241,80 @@ def libraries(bench, language, peers, raft=False, processes=1):
         label, server = PEERS[peer]
         subjects[label] = bench.builds["fairlock"], peer, server(**layout)
     with ExitStack() as stack:
-        yield {
-            name: stack.enter_context(
-                Workers(build, language, library, stack.enter_context(system), processes)
-            )
-            for name, (build, library, system) in subjects.items()
+
+        def start(build, library, system):
+            stack.enter_context(system)
+            if delay:
+                system = stack.enter_context(Proxy(bench.generator, system, delay))
+            return stack.enter_context(Workers(build, language, library, system, processes))
+
+        yield {name: start(*subject) for name, subject in subjects.items()}
+
+
+def compare_clients(bench, language, peers, workloads, **options):
+    """Yields a label, a peer and their results. `workloads` maps labels to numbers of tasks."""
+    if language not in bench.languages:
+        return
+    warm_up = 0 if bench.quick else WARM_UP[language]
+    with libraries(bench, language, peers, **options) as subjects:
+        for workers in subjects.values():
+            workers.pairs(64, warm_up)
+            workers.pairs(1, warm_up / 4)
+        for label, tasks in workloads.items():
+            results = bench.interleave(label, subjects, lambda w: w.pairs(tasks, bench.seconds))
+            ours = {name: results[name] for name in bench.builds if name in results}
+            for name, _ in map(PEERS.get, peers):
+                yield label, name, ours | {"Peer": results[name]}
+
+
+def client_tables(bench, comparisons):
+    rate_rows, cost_rows = [], []
+    for label, peer, results in comparisons:
+        row = {"Client": label, "Compared with": peer}
+        rate_rows.append(row | rates(results) | ratios(bench, results, "Peer"))
+        costs = {
+            name: f"{duration(s.median('p99'))} / {duration(s.median('cpu_per_pair'))}"
+            for name, s in results.items()
         }
+        cost_rows.append(row | costs)
+    yield table(rate_rows)
+    yield "Per pair: p99 latency / client's CPU time"
+    yield table(cost_rows)
 
 
 def clients(bench):
     """Clients"""
-    rate_rows, cost_rows = [], []
-    for language, peer, one, many in [
-        ("python", "redis-py", "Python, blocking", "Python, asyncio with 64 tasks"),
-        ("node", "ioredis", "Node.js, one call at a time", "Node.js, 64 calls in flight"),
-        ("go", "redsync", "Go, one goroutine", "Go, 64 goroutines"),
-        ("java", "redisson", "Java, one thread", "Java, 64 threads"),
-        ("java", "curator", "Java in Raft mode, one thread", "Java in Raft mode, 64 threads"),
-    ]:
-        if language not in bench.languages:
-            continue
-        peer_label, server = PEERS[peer]
-        warm_up = 0 if bench.quick else WARM_UP[language]
-        # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
-        with libraries(bench, language, [peer], raft=server is ZooKeeper) as subjects:
-            for workers in subjects.values():
-                workers.pairs(64, warm_up)
-                workers.pairs(1, warm_up / 4)
-            for label, tasks in [(one, 1), (many, 64)]:
-                results = bench.interleave(label, subjects, lambda w: w.pairs(tasks, bench.seconds))
-                results["Peer"] = results.pop(peer_label)
-                row = {"Client": label, "Compared with": peer_label}
-                rate_rows.append(row | rates(results) | ratios(bench, results, "Peer"))
-                costs = {
-                    name: f"{duration(s.median('p99'))} / {duration(s.median('cpu_per_pair'))}"
-                    for name, s in results.items()
-                }
-                cost_rows.append({"Per pair: p99 latency / client's CPU time": label} | costs)
-    yield table(rate_rows)
-    yield table(cost_rows)
+    comparisons = []
+    for language, peers, one, many in REDIS_CLIENTS:
+        comparisons += compare_clients(bench, language, peers, {one: 1, many: 64})
+    # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
+    workloads = {"Java in Raft mode, one thread": 1, "Java in Raft mode, 64 threads": 64}
+    comparisons += compare_clients(bench, "java", ["curator"], workloads, raft=True)
+    yield from client_tables(bench, comparisons)
+
+
+def network(bench):
+    """Clients with added round-trip time"""
+
+    def round_trip(proxy):
+        direct, delayed = (bench.load(s, "single", core=None)["p50"] for s in [proxy.server, proxy])
+        return {"added": delayed - direct}
+
+    servers = fairlocks(bench, cores=[None]) | {"Redis": Redis(cores=[None])}
+    proxies = {name: Proxy(bench.generator, server, DELAY) for name, server in servers.items()}
+    with running(servers), running(proxies):
+        results = bench.interleave("round trip", proxies, round_trip)
+    added = {name: duration(samples.median("added")) for name, samples in results.items()}
+    yield table([{"Measurement": "Added round-trip time"} | added])
+
+    comparisons = []
+    for language, peers, one, _ in REDIS_CLIENTS:
+        comparisons += compare_clients(bench, language, peers, {one: 1}, delay=DELAY)
+    for label, _, results in comparisons:
+        # A client could follow a redirect to the server's own address.
+        if any(min(samples.values("p50")) < 2 * DELAY for samples in results.values()):
+            raise BenchmarkError(f"a pair took less than two round trips: {label}")
+    yield from client_tables(bench, comparisons)
 
 
 def contention(bench):
@@ -359,5 +411,6 @@ def scaling(bench):
 
 
 SECTIONS = {
-    s.__name__: s for s in [server, replication, raft, memory, clients, contention, scaling]
+    s.__name__: s
+    for s in [server, replication, raft, memory, clients, network, contention, scaling]
 }

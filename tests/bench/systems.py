@@ -262,3 +262,20 @@ class Echo(System):
 
     def is_serving(self, address):
         return request(address, "P") == "P\n"
+
+
+class Proxy(System):
+    """Delays the requests to a running server."""
+
+    def __init__(self, generator, server, micros):
+        super().__init__(cores=[None])
+        self.generator, self.server, self.micros = generator, server, micros
+        self.protocol = server.protocol
+
+    def command(self, index):
+        target = self.server.leader()[0]
+        return [self.generator, "delay", self.addresses[index], target, self.micros]
+
+    def is_serving(self, address):
+        socket.create_connection(address.split(":"), timeout=5).close()
+        return True

@@ -17,8 +17,8 @@ const libraries = {
     return (key) => client.acquire(key)
   },
 
-  async ioredis() {
-    const redis = new (require('ioredis'))(address)
+  async ioredis(options = {}) {
+    const redis = new (require('ioredis'))(address, options)
     redis.defineCommand('unlock', {
       numberOfKeys: 1,
       lua: "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end",
@@ -29,6 +29,8 @@ const libraries = {
       return { release: () => redis.unlock(key, token) }
     }
   },
+
+  'ioredis-pipelining': () => libraries.ioredis({ enableAutoPipelining: true }),
 
   async 'redis-semaphore'() {
     const redis = new (require('ioredis'))(address)

@@ -1,4 +1,4 @@
-//! The load generator and the echo server of `tests/bench/run`.
+//! The load generator, the echo server and the delaying proxy of `tests/bench/run`.
 //!
 //! The workloads are the source files of `fairlock bench`. This crate adds the other systems'
 //! protocols, so that they stay out of the shipped binary.
@@ -18,6 +18,7 @@ mod task;
 #[path = "../../../server/src/bench/workload.rs"]
 mod workload;
 
+mod delay;
 mod echo;
 mod etcd;
 mod exit;
@@ -48,6 +49,12 @@ enum Command {
     Run(Options),
     /// Return every byte to its sender
     Echo { address: String },
+    /// Forward connections to a server, and delay their requests
+    Delay {
+        address: String,
+        server: String,
+        micros: u64,
+    },
 }
 
 #[derive(Args)]
@@ -79,6 +86,11 @@ async fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run(options) => LocalSet::new().run_until(run(&options)).await,
         Command::Echo { address } => echo::serve(&address).await.map_err(Failure::other),
+        Command::Delay {
+            address,
+            server,
+            micros,
+        } => delay::serve(&address, &server, Duration::from_micros(micros)).map_err(Failure::other),
     };
     let Err(failure) = result else {
         return ExitCode::SUCCESS;
