@@ -71,9 +71,11 @@ for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlo
     packaging/systemd/secret.conf; do
     install -m 644 "$project/$file" "$target/share/doc/fairlock/"
 done
-install -d "$target/share/doc/fairlock/docs"
-find "$project/docs" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
-    -exec install -m 644 {} "$target/share/doc/fairlock/docs" \;
+for folder in docs docs/runbooks; do
+    install -d "$target/share/doc/fairlock/$folder"
+    find "$project/$folder" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
+        -exec install -m 644 {} "$target/share/doc/fairlock/$folder" \;
+done
 
 "$target/bin/fairlock" --version
 if [ -z "$system" ]; then

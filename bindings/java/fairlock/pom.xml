@@ -31,7 +31,7 @@
         <targetPath>META-INF</targetPath>
         <includes>
           <include>LICENSE-*</include>
-          <include>docs/*.md</include>
+          <include>docs/**/*.md</include>
         </includes>
       </resource>
     </resources>

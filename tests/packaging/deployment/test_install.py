@@ -36,7 +36,7 @@ def test_installed_files(installed):
         "usr/share/fish/vendor_completions.d/fairlock.fish",
         "usr/lib/sysusers.d/fairlock.conf",
         "usr/share/doc/fairlock/docs/admin.png",
-        *(f"usr/share/doc/fairlock/docs/{page.name}" for page in (ROOT / "docs").glob("*.md")),
+        *(f"usr/share/doc/fairlock/{page.relative_to(ROOT)}" for page in ROOT.glob("docs/**/*.md")),
         "etc/fairlock/fairlock.toml",
     ]:
         mode = (installed / path).stat().st_mode & 0o777
