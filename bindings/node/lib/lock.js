@@ -19,15 +19,18 @@ const locks = () => (nativeLocks ??= new (native().Locks)(getQueue()))
 /** Frees the handles that no release has freed, and warns about the locks that are still held. */
 const unreleased = new FinalizationRegistry((handle) => locks().collect(handle))
 
-/** Registration is expensive and most locks are released soon, so they first wait here. */
-const recent = new Map()
+/**
+ * Registration is expensive and most locks are released soon, so they first wait here, by handle.
+ * `callbacks` in queue.js explains why this is not a `Map`.
+ */
+let recent = Object.create(null)
 const REGISTRATION_DELAY_MS = 100
 let registration
 
 function registerRecent() {
   registration = undefined
-  for (const [handle, lock] of recent) unreleased.register(lock, handle, lock)
-  recent.clear()
+  for (const [handle, lock] of Object.entries(recent)) unreleased.register(lock, +handle, lock)
+  recent = Object.create(null)
 }
 
 /** Returns what a fenced transaction claims for a lock. `name` is a key with its namespace. */
@@ -61,7 +64,7 @@ class Lock {
     if (acquireSignal?.aborted) locks().discard(this.#handle)
     throwIfAborted(acquireSignal)
     this.#keysAndTokens = grant
-    recent.set(this.#handle, this)
+    recent[this.#handle] = this
     registration ??= setTimeout(registerRecent, REGISTRATION_DELAY_MS).unref()
     if (onLost === undefined) return
     const signal = this.lostSignal
@@ -159,7 +162,8 @@ class Lock {
       // The addon has freed the handle, and returned the lease because it cannot be read any more.
       this.#released = true
       this.#leaseMsAtRelease = result
-      if (!recent.delete(this.#handle)) unreleased.unregister(this)
+      if (this.#handle in recent) delete recent[this.#handle]
+      else unreleased.unregister(this)
       return true
     })
   }

@@ -17,8 +17,13 @@ const LOG_ID = -1
 /** A batch is a flat array of the id, error and value of each completion. */
 const STRIDE = 3
 
-/** The `(error, value)` callbacks of pending operations, by call id. */
-const callbacks = new Map()
+/**
+ * The `(error, value)` callbacks of pending operations, by call id.
+ *
+ * This is not a `Map`, which replaces its table as entries come and go. V8 links each discarded
+ * table to the next, so one in the old generation keeps later entries alive in minor collections.
+ */
+const callbacks = Object.create(null)
 let nextId = 0
 let queue
 let wakeups = 0
@@ -85,8 +90,8 @@ function drain() {
 
 function complete(id, error, value) {
   if (id === LOG_ID) return scheduleLogs(queue)
-  const callback = callbacks.get(id)
-  callbacks.delete(id)
+  const callback = callbacks[id]
+  delete callbacks[id]
   // There is none if `start` threw after it had registered the id.
   callback?.(error, value)
 }
@@ -105,7 +110,7 @@ function endBatch(corked) {
 function submit(start, callback) {
   const id = nextId++
   convertErrors(() => start(id))
-  callbacks.set(id, callback)
+  callbacks[id] = callback
   return id
 }
 
@@ -126,7 +131,7 @@ function call(start, signal, convert = (value) => value) {
     if (signal === undefined) return
     unsubscribe = onAbort(signal, (reason) => {
       queue.cancel(id)
-      callbacks.delete(id)
+      delete callbacks[id]
       unrefLoop()
       unsubscribe()
       reject(reason)

@@ -3,7 +3,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { setFlagsFromString } from 'node:v8'
+import { GCProfiler, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { eventually, newClient, newKey, rejection, startServer, waiterCount } from './helpers.mjs'
 
@@ -59,6 +59,25 @@ test(`${pairs} acquire-release pairs per round`, async (t) => {
   )
 })
 
+test('finished calls are not promoted to the old generation', async (t) => {
+  const client = newClient(t, server)
+  const prefix = newKey()
+  const work = () => repeat(pairs, (index) => client.withLock(`${prefix}/${index}`, () => {}))
+  await work()
+  // This promotes the package's tables, as happens in any long-running process.
+  collectGarbage()
+  collectGarbage()
+  const profiler = new GCProfiler()
+  profiler.start()
+  await work()
+  const scavenges = profiler.stop().statistics.filter(({ gcType }) => gcType === 'Scavenge')
+  assert.notEqual(scavenges.length, 0)
+  const oldBytes = ({ heapSpaceStatistics }) =>
+    heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize
+  const promoted = scavenges.reduce((sum, s) => sum + oldBytes(s.afterGC) - oldBytes(s.beforeGC), 0)
+  assert.ok(promoted / pairs < 70, `promoted ${promoted / pairs} bytes per pair`)
+})
+
 test('aborted and timed-out acquires with one long-lived signal', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
@@ -68,7 +87,10 @@ test('aborted and timed-out acquires with one long-lived signal', async (t) => {
       t,
       () =>
         repeat(600, async (index) => {
-          const signal = AbortSignal.any([forever.signal, AbortSignal.timeout(1)])
+          // Node 20 can collect an `AbortSignal.timeout` that only `any` refers to.
+          const timeout = new AbortController()
+          setTimeout(() => timeout.abort(), 1)
+          const signal = AbortSignal.any([forever.signal, timeout.signal])
           await rejection(
             client.acquire(key, index % 2 ? { signal } : { waitMs: 1, signal: forever.signal }),
           )
