@@ -95,12 +95,12 @@ test('AbortSignal.timeout and AbortSignal.any', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const lock = await client.acquire(key)
-  const error = await rejection(
-    client.acquire(key, {
-      signal: AbortSignal.any([AbortSignal.timeout(30), new AbortController().signal]),
-    }),
-  )
+  // Node 20 can collect a timeout signal that only `any` refers to.
+  const timeout = AbortSignal.timeout(30)
+  const signal = AbortSignal.any([timeout, new AbortController().signal])
+  const error = await rejection(client.acquire(key, { signal }))
   assert.equal(error.name, 'TimeoutError')
+  assert.equal(error, timeout.reason)
   await eventually(async () => (await waiterCount(client, key)) === 0)
   await lock.release()
 })
