@@ -36,7 +36,7 @@ import org.springframework.transaction.support.TransactionTemplate;
  *
  * <p>An open-in-view {@code EntityManager} keeps its entities between calls with one lock, as it
  * does between plain transactions. It must have none at the first call, because they may be stale.
- * With a provider other than Hibernate, that call clears it instead of throwing. A second-level
+ * Only Hibernate reveals that, so other providers need open-in-view turned off. A second-level
  * cache is not cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
  * default in Spring, or the connection returns to the pool with the idle limit.
  */

@@ -155,10 +155,10 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
     if (!Transactions.isInScope() && OpenInView.hasEntities()) {
       throw new IllegalStateException(
-          "@Locked could lose updates, because the open-in-view EntityManager would return"
-              + " entities that it loaded before the lock; set spring.jpa.open-in-view=false, or"
-              + " call EntityManager.clear() before "
-              + settings.method);
+          settings.method
+              + " could lose updates, because the open-in-view EntityManager would return"
+              + " entities that it loaded before the lock; "
+              + OpenInView.REMEDY);
     }
     FencedLock lock = client.get().reentrantLock(key);
     acquire(lock, key, settings.maxWait);

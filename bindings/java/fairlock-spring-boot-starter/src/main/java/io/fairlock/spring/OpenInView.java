@@ -32,7 +32,7 @@ final class OpenInView {
    * Runs {@code claim}, the first step of a fenced transaction. With an entity manager, it runs
    * only once for each token, because its commit would flush changed entities without a fence.
    */
-  static void claim(@Nullable Object manager, Long token, Runnable claim) {
+  static void claim(@Nullable Object manager, long token, Runnable claim) {
     if (!(Transactions.HAS_JPA
         && manager instanceof JpaTransactionManager jpa
         && TransactionSynchronizationManager.getResource(jpa.getResourceFactory())
@@ -41,17 +41,16 @@ final class OpenInView {
       return;
     }
     EntityManager entities = holder.getEntityManager();
-    if (token.equals(entities.getProperties().get(CLAIMED_TOKEN))) {
+    if (entities.getProperties().get(CLAIMED_TOKEN) instanceof Long claimed && claimed == token) {
       return;
     }
     // Detaching the entities would silently discard the application's changes to them.
-    if (countEntities(entities.getDelegate()) > 0) {
+    if (countEntities(entities.getDelegate()) != 0) {
       throw new IllegalStateException(
           "a fenced transaction could lose updates, because the open-in-view EntityManager would"
               + " return entities that it loaded without this lock's fence; "
               + REMEDY);
     }
-    entities.clear();
     claim.run();
     entities.setProperty(CLAIMED_TOKEN, token);
   }
