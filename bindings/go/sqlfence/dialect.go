@@ -9,7 +9,7 @@ import (
 
 // A Dialect is the SQL for one kind of database. Use [PostgreSQL], [MySQL] or [SQLite].
 type Dialect struct {
-	// The statements are copies of those in docs/fencing.md.
+	// The statements follow those in docs/fencing.md.
 	table, limit, reset, claim, check string
 
 	limitArgument func(seconds int64) any
