@@ -1,12 +1,19 @@
 """Elects one of gunicorn's workers. Run with: gunicorn --config web_leader.py web:app"""
 
 import atexit
+import logging
 import os
 import socket
 import threading
 from contextlib import suppress
 
 import fairlock
+
+logger = logging.getLogger(__name__)
+
+
+def schedule_jobs():
+    print("scheduling jobs", flush=True)
 
 
 def lead(election):
@@ -15,7 +22,10 @@ def lead(election):
         while True:  # Campaign again after a loss.
             with suppress(fairlock.LockLost), election.campaign(name, lease=10) as leadership:
                 while leadership.wait_lost(timeout=1) is None:
-                    print("scheduling jobs", flush=True)  # An exception here ends the thread.
+                    try:
+                        schedule_jobs()
+                    except Exception:  # Nothing would restart this thread.
+                        logger.exception("scheduling failed")
 
 
 def post_worker_init(worker):

@@ -520,6 +520,20 @@ def test_web_leader_campaigns_again_and_resigns_at_shutdown(sandbox, client, ser
     assert not client.locked("scheduler")
 
 
+FAILING_LEADER = """
+import fairlock, web_leader
+from unittest.mock import Mock
+
+web_leader.schedule_jobs = Mock(side_effect=[OSError("database down"), SystemExit(0)])
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_web_leader_outlives_a_failed_job(sandbox, client):
+    (sandbox.home / "failing_leader.py").write_text(FAILING_LEADER)
+    assert spawn_python(sandbox, "failing_leader").wait() == 0
+
+
 @pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
 def test_election_example_resigns_on_sigterm(sandbox, client, language):
     source = RECIPES.parent / language / "leader_election"
