@@ -1,7 +1,7 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, TIMEOUT, clean_command, eventually};
+use fairlock_test_support::{Process, TIMEOUT, clean_command, eventually, is_stopped, pid};
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -45,11 +45,25 @@ impl Shell {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let line = self.process.line();
+            // A failed test shows the transcript.
+            println!("{line}");
             if needles.iter().any(|needle| line.contains(needle)) {
                 return line;
             }
             assert!(Instant::now() < deadline, "{needles:?} were not seen");
         }
+    }
+
+    /// Presses Ctrl+Z once the command has printed `ready-$$`, and waits for the job to stop.
+    fn suspend_command(&mut self) {
+        let line = self.expect_line("ready-");
+        let (_, command) = line.trim_end().rsplit_once('-').unwrap();
+        self.send("\x1a");
+        self.expect_line("Stopped");
+        // Bash waits only for `run`. Until the command stops too, it can read input meant for bash.
+        eventually("the command stops", || {
+            is_stopped(pid(command.parse().unwrap()))
+        });
     }
 }
 
@@ -157,10 +171,8 @@ fn command_can_read_terminal() {
 fn suspends_and_resumes_command() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
-    shell.send("f run k -- sh -c 'echo ready-now; read line; echo line-$line; exit 3'\n");
-    shell.expect_line("ready-now");
-    shell.send("\x1a");
-    shell.expect_line("Stopped");
+    shell.send("f run k -- sh -c 'echo ready-$$; read line; echo line-$line; exit 3'\n");
+    shell.suspend_command();
     shell.send("echo shell-$((3+3)); jobs\n");
     shell.expect_line("shell-6");
     shell.expect_line("Stopped");
@@ -195,11 +207,9 @@ fn expiry_kills_suspended_command() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send(
-        "f run --lease 1 k -- sh -c 'echo ready-now; read line; echo it-wrote'; echo code-$?\n",
+        "f run --lease 1 k -- sh -c 'echo ready-$$; read line; echo it-wrote'; echo code-$?\n",
     );
-    shell.expect_line("ready-now");
-    shell.send("\x1a");
-    shell.expect_line("Stopped");
+    shell.suspend_command();
     eventually("the lease expires", || server.state("k") == (false, 0));
     shell.send("fg; echo code-$?\n");
     shell.send("typed\n");

@@ -79,13 +79,7 @@ impl Process {
     /// Sends SIGSTOP and waits until every thread has stopped.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
-        eventually("the process to stop", || {
-            let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id()));
-            threads.expect("process is running").all(|thread| {
-                let stat = thread.and_then(|one| std::fs::read_to_string(one.path().join("stat")));
-                stat.is_ok_and(|stat| stat.contains(") T "))
-            })
-        });
+        eventually("the process to stop", || is_stopped(self.pid()));
     }
 
     /// Sends SIGCONT.
@@ -282,4 +276,13 @@ pub fn is_alive(process: Pid) -> bool {
             .map(|(_, rest)| rest.starts_with(['Z', 'X']))
     });
     test_kill_process(process).is_ok() && state == Some(false)
+}
+
+/// Whether every thread of the process has stopped.
+pub fn is_stopped(process: Pid) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+    threads.expect("process is running").all(|thread| {
+        let stat = thread.and_then(|one| std::fs::read_to_string(one.path().join("stat")));
+        stat.is_ok_and(|stat| stat.contains(") T "))
+    })
 }
