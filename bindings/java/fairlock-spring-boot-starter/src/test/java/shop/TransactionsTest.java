@@ -20,6 +20,8 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
@@ -239,6 +241,25 @@ class TransactionsTest {
             assertRefused(() -> fenced.execute(lock, status -> account.balance++));
           }
         });
+  }
+
+  @Test
+  void fenceRefusesOpenInViewWithAnotherProvider() {
+    try (var lock = client.tryLock("account:1").orElseThrow();
+        EntityManager hibernate = factory.createEntityManager()) {
+      InvocationHandler hideSession =
+          (proxy, method, arguments) ->
+              method.getName().equals("getDelegate") ? proxy : method.invoke(hibernate, arguments);
+      var other =
+          (EntityManager)
+              Proxy.newProxyInstance(
+                  getClass().getClassLoader(), new Class<?>[] {EntityManager.class}, hideSession);
+      TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(other));
+      var error = assertRefused(() -> fenced.execute(lock, status -> 1));
+      assertFalse(error.getMessage().contains("clear()"));
+    } finally {
+      TransactionSynchronizationManager.unbindResource(factory);
+    }
   }
 
   @Test
@@ -482,9 +503,10 @@ class TransactionsTest {
     assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
   }
 
-  static void assertRefused(Runnable call) {
+  static IllegalStateException assertRefused(Runnable call) {
     var error = assertThrows(IllegalStateException.class, call::run);
     assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
+    return error;
   }
 
   Account account() {

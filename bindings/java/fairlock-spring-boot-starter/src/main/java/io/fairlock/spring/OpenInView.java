@@ -44,8 +44,14 @@ final class OpenInView {
     if (entities.getProperties().get(CLAIMED_TOKEN) instanceof Long claimed && claimed == token) {
       return;
     }
+    int count = countEntities(entities.getDelegate());
+    if (count < 0) {
+      throw new IllegalStateException(
+          "a fenced transaction supports open-in-view only with Hibernate;"
+              + " set spring.jpa.open-in-view=false");
+    }
     // Detaching the entities would silently discard the application's changes to them.
-    if (countEntities(entities.getDelegate()) != 0) {
+    if (count > 0) {
       throw new IllegalStateException(
           "a fenced transaction could lose updates, because the open-in-view EntityManager would"
               + " return entities that it loaded without this lock's fence; "
