@@ -106,6 +106,7 @@ fn paging_resumes_after_failover() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn paging_tolerates_changes() {
     let (mut f, [a]) = setup();
     f.request_many(a, 1000);

@@ -46,6 +46,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     let mut world = World::running(3, 0).await;
     lock(&world.network).filter = Some(|packet| packet.is_request);
@@ -141,6 +142,7 @@ async fn stalled_follower_neither_campaigns_nor_receives_a_handoff() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
     for size in [1, 3] {
         let mut world = World::running(size, 0).await;
@@ -155,6 +157,7 @@ async fn idle_leader_and_stalled_only_voter_keep_their_epoch() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn reported_voter_can_replace_the_leader() {
     for seed in 0..4 {
         let mut world = World::running(2, seed).await;
@@ -232,6 +235,7 @@ async fn hanging_fsync_is_a_fault() {
 
 // Virtual time does not advance during a write, so these two tests use real time.
 #[tokio::test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_with_slow_disk_hands_off_until_it_recovers() {
     let mut world = World::running(3, 0).await;
     let slow = Duration::from_millis(1500);
@@ -265,6 +269,7 @@ async fn slow_leader_stays_if_the_majority_needs_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn follower_of_minority_leader_has_no_quorum() {
     let mut world = World::running(5, 0).await;
     for index in 2..5 {
@@ -308,6 +313,7 @@ async fn removed_follower_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn returning_node_does_not_disrupt() {
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch;
@@ -343,6 +349,7 @@ async fn handoff_skips_node_that_has_just_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn slow_dials_allow_failover_preemption_and_handoff() {
     let mut world = World::running(3, 0).await;
     // Longer than the timeout of a vote or a transfer.
@@ -370,6 +377,7 @@ async fn leader_whose_dials_hang_hands_off() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn chosen_leader_is_not_preempted_until_another_leads() {
     let mut world = World::running(3, 0).await;
     assert_eq!(world.hand_off(2).await, None);
@@ -404,6 +412,7 @@ async fn requested_handoff_reports_unready_and_failed_targets() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn follower_is_not_synced_until_it_has_applied_the_log() {
     let mut world = World::running(3, 0).await;
     world.kill(0).await;
@@ -451,6 +460,7 @@ async fn leader_changes_during_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn large_entry_crosses_slow_link() {
     for seed in 0..3 {
         // The links carry 80 to 400 kB/s.
@@ -486,6 +496,7 @@ async fn lost_disk_cannot_vote_until_added() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn removed_leader_without_successor_begins_no_epoch() {
     // The follower must leave during the removal, which the latencies of only some seeds allow.
     for seed in 0..6 {

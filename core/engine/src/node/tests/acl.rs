@@ -158,6 +158,7 @@ fn reload_repeats_running_checks() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn password_checks_are_bounded_per_network() {
     for (distinct, limit) in [(true, 64), (false, 4096)] {
         let mut server = start();
