@@ -25,12 +25,16 @@ apt_install() { # package…
 cached() { # name, command…
     local directory="$CROSS_CACHE/$1"
     shift
-    [ "$(cat "$directory/.installed" 2>/dev/null)" != "$*" ] || return 0
-    rm -rf "$directory"
     mkdir -p "$CROSS_CACHE"
-    echo "installing $directory" >&2
-    "$@" >&2
-    echo "$*" >"$directory/.installed"
+    {
+        # Suites that run side by side share the cache.
+        flock 9
+        [ "$(cat "$directory/.installed" 2>/dev/null)" != "$*" ] || return 0
+        rm -rf "$directory"
+        echo "installing $directory" >&2
+        "$@" >&2 9>&-
+        echo "$*" >"$directory/.installed"
+    } 9>"$directory.lock"
 }
 
 conda_install() { # name, micromamba argument…
