@@ -58,6 +58,8 @@ pub(crate) struct Workload {
     retries: bool,
     calls: BTreeMap<CallId, Call>,
     locks: BTreeMap<LockId, Lock>,
+    /// The locks whose handles were garbage collected. They stay held until they are lost.
+    collected: BTreeMap<LockId, Vec<Hold>>,
     /// The last leader that it observed, once it has observed.
     leader: Option<Option<Token>>,
     next_step: Micros,
@@ -75,6 +77,7 @@ impl Workload {
             retries,
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
+            collected: BTreeMap::new(),
             leader: None,
             next_step: 0,
             paused_until: 0,
@@ -299,6 +302,7 @@ impl Workload {
             if !is_long(key) && key.bytes() != ELECTION && cx.rng.bool() {
                 cx.coverage.hit(Case::LockCollected);
                 session.handle_collected(lock, now);
+                self.collected.insert(lock, holds);
                 return;
             }
             cx.detached.extend(holds);
@@ -404,6 +408,9 @@ impl Workload {
         lock: LockId,
         reason: LostReason,
     ) {
+        for hold in self.collected.remove(&lock).unwrap_or_default() {
+            cx.checker.release(cx.now, &hold);
+        }
         let Some(Lock {
             holds, valid_until, ..
         }) = self.locks.remove(&lock)

@@ -512,12 +512,18 @@ impl Checker {
                 }
             }
             Reply::TimedOut {
-                position, holder, ..
+                key,
+                position,
+                holder,
+                ..
             } => {
                 self.coverage.hit(Case::WaitTimeout);
-                // These come from the lock table, and are absent if the key is free.
+                // The reply names no holder while the key is reserved for a waiter (Locks 8), which
+                // may have claimed it before the reply was written.
+                let table = node.engine().table();
+                let is_in_use = table.queue_length(key) + table.holder_count(key) > 0;
                 if let Some(acquire) = request.acquire
-                    && (position.is_some() || holder.is_some())
+                    && (position.is_some() || holder.is_some() || is_in_use)
                 {
                     self.calls.found_busy(acquire.lease);
                 }
