@@ -646,6 +646,12 @@ def test_migration_notices_a_loss_during_the_second_wait(client, redis, versions
     assert not work.called and not redis.exists("counter")
 
 
+def test_migration_frees_the_key_of_a_hung_worker(client, redis):
+    options = dict(lease=1, keep_alive=True, max_hold=1, raise_on_lost=False)
+    with both_locks(client, redis, "k", timeout=60, wait=5, **options):
+        eventually(lambda: not client.locked("k"))
+
+
 def test_migration_reports_that_the_old_lock_expired(client, redis):
     with pytest.raises(LockNotOwnedError), both_locks(client, redis, "k", timeout=0.1, wait=5):
         eventually(lambda: not redis.exists("k"))
