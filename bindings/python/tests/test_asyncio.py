@@ -321,14 +321,17 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
     async def use() -> float:
         start_time = time.monotonic()
-        for _ in range(100):
-            async with client.lock("key"):
-                pass
+        async with client.lock("key"):
+            pass
         return time.monotonic() - start_time
+
+    async def fastest() -> float:
+        return min([await use() for _ in range(100)])
 
     client = run_loop(make())
     for _ in range(2):
-        assert run_loop(use()) < 2
+        # A busy machine delays some calls, whereas a missed wake-up delays them all.
+        assert run_loop(fastest()) < 0.02
     run_loop(client.close())
 
 

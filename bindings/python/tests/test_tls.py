@@ -98,6 +98,6 @@ def test_handshake_timeout(files: Path) -> None:
         address = "{}:{}".format(*silent.getsockname())
         with (
             fairlock.Client(address, ca_file=files / "ca.pem", connect_timeout=0.5) as client,
-            pytest.raises(fairlock.ConnectionFailed, match="TLS handshake timed out"),
+            pytest.raises(fairlock.ConnectionFailed, match="timed out"),
         ):
             client.connect()

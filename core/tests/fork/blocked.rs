@@ -3,7 +3,7 @@
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, LogRecord, LostReason, Server};
-use fairlock_test_support::{RawClient, TIMEOUT, eventually, forked};
+use fairlock_test_support::{RawClient, TIMEOUT, eventually, forked, token};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -227,10 +227,13 @@ fn blocked_subscriber_does_not_stop_the_server() {
         let server = Server::builder().listen("127.0.0.1:0").start_blocking();
         let server = server.unwrap();
         let [mut holder, mut breaker] = [(); 2].map(|()| RawClient::connect(server.address()));
-        // Each round logs a line, and together they exceed the pipe and the queue.
-        for _ in 0..3000 {
-            let token = holder.acquire("A k 60 -");
-            assert_eq!(breaker.request(&format!("R k {token} force=1")), "R k ok");
+        // Each release logs a line, and together they exceed the pipe and the queue.
+        for _ in 0..30 {
+            holder.send("A k 60 - mode=shared\n".repeat(100).as_bytes());
+            let releases =
+                (0..100).map(|_| format!("R k {} force=1\n", token(&holder.read_line())));
+            breaker.send(String::from_iter(releases).as_bytes());
+            (0..100).for_each(|_| assert_eq!(breaker.read_line(), "R k ok"));
         }
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         assert!(lines.any(|line| line.contains("released by force key=\"k\" token=")));

@@ -35,11 +35,12 @@ fn release_on_another_connection() {
 
 #[test]
 fn slow_consumer_is_disconnected() {
-    let server = server();
+    // A small limit is reached before the kernel closes a connection that is full for 10 s.
+    let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
     let mut holder = RawClient::connect(server.address());
     let mut slow = RawClient::connect(server.address());
     let pad = "k".repeat(480);
-    let count = 40_000;
+    let count = 24_000;
     let mut releases = Vec::new();
     for block in 0..count / 1000 {
         let lines: String = (0..1000)

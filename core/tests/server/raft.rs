@@ -114,12 +114,14 @@ fn restart_recovers_compacted_log() {
     cluster.start(1);
     let status = cluster.connect(1).request("S");
     assert!(!status.contains("config_error"), "{status}");
-    let mut client = cluster.settle(0, 1);
+    // Recovery, the transfer and the handoff each take seconds on a loaded machine.
     let held = format!(" held={count} ");
-    assert!(client.request("S").contains(&held));
-    until(&mut cluster.connect(1), "S", |status| {
-        status.contains(&held)
-    });
+    let is_complete = |status: &str| status.contains(&held);
+    until(&mut cluster.connect(1), "S", is_complete);
+    until(&mut cluster.connect(0), "S", is_complete);
+    let mut client = cluster.settle(0, 1);
+    assert!(is_complete(&client.request("S")));
+    until(&mut cluster.connect(1), "S", is_complete);
     assert!(client.acquire("A k 60 0") > last);
 }
 

@@ -406,12 +406,14 @@ fn revocation_applies_to_blocked_client() {
         .expect("set socket option");
     let mut full = 0;
     while full < 100 {
-        // Write until backpressure has filled the socket buffers in both directions.
-        full = match removed.socket().write(lines.as_bytes()) {
-            Ok(count) if count > 0 => 0,
-            _ => full + 1,
-        };
-        root_client.expect_no_reply();
+        // Write until backpressure has filled the socket buffers in both directions. Be quick,
+        // because the kernel closes a connection that is full for 10 s.
+        if removed.socket().write(lines.as_bytes()).is_ok() {
+            full = 0;
+        } else {
+            full += 1;
+            root_client.expect_no_reply();
+        }
     }
     file.write(&root);
     server.reload();

@@ -275,7 +275,8 @@ fn reports_handshake_timeout() {
     let client = Client::builder()
         .servers(listener.local_addr().unwrap())
         .ca_file(fixture.dir.join("ca.pem"))
-        .connect_timeout(Duration::from_secs(1));
+        // The precise error has a lead of a sixteenth of this, which must cover scheduling delays.
+        .connect_timeout(Duration::from_secs(4));
     assert_message(&refused(client), "TLS handshake timed out");
 }
 
