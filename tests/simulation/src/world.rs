@@ -328,7 +328,10 @@ impl World {
                     && let (Some(from), Some(target)) =
                         (self.servers[node].node(), self.servers[to].node())
                 {
-                    self.cx.checker.redirecting(now, demoted_at, from, target);
+                    let nodes: Vec<_> = self.servers.iter().filter_map(Server::node).collect();
+                    self.cx
+                        .checker
+                        .redirecting(now, demoted_at, from, target, &nodes);
                 }
             }
             Host::Client(client) => self.clients[client].step(&mut self.cx),

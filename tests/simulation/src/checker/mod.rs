@@ -317,18 +317,31 @@ impl Checker {
     }
 
     /// Checks the first redirect of a node that was active until `demoted_at`.
-    pub(crate) fn redirecting(&mut self, now: Micros, demoted_at: Micros, from: &Node, to: &Node) {
+    pub(crate) fn redirecting(
+        &mut self,
+        now: Micros,
+        demoted_at: Micros,
+        from: &Node,
+        to: &Node,
+        nodes: &[&Node],
+    ) {
         let [source, target] = [from, to]
             .map(|node| usize::from(node.cluster().priority().expect("priority mode").own_id().0));
         if !to.engine().is_active() || self.model.nodes()[target].started_at >= demoted_at {
             return;
         }
         self.coverage.hit(Case::RedirectAfterMerge);
+        // With three active nodes, the merge may have gone to the one that is not the target.
+        let is_merged = |hold| {
+            nodes
+                .iter()
+                .any(|node| node.engine().is_active() && has(node, hold))
+        };
         // A short lease may have expired on both nodes and been renewed on a third.
         let missing = self
             .holders
             .valid(now)
-            .find(|hold| is_long(&hold.key) && has(from, hold) && !has(to, hold));
+            .find(|hold| is_long(&hold.key) && has(from, hold) && !is_merged(*hold));
         if let Some(hold) = missing {
             let message = format!("node {source} redirects to node {target}, which lacks {hold:?}");
             self.fail(now, Property::MergeBeforeRedirect, message);
