@@ -30,9 +30,9 @@ fn logging_client(server: &Server, on_log: impl Fn(&LogRecord) + Send + Sync + '
 }
 
 /// Loses a lock, which logs `lock_lost`.
-fn lose(client: &Client, on_lost: impl FnOnce(LostReason) + Send + 'static) {
-    let lock = client.acquire("lost").on_lost(on_lost).block().unwrap();
-    assert_eq!(client.force_release("lost").block(), Ok(true));
+fn lose(client: &Client, key: &str, on_lost: impl FnOnce(LostReason) + Send + 'static) {
+    let lock = client.acquire(key).on_lost(on_lost).block().unwrap();
+    assert_eq!(client.force_release(key).block(), Ok(true));
     lock.renew().block().unwrap_err();
 }
 
@@ -49,7 +49,7 @@ fn blocked_callbacks_do_not_stop_renewals() {
         blocked.recv_timeout(TIMEOUT).unwrap();
         client.inspect("k").submit(|_| drop(Hang(done)));
         blocked.recv_timeout(TIMEOUT).unwrap();
-        lose(&client, |_| drop(Hang(lost)));
+        lose(&client, "lost", |_| drop(Hang(lost)));
         blocked.recv_timeout(TIMEOUT).unwrap();
         sleep(LEASE);
         assert!(lock.is_held());
@@ -104,9 +104,13 @@ fn dropped_log_records_are_reported() {
             drop(inner.lock());
             drop(tx.send(record.clone()));
         });
-        for _ in 0..1100 {
-            lose(&client, drop);
-        }
+        // One at a time, the round trips would take too long on a loaded machine.
+        std::thread::scope(|scope| {
+            for key in (0..22).map(|number| number.to_string()) {
+                let client = &client;
+                scope.spawn(move || (0..50).for_each(|_| lose(client, &key, drop)));
+            }
+        });
         drop(closed_gate);
         let (mut logged, mut dropped) = (0, 0);
         eventually("every loss to be logged or counted", || {
@@ -141,7 +145,7 @@ fn close_and_exit_deliver_log_records() {
                     (&writer).write_all(b"!").unwrap();
                 }
             });
-            lose(&client, drop);
+            lose(&client, "lost", drop);
             if !close {
                 std::process::exit(0);
             }
@@ -171,7 +175,7 @@ fn debug_records_leave_room_for_warnings() {
         for _ in 0..600 {
             drop(client.acquire("k").block().unwrap());
         }
-        lose(&client, drop);
+        lose(&client, "lost", drop);
         drop(closed);
         let mut seen = Vec::new();
         while seen.last() != Some(&"lock_lost") {

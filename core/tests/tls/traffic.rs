@@ -74,7 +74,7 @@ fn slow_reader_gets_every_reply() {
         assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
     }
     for number in 0..3000 {
-        let reply = peer.request(&format!("A {}{number} 30 -", "y".repeat(500)));
+        let reply = peer.request(&format!("A {}{number} 600 -", "y".repeat(500)));
         assert!(reply.starts_with("A "), "{reply}");
     }
     let lists: String = (0..8).map(|_| "L - 3000\n").collect();
