@@ -18,6 +18,7 @@ import uvloop
 import fairlock
 from conftest import run, until
 from fairlock import _native
+from fairlock._event_loop import _LoopDispatcher
 
 
 class NoReaderLoop(asyncio.SelectorEventLoop):
@@ -333,6 +334,24 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
         # A busy machine delays some calls, whereas a missed wake-up delays them all.
         assert run_loop(fastest()) < 0.02
     run_loop(client.close())
+
+
+def test_signal_handler_that_raises_loses_no_wakeup(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_and_raise(dispatcher: _LoopDispatcher) -> bool:
+        monkeypatch.undo()
+        dispatcher.read_wakeup()
+        raise TimeoutError("raised by a signal handler")
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+        monkeypatch.setattr(_LoopDispatcher, "read_wakeup", read_and_raise)
+        client = fairlock.AsyncClient(address)
+        assert not await asyncio.wait_for(client.locked("key"), 20)
+        await client.close()
+
+    asyncio.run(main())
 
 
 def test_corked_release_is_sent_while_loop_blocks(

@@ -57,8 +57,13 @@ class _LoopDispatcher(Dispatcher):
                 handler.set_result(result)
 
     def _on_readable(self) -> None:
-        if self.read_wakeup():
-            self._run_batch()
+        try:
+            if self.read_wakeup():
+                self._run_batch()
+        except BaseException:
+            # A signal handler can raise after the read, and an undrained queue sends no wake-up.
+            self._loop.call_soon(self._run_batch)
+            raise
 
     def _start_recv(self) -> None:
         self._step_recv(self._loop.sock_recv(self.wakeup_rx, WAKEUP_READ_SIZE))
