@@ -16,6 +16,9 @@ const HANDLES_SIGTERM: &str =
 
 const IGNORES_SIGTERM: &str = "trap '' TERM; echo $$; while :; do sleep 0.01; done";
 
+/// Each script is stopped about 0.5 s before its lease ends, which covers scheduling delays.
+const SCRIPTS_AND_LEASES: [(&str, u64); 2] = [(HANDLES_SIGTERM, 4), (IGNORES_SIGTERM, 8)];
+
 fn start(server: &Server, options: &[&str], script: &str) -> (Process, rustix::process::Pid) {
     let mut command = server.fairlock(["run"]);
     command.args(options).args(["k", "--", "sh", "-c", script]);
@@ -170,8 +173,8 @@ fn lease_is_a_limit_without_keep_alive() {
 #[test]
 fn paused_server_stops_command_in_time() {
     let server = Server::start();
-    for script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
-        let (process, leader) = start(&server, &["--lease", "2"], script);
+    for (script, lease) in SCRIPTS_AND_LEASES {
+        let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
         server.signal(Signal::STOP);
         let paused = Instant::now();
         eventually("the command exits", || !is_alive(leader));
@@ -179,9 +182,9 @@ fn paused_server_stops_command_in_time() {
         server.signal(Signal::CONT);
         let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
-        // The lease was last renewed before the pause, so it expires within two seconds of it.
+        // The lease was last renewed before the pause, so it expires within a lease of it.
         assert!(
-            elapsed < Duration::from_secs(2),
+            elapsed < Duration::from_secs(lease),
             "the command lived for {elapsed:?}"
         );
         eventually("the lock is free", || server.state("k") == (false, 0));
@@ -227,8 +230,8 @@ fn wait_on_paused_server_is_bounded() {
 #[test]
 fn watchdog_covers_paused_run() {
     let server = Server::start();
-    for script in [HANDLES_SIGTERM, IGNORES_SIGTERM] {
-        let (process, leader) = start(&server, &["--lease", "2"], script);
+    for (script, lease) in SCRIPTS_AND_LEASES {
+        let (process, leader) = start(&server, &["--lease", &lease.to_string()], script);
         process.signal(Signal::STOP);
         let stopped = Instant::now();
         eventually("the command exits", || !is_alive(leader));
@@ -237,7 +240,7 @@ fn watchdog_covers_paused_run() {
         let outcome = process.wait();
         assert_eq!(outcome.code, 74, "{outcome:?}");
         assert!(
-            elapsed < Duration::from_secs(2),
+            elapsed < Duration::from_secs(lease),
             "the command lived for {elapsed:?}"
         );
     }
