@@ -57,12 +57,12 @@ impl Shell {
     /// Presses Ctrl+Z once the command has printed `ready-$$`, and waits for the job to stop.
     fn suspend_command(&mut self) {
         let line = self.expect_line("ready-");
-        let (_, command) = line.trim_end().rsplit_once('-').unwrap();
+        let (_, command) = line.trim_end().rsplit_once('-').expect("a pid");
         self.send("\x1a");
         self.expect_line("Stopped");
         // Bash waits only for `run`. Until the command stops too, it can read input meant for bash.
         eventually("the command stops", || {
-            is_stopped(pid(command.parse().unwrap()))
+            is_stopped(pid(command.parse().expect("a pid")))
         });
     }
 }
