@@ -97,3 +97,25 @@ def test_waits_yield(address: str, library: str, patched: str) -> None:
     result = run(setup[patched] + SCENARIO, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
     assert "Traceback" not in result.stderr, result.stderr
+
+
+INTERRUPTED = """
+from fairlock._green import HubDispatcher
+
+def read_and_raise(dispatcher):
+    del HubDispatcher.read_wakeup
+    dispatcher.read_wakeup()
+    raise TimeoutError("raised by a signal handler")
+
+HubDispatcher.read_wakeup = read_and_raise
+green.sleep(0)  # Start the hub.
+with green.Timeout(20):
+    print(client.locked("key"), client.locked("key"))
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+def test_signal_handler_that_raises_loses_no_wakeup(address: str, library: str) -> None:
+    result = run(PATCH[library] + CLIENT + INTERRUPTED, address, strict=False)
+    assert (result.returncode, result.stdout) == (0, "False False\n"), result.stderr
+    assert "raised by a signal handler" in result.stderr

@@ -27,47 +27,58 @@ class HubDispatcher(Dispatcher, ABC):
     # The timeout of each `wait()` call. `None` blocks.
     wait_timeout: float | None = None
 
-    def __init__(self, hub: Any) -> None:
+    def __init__(self) -> None:
         super().__init__()
         self.wakeup_rx.setblocking(False)
-        self._watch(hub)
+        self._watch()
 
     @classmethod
     def for_hub(cls, hub: Any) -> HubDispatcher:
         dispatcher: HubDispatcher | None = getattr(hub, "_fairlock_dispatcher", None)
         if dispatcher is None or dispatcher.queue.inherited:
-            dispatcher = hub._fairlock_dispatcher = cls(hub)
+            dispatcher = hub._fairlock_dispatcher = cls()
         return dispatcher
 
     @abstractmethod
-    def _watch(self, hub: Any) -> None:
-        """Call `_on_readable` whenever the socket is readable, until it returns false."""
+    def _watch(self) -> None:
+        """Run a batch, then `_on_readable` on each wake-up until it returns false or raises."""
 
     @abstractmethod
     def new_future(self) -> tuple[Any, int]:
         """Return an object with `ready()` and `wait(timeout)`, and the id that resolves it."""
 
     def _on_readable(self) -> bool:
-        if not self.read_wakeup():  # A hub survives a fork.
-            return False
-        self.collect()
-        self.dispatch()
+        try:
+            if not self.read_wakeup():  # A hub survives a fork.
+                return False
+            self._run_batch()
+        except BaseException:
+            # A signal handler can raise after the read, and an undrained queue sends no wake-up.
+            self._watch()
+            raise
         return True
+
+    def _run_batch(self) -> None:
+        if not self.queue.inherited:
+            self.collect()
+            self.dispatch()
 
 
 class _Gevent(HubDispatcher):
     # Without a timer, gevent raises `LoopExit`, because the socket does not keep the hub running.
     wait_timeout = 3600.0
 
-    def _watch(self, hub: Any) -> None:
+    def _watch(self) -> None:
+        loop = modules["gevent"].get_hub().loop
         # An unreferenced watcher does not keep `gevent.wait()` from returning.
-        watcher = hub.loop.io(self.wakeup_rx.fileno(), 1, ref=False)  # 1 selects reading.
+        watcher = loop.io(self.wakeup_rx.fileno(), 1, ref=False)  # 1 selects reading.
 
         def on_readable() -> None:
             if not self._on_readable():
                 watcher.stop()
 
         watcher.start(on_readable)
+        loop.run_callback(self._run_batch)
 
     def new_future(self) -> tuple[Any, int]:
         from gevent.event import AsyncResult  # type: ignore[import, unused-ignore]
@@ -80,10 +91,13 @@ class _Gevent(HubDispatcher):
 
 
 class _Eventlet(HubDispatcher):
-    def _watch(self, hub: Any) -> None:
+    def _watch(self) -> None:
         def watch() -> None:
-            while self._on_readable():
+            self._run_batch()
+            watching = not self.queue.inherited
+            while watching:
                 modules["eventlet.hubs"].trampoline(self.wakeup_rx.fileno(), read=True)
+                watching = self._on_readable()
 
         modules["eventlet"].spawn_n(watch)
 
