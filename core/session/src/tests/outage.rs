@@ -37,6 +37,7 @@ fn serve(h: &mut Harness, is_up: impl Fn(Timestamp) -> bool, until: Timestamp) {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn keep_alive_survives_short_restart() {
     let mut lost = Vec::new();
     for lease in [1_000, 2_000, 3_000, 4_000, 5_000, 6_000] {
@@ -76,6 +77,7 @@ fn release_survives_two_restarts() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn waiting_call_finds_starting_server() {
     // The outage, `retry_for`, and the longest delay after the server has started.
     for (outage, retry_for, delay) in [

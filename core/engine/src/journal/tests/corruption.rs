@@ -46,6 +46,7 @@ fn truncation_is_tolerated_only_after_the_snapshot() {
 }
 
 #[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn bit_flip_is_tolerated_only_in_the_last_frame() {
     let (node, ends) = populate(Durability::Write, 8);
     let (last_frame, previous) = ends.into_iter().nth_back(1).unwrap();
