@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process'
 import net from 'node:net'
 import { createInterface } from 'node:readline'
+import { text } from 'node:stream/consumers'
 
 export class Server {
   static async start(options, environment = {}) {
@@ -9,13 +10,15 @@ export class Server {
     if (!options.includes('--data-dir')) options = ['--ephemeral', ...options]
     server.process = spawn(process.env.FAIRLOCK_BIN, ['serve', ...options], {
       env: { ...process.env, ...environment },
-      stdio: ['ignore', 'pipe', 'ignore'],
+      stdio: ['ignore', 'pipe', 'pipe'],
     })
+    const log = text(server.process.stderr)
     server.exited = new Promise((resolve) => server.process.once('exit', resolve))
     const lines = createInterface({ input: server.process.stdout })[Symbol.asyncIterator]()
     const after = async (begin) => {
       const { value } = await lines.next()
-      if (!value?.startsWith(begin)) throw new Error(`${value} does not begin with ${begin}`)
+      if (value === undefined) throw new Error(`the server exited:\n${await log}`)
+      if (!value.startsWith(begin)) throw new Error(`${value} does not begin with ${begin}`)
       return value.slice(begin.length)
     }
     server.address = await after('listening on ')
