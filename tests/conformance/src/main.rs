@@ -56,7 +56,7 @@ struct Arguments {
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios"))]
     directory: PathBuf,
     /// Number of scenarios to run concurrently.
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, default_value_t = 24)]
     jobs: usize,
     /// Start a separate driver process for each scenario.
     #[arg(long)]
