@@ -327,6 +327,8 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
         return time.monotonic() - start_time
 
     async def fastest() -> float:
+        # Debug mode records a stack trace for each callback, which takes most of a call's time.
+        asyncio.get_running_loop().set_debug(False)
         return min([await use() for _ in range(100)])
 
     client = run_loop(make())
