@@ -11,7 +11,8 @@ build_workspace
 bindings/go/generate.sh
 log=$(mktemp)
 trap 'rm "$log"' EXIT
-options=(-count 1 -timeout 5m -v)
+# `tests/run style` runs go vet, which takes long on the generated code.
+options=(-count 1 -timeout 5m -v -vet off)
 [ "${QUICK:-}" = yes ] || options+=(-race)
 status=0
 for module in bindings/go bindings/go/tests examples/go; do
