@@ -4,7 +4,7 @@
 #
 # FAIRLOCK_PROFILE     cargo profile of the library: dev (default) or release
 # FAIRLOCK_RECENT_JDK  a JDK with virtual threads (default: the latest in /usr/lib/jvm)
-# QUICK=yes            omit the tests of the packed jar and of the documentation
+# QUICK=yes            test only the client module, and not its packed jar
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
@@ -18,7 +18,7 @@ recent_jdk() {
 
 build_workspace
 if [ "${QUICK:-}" = yes ]; then
-    set -- -DskipITs --activate-profiles '!documentation-tests' "$@"
+    set -- -DskipITs --projects fairlock "$@"
 elif has_toolchain python java; then
     FAIRLOCK_TEST_PYTHON=$(BUILD=no ../python/test.sh --install)
 fi

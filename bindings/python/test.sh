@@ -5,7 +5,7 @@
 # FAIRLOCK_PROFILE   Cargo profile of the wheel: dev (default) or release
 # FAIRLOCK_VENV      virtual environment (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
 # FAIRLOCK_PYTHON    interpreter that creates the environment (default: python3)
-# QUICK=yes          omit the type checks
+# QUICK=yes          omit the tests that are marked `slow`
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
@@ -45,6 +45,5 @@ if [ "${1:-}" = --install ]; then
 fi
 
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
-[ "${QUICK:-}" != yes ] ||
-    set -- --deselect=tests/test_package.py::test_{stubs_match_runtime,mypy_strict} "$@"
+[ "${QUICK:-}" != yes ] || set -- -m "not slow" "$@"
 exec "$python" -X dev -W error -m pytest "$@"

@@ -147,6 +147,7 @@ def test_scope_releases_on_exception(run_loop: Any, address: str) -> None:
     run_loop(main())
 
 
+@pytest.mark.slow
 def test_cancelled_acquires_leave_no_state(
     run_loop: Any, address: str, client: fairlock.Client
 ) -> None:

@@ -117,6 +117,7 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_failed_release_at_exit_is_logged(
     fake_server: MakeServer, caplog: pytest.LogCaptureFixture
 ) -> None:

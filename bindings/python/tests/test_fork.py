@@ -194,6 +194,7 @@ assert acquired[0].held
     lock.release()
 
 
+@pytest.mark.slow
 def test_fork_under_load(address: str) -> None:
     """Forks while other threads acquire, wait and release."""
     count = int(os.environ.get("FAIRLOCK_TEST_FORKS", "40"))

@@ -88,6 +88,7 @@ print("done")
 
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.parametrize("patched", ["before", "after", "never"])
+@pytest.mark.slow
 def test_waits_yield(address: str, library: str, patched: str) -> None:
     setup = {
         "before": PATCH[library] + CLIENT,
@@ -115,6 +116,7 @@ with green.Timeout(20):
 
 
 @pytest.mark.parametrize("library", PATCH)
+@pytest.mark.slow
 def test_signal_handler_that_raises_loses_no_wakeup(address: str, library: str) -> None:
     result = run(PATCH[library] + CLIENT + INTERRUPTED, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "False False\n"), result.stderr

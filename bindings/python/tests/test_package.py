@@ -29,6 +29,7 @@ def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_stubs_match_runtime() -> None:
     run_python(
         "-m",
@@ -42,6 +43,7 @@ def test_stubs_match_runtime() -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 def test_mypy_strict(tmp_path: pathlib.Path) -> None:
     # The runs share a new cache, so that the standard library is analysed only once.
     mypy = ["-m", "mypy", "--strict", f"--cache-dir={tmp_path}"]
@@ -77,6 +79,7 @@ def test_module_runs_the_command() -> None:
     assert run_python("-m", "fairlock", "--version").startswith(f"fairlock {fairlock.__version__}")
 
 
+@pytest.mark.slow
 def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
     (tmp_path / "test_user.py").write_text("import fairlock\n" + SNIPPETS[-1])
     out = run_python(
@@ -95,6 +98,7 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
     assert "2 passed" in out
 
 
+@pytest.mark.slow
 def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
     (tmp_path / "conftest.py").write_text("import fairlock\nclient = fairlock.Client()")
@@ -121,6 +125,7 @@ OUTPUTS = {path.stem: path.read_text() for path in (EXAMPLES.parent / "expected"
 
 
 @pytest.mark.parametrize("name", OUTPUTS)
+@pytest.mark.slow
 def test_examples(address: str, name: str) -> None:
     out = run_python(
         "-X",

@@ -39,6 +39,7 @@ async def resolve(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
+@pytest.mark.slow
 def test_renews_without_lease(client: fairlock.Client) -> None:
     with (
         client.lock("explicit", lease=30) as explicit,

@@ -91,6 +91,7 @@ def test_invalid_tls_options(files: Path) -> None:
         fairlock.Server(tls_cert=files / "expired.pem", tls_key=files / "expired.key")
 
 
+@pytest.mark.slow
 def test_handshake_timeout(files: Path) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
