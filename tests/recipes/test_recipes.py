@@ -534,6 +534,32 @@ def test_web_leader_outlives_a_failed_job(sandbox, client):
     assert spawn_python(sandbox, "failing_leader").wait() == 0
 
 
+DJANGO_LEADER = """
+import sys, fairlock, web_leader
+from django.db import close_old_connections, connection
+
+statements = ["SELECT pg_terminate_backend(pg_backend_pid())", "SELECT 1"]
+
+def schedule_jobs():
+    if not statements:
+        sys.exit("both jobs failed")
+    statement = statements.pop(0)
+    close_old_connections()
+    connection.cursor().execute(statement)
+    sys.exit()
+
+web_leader.schedule_jobs = schedule_jobs
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_django_leader_replaces_a_broken_database_connection(sandbox, client, db):
+    (sandbox.home / "settings.py").write_text(DJANGO_SETTINGS)
+    (sandbox.home / "django_leader.py").write_text(DJANGO_LEADER)
+    sandbox.env["DJANGO_SETTINGS_MODULE"] = "settings"
+    assert spawn_python(sandbox, "django_leader").wait() == 0
+
+
 @pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
 def test_election_example_resigns_on_sigterm(sandbox, client, language):
     source = RECIPES.parent / language / "leader_election"
