@@ -11,9 +11,11 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -94,6 +96,25 @@ func TestBusyProcessKeepsConnections(t *testing.T) {
 	if len(logs) > 0 {
 		t.Fatal(<-logs)
 	}
+}
+
+// See session.callers. The cost of a long queue at a mutex shows only in timings.
+func TestCallersDoNotQueueAtMutex(t *testing.T) {
+	const callers = 10
+	client := fairlocktest.NewClient(t)
+	var group sync.WaitGroup
+	defer group.Wait()
+	client.Pause(func() {
+		for range callers {
+			group.Go(func() { client.Connect(t.Context()) })
+		}
+		queued := regexp.MustCompile(`\[chan send]:\n.*\(\*session\)\.enter`)
+		buffer := make([]byte, 1<<20)
+		eventually(t, func() bool {
+			stacks := buffer[:runtime.Stack(buffer, true)]
+			return len(queued.FindAll(stacks, -1)) == callers-1
+		})
+	})
 }
 
 func TestLossIsReportedWhileTimeoutsWait(t *testing.T) {

@@ -46,8 +46,9 @@ type session struct {
 	stopped chan struct{}
 
 	// The application's goroutines queue at callers before they take mu. Otherwise the timer and the
-	// connections would wait behind all of them for each turn.
-	callers sync.Mutex
+	// connections would wait behind all of them for each turn. It is a channel, because garbage
+	// collection in Go 1.26 takes quadratic time in the number of goroutines that wait for one mutex.
+	callers chan struct{}
 	// mu guards the rest. Nothing that blocks and no code of the application runs under it.
 	mu   sync.Mutex
 	core *core.Module
@@ -97,6 +98,7 @@ func openSession(config Config, environ []string) (*session, error) {
 	s := &session{
 		logs:    newLogQueue(),
 		stopped: make(chan struct{}),
+		callers: make(chan struct{}, 1),
 		calls:   make(map[int64]chan<- result),
 		grants:  make(map[int64]*grant),
 		conns:   make(map[int32]*conn),
@@ -189,13 +191,13 @@ func (s *session) takeResult() result {
 
 // enter takes mu for a goroutine of the application.
 func (s *session) enter() {
-	s.callers.Lock()
+	s.callers <- struct{}{}
 	s.mu.Lock()
 }
 
 func (s *session) leave() {
 	s.mu.Unlock()
-	s.callers.Unlock()
+	<-s.callers
 }
 
 // runAsCaller is step for a goroutine of the application.
