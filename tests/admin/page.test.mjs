@@ -1,4 +1,4 @@
-// Browser tests of the admin page. The HTTP API is tested in server/tests/cli/admin.
+// Browser tests of the admin page. The HTTP API is tested in server/tests/cli/admin_api.
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import os from 'node:os'

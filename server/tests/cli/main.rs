@@ -1,6 +1,6 @@
 //! End-to-end tests of the `fairlock` binary.
 
-mod admin;
+mod admin_api;
 mod arguments;
 mod bench_and_demo;
 mod cluster;

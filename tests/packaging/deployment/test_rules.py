@@ -1,4 +1,4 @@
-"""Test the alert rules. server/tests/cli/admin/rules.rs checks that their metrics exist."""
+"""Test the alert rules. server/tests/cli/admin_api/rules.rs checks that their metrics exist."""
 
 import re
 
