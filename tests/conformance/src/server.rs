@@ -6,6 +6,7 @@
 use crate::stream::Stream;
 use rustls::ServerConfig;
 use socket2::{Domain, Socket, Type};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::sync::mpsc::Sender;
@@ -39,9 +40,9 @@ pub(crate) enum EventKind {
     DriverExited { reason: String },
 }
 
-/// Bound sockets that reserve every port until the process exits. Otherwise a reconnecting client
-/// from a finished run could reach another run's node.
-static PORTS: Mutex<Vec<Socket>> = Mutex::new(Vec::new());
+/// No port is used twice, because a reconnecting client from a finished run could otherwise reach
+/// another run's node.
+static USED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// How a node handles incoming connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +96,8 @@ pub(crate) struct MockServer {
 #[derive(Debug)]
 struct Node {
     address: SocketAddr,
+    /// Keeps the port bound while the node is not listening.
+    _reservation: Socket,
     listener: Option<Arc<Socket>>,
     behaviour: Arc<Mutex<Behaviour>>,
 }
@@ -123,15 +126,10 @@ impl MockServer {
 
     /// Reserves a port for a new node, which refuses connections until it is configured.
     pub(crate) fn add_node(&mut self) -> io::Result<SocketAddr> {
-        let guard = reusable_socket()?;
-        guard.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
-        let address = guard
-            .local_addr()?
-            .as_socket()
-            .expect("bound to an IP address");
-        PORTS.lock().expect("mutex poisoned").push(guard);
+        let (reservation, address) = reserve_unused_port()?;
         self.nodes.push(Node {
             address,
+            _reservation: reservation,
             listener: None,
             behaviour: Arc::new(Mutex::new(Behaviour {
                 listener: ListenerMode::Closed,
@@ -154,7 +152,7 @@ impl MockServer {
         let node = &mut self.nodes[node];
         *node.behaviour.lock().expect("mutex poisoned") = behaviour;
         if !open && let Some(listener) = node.listener.take() {
-            // Wake the accept thread. The port stays reserved in `PORTS`.
+            // Wake the accept thread. The port stays reserved.
             let _ = listener.shutdown(Shutdown::Both);
         }
         if open && node.listener.is_none() {
@@ -381,6 +379,18 @@ fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<S
         AutoReply::Ignore => return Some(None),
     };
     Some(Some(reply.trim_end().to_owned()))
+}
+
+fn reserve_unused_port() -> io::Result<(Socket, SocketAddr)> {
+    loop {
+        let socket = reusable_socket()?;
+        socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+        let address = socket.local_addr()?.as_socket().expect("an IP address");
+        let mut used = USED_PORTS.lock().expect("mutex poisoned");
+        if used.insert(address.port()) {
+            return Ok((socket, address));
+        }
+    }
 }
 
 fn reusable_socket() -> io::Result<Socket> {
