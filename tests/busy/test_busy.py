@@ -54,7 +54,7 @@ def driver(language):
         . packaging/common.sh && . tests/conformance/drivers.sh || exit
         ! has_toolchain {language} busy || driver_command {language} busy
     """
-    command = subprocess.check_output(["bash", "-c", script], text=True).split()
+    command = subprocess.check_output(["bash", "-c", script], text=True).splitlines()
     return command or pytest.skip("the toolchain is missing")
 
 

@@ -4,7 +4,9 @@
 # shellcheck disable=SC2034 # Used by ./run.
 LANGUAGES=(rust go java java-async python python-asyncio node c)
 
-# Builds the driver of a language, and prints its command.
+words() { printf '%s\n' "$@"; }
+
+# Builds the driver of a language, and prints its command with one argument on each line.
 driver_command() { # language, suite (default: conformance)
     local suite=${2:-conformance} build=$CARGO_TARGET_DIR/debug
     local sources=$ROOT/tests/$suite/drivers out=$CARGO_TARGET_DIR/$suite python mode=sync
@@ -23,16 +25,16 @@ driver_command() { # language, suite (default: conformance)
         annotations=$(maven_jar org.jspecify:jspecify:1.0.1) &&
             javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -XDstringConcat=inline -d "$out/$1" \
                 -cp "$annotations" "$main"/fairlock/*.java "$sources/Driver.java" >&2 &&
-            echo "java -Xcheck:jni -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED" \
+            words java -Xcheck:jni -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED \
                 -XX:ActiveProcessorCount=8 \
-                "-Dfairlock.native.path=$build/libfairlock_java.so -cp $out/$1 Driver $mode"
+                "-Dfairlock.native.path=$build/libfairlock_java.so" -cp "$out/$1" Driver "$mode"
         ;;
     python | python-asyncio)
         [ "$1" = python ] || mode=asyncio
         python=$(BUILD=no "$ROOT/bindings/python/test.sh" --install) &&
-            echo "$python -X dev -W error $sources/driver.py $mode"
+            words "$python" -X dev -W error "$sources/driver.py" "$mode"
         ;;
-    node) echo "env FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so node --unhandled-rejections=strict $sources/driver.mjs" ;;
+    node) words env "FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so" node --unhandled-rejections=strict "$sources/driver.mjs" ;;
     c)
         cc -std=c99 -Wall -Wextra -Werror -I"$ROOT/bindings/c/include" "$sources/driver.c" \
             "$build/libfairlock_c.a" -o "$out/driver-c" -lgcc_s -lutil -lrt -lpthread -lm -ldl >&2 &&

@@ -40,7 +40,8 @@ const MAX_RERUNS: usize = 2;
 /// Runs the conformance scenarios.
 #[derive(Parser)]
 struct Arguments {
-    /// Command that starts a language's driver. Required for every selected language.
+    /// Command that starts a language's driver, with one argument on each line. Required for
+    /// every selected language.
     #[arg(long = "driver", value_name = "LANGUAGE=COMMAND")]
     drivers: Vec<String>,
     /// Skip this language.
@@ -220,7 +221,7 @@ impl DriverPool {
             let (language, command) = driver
                 .split_once('=')
                 .ok_or_else(|| format!("invalid --driver {driver}: expected LANGUAGE=COMMAND"))?;
-            let words = command.split_whitespace().map(str::to_owned).collect();
+            let words = command.lines().map(str::to_owned).collect();
             commands.insert(language.to_owned(), words);
         }
         if let Some(missing) = languages.iter().find(|name| !commands.contains_key(**name)) {

@@ -21,7 +21,7 @@ pub(crate) struct Guest {
 impl Guest {
     /// Starts a driver and opens its client. Dropping the guest stops the driver.
     pub(crate) fn start(name: &str, command: &str) -> Arc<Guest> {
-        let words: Vec<_> = command.split_whitespace().collect();
+        let words: Vec<_> = command.lines().collect();
         let mut driver = Command::new(words[0])
             .args(&words[1..])
             .stdin(Stdio::piped())

@@ -43,7 +43,8 @@ struct Options {
     /// Before the random faults, inject each of these on its own at the active node
     #[arg(long, value_delimiter = ',', value_name = "FAULTS")]
     first: Vec<Fault>,
-    /// Add a client in another language, given the command of its conformance driver
+    /// Add a client in another language, given the command of its conformance driver with one
+    /// argument on each line
     #[arg(long = "guest", value_name = "NAME=COMMAND", value_parser = parse_guest)]
     guests: Vec<(String, String)>,
     /// Run as the client with this index
