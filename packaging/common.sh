@@ -12,6 +12,21 @@ export PYO3_NO_PYTHON=1
 export MATURIN_NO_INSTALL_RUST=1 MATURIN_NO_MISSING_BUILD_BACKEND_WARNING=1
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 
+# The caller's own fairlock configuration would reach the servers and clients that the scripts start.
+for variable in ${!FAIRLOCK_*}; do
+    case ${variable#FAIRLOCK_} in
+    # These configure the scripts and the tests.
+    BIN | DIST | MODEL_FAULTS | OLD_BIN | PROFILE | PYTHON | RECENT_JDK | SCREENSHOTS | SEED | SKIPPED | TEST_* | TOOLS | VENV) ;;
+    *) unset "$variable" ;;
+    esac
+done
+# Downloads may need the caller's proxy, but it cannot reach the servers of the tests.
+no_proxy=${no_proxy:-${NO_PROXY:-}}
+[[ $no_proxy == '*' || $no_proxy == localhost,127.0.0.1,* ]] || no_proxy=localhost,127.0.0.1,::1${no_proxy:+,$no_proxy}
+export no_proxy NO_PROXY=$no_proxy
+# Packages record the permissions of their files, and some tests run programs as another user.
+umask 022
+
 # Cargo unifies features across the selected packages, so another selection recompiles dependencies.
 WORKSPACE=(--workspace --exclude fairlock-simulation)
 

@@ -20,7 +20,6 @@ valgrind=
 filter=${1:-.}
 
 export RUST_BACKTRACE=0
-unset FAIRLOCK_SERVERS FAIRLOCK_SECRET FAIRLOCK_SECRET_FILE
 
 build_binding -p fairlock-c || exit
 

@@ -25,8 +25,6 @@ fi
 FAIRLOCK_RECENT_JDK=${FAIRLOCK_RECENT_JDK:-$(recent_jdk)}
 export FAIRLOCK_TEST_PYTHON FAIRLOCK_RECENT_JDK FAIRLOCK_PROFILE=${FAIRLOCK_PROFILE:-dev}
 
-# Isolate the tests from the caller's configuration.
-unset FAIRLOCK_{SERVERS,NAMESPACE,SECRET,SECRET_FILE,TLS,CA_FILE,CERT_FILE,KEY_FILE,SERVER_NAME}
 rm -rf ./*/target/*-reports
 status=0
 BUILD=no maven verify --fail-at-end "$@" || status=$?

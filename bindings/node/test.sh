@@ -17,8 +17,6 @@ build_binding -p fairlock-node -p fairlock-server
 node scripts/build.js --from "$BUILD_DIR"
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 
-# Isolate the tests from the caller's configuration.
-unset FAIRLOCK_{SERVERS,SECRET,SECRET_FILE,TLS,CA_FILE,CERT_FILE,KEY_FILE,SERVER_NAME,NODE_ADDON}
 if [ $# -eq 0 ]; then
     [ "${QUICK:-}" != yes ] || GLOBIGNORE='*/memory.*:*/package.*:*/types.*:*/deno.*'
     set -- test/*.test.mjs

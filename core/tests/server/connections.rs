@@ -194,6 +194,7 @@ fn full_server_evicts_silent_connections() {
 
 #[test]
 fn connection_churn_leaves_no_waiters() {
+    fairlock_test_support::allow_open_files(4096);
     let server = server();
     let mut watcher = RawClient::connect(server.address());
     for _ in 0..2 {

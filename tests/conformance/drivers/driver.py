@@ -18,8 +18,6 @@ from urllib.parse import unquote_to_bytes
 
 import fairlock
 
-# A background process may inherit SIG_IGN for SIGINT.
-signal.signal(signal.SIGINT, signal.default_int_handler)
 # Scenarios lose locks and connections on purpose, and may end with locks held.
 logging.getLogger("fairlock").addHandler(logging.NullHandler())
 warnings.filterwarnings("ignore", "lock .* was discarded", RuntimeWarning)

@@ -2,10 +2,11 @@
 //! the results. It serves many runs at once, so each line starts with a run ID.
 
 use crate::server::{Event, EventKind};
+use fairlock_test_support::clean_command;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
@@ -46,15 +47,8 @@ impl DriverProcess {
     /// Spawns the process and waits until it is ready.
     pub(crate) fn start(command: &[String]) -> Result<DriverProcess, String> {
         let (program, arguments) = command.split_first().ok_or("driver command is empty")?;
-        let mut child = Command::new(program)
-            .args(arguments)
-            // Isolate the client from the developer's environment.
-            .env_remove("FAIRLOCK_SERVERS")
-            .env_remove("FAIRLOCK_SECRET")
-            .env_remove("FAIRLOCK_SECRET_FILE")
+        let mut child = clean_command(program, arguments)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
             .spawn()
             .map_err(|error| format!("{program}: {error}"))?;
         let input = child.stdin.take().expect("stdio is piped");

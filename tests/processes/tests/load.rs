@@ -1,11 +1,12 @@
 //! Behaviour at scale and at resource limits.
 
-use fairlock_test_support::{Node, RawClient, binary, token, until};
+use fairlock_test_support::{Node, RawClient, allow_open_files, binary, token, until};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 #[test]
 fn serves_5000_connections() {
+    allow_open_files(12_000);
     let node = Node::ephemeral(&[]);
     let idle = node.rss();
     let mut clients: Vec<RawClient> = Vec::new();

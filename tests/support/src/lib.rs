@@ -21,7 +21,9 @@ pub use {
     cluster::Cluster,
     forked::{assert_exits_cleanly, forked},
     node::{Node, binary, fairlock, serve},
-    process::{Outcome, Process, clean_command, is_alive, is_stopped, outcome, pid},
+    process::{
+        Outcome, Process, allow_open_files, clean_command, is_alive, is_stopped, outcome, pid,
+    },
 };
 
 use std::path::{Path, PathBuf};

@@ -1,9 +1,12 @@
 //! Child processes.
 
 use crate::{eventually, retry};
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit, test_kill_process,
+};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
@@ -11,7 +14,7 @@ use std::time::{Duration, Instant};
 /// Limits waits for output and exit. Some commands run a whole benchmark.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A command with piped output and no `FAIRLOCK_*` variables.
+/// A command with piped output, no `FAIRLOCK_*` variables and no ignored signals.
 pub fn clean_command<S: AsRef<OsStr>>(
     program: impl AsRef<OsStr>,
     arguments: impl IntoIterator<Item = S>,
@@ -23,11 +26,39 @@ pub fn clean_command<S: AsRef<OsStr>>(
             command.env_remove(name);
         }
     }
+    restore_signals(&mut command);
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
+}
+
+/// Children inherit ignored signals. `nohup` ignores SIGHUP, and a script's background job ignores
+/// SIGINT and SIGQUIT.
+#[allow(unsafe_code)]
+fn restore_signals(command: &mut Command) {
+    // SAFETY: `signal` is async-signal-safe.
+    unsafe {
+        command.pre_exec(|| {
+            for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
+                libc::signal(signal, libc::SIG_DFL);
+            }
+            Ok(())
+        });
+    }
+}
+
+/// Raises this process's soft limit on open files, which is 1,024 in a login shell.
+pub fn allow_open_files(count: u64) {
+    let limit = getrlimit(Resource::Nofile);
+    assert!(
+        limit.maximum.is_none_or(|maximum| maximum >= count),
+        "this test needs {count} open files, which is more than `ulimit -Hn`"
+    );
+    // Tests share the process, so a smaller request must not lower the limit again.
+    let current = limit.maximum;
+    setrlimit(Resource::Nofile, Rlimit { current, ..limit }).expect("raise the limit");
 }
 
 /// The result of a process.

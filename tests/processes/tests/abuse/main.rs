@@ -9,7 +9,7 @@ mod readers;
 mod tenants;
 mod writers;
 
-use fairlock_test_support::{Node, RawClient, TIMEOUT};
+use fairlock_test_support::{Node, RawClient, TIMEOUT, allow_open_files};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,7 @@ fn assert_memory_released(node: &Node, label: &str, before: u64, peak: u64, slac
 
 /// Connects with the smallest possible receive buffer.
 fn connect_small_buffer(node: &Node) -> TcpStream {
+    allow_open_files(4096);
     let socket = TcpStream::connect(node.address()).expect("connect");
     rustix::net::sockopt::set_socket_recv_buffer_size(&socket, 1).expect("set socket option");
     socket
