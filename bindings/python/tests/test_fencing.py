@@ -1,0 +1,21 @@
+"""One fenced transaction on SQLite. tests/fencing covers the other databases and drivers."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+import fairlock
+from fairlock.dbapi import fenced
+
+
+def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Client) -> None:
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)")
+        db.execute("CREATE TABLE writers (name text)")
+        expired = client.acquire("key", lease=0.1)
+        with other.lock("key") as successor, fenced(db, successor):
+            db.execute("INSERT INTO writers VALUES ('successor')")
+        with pytest.raises(fairlock.StaleToken), fenced(db, expired):
+            db.execute("INSERT INTO writers VALUES ('expired')")
+        assert db.execute("SELECT name FROM writers").fetchall() == [("successor",)]
