@@ -4,13 +4,21 @@ import os
 import platform
 import sys
 
-from conftest import SMOKE, build, check_pip_install, only, run, unpack
+from conftest import ROOT, SMOKE, build, check_pip_install, only, run, unpack
 
 
 def test_free_threaded_wheel(tmp_path):
     wheel = only(build(tmp_path, "wheel-ft"), "*-cp314-cp314t-*.whl")
     python = check_pip_install("--no-index", wheel, interpreter=os.environ["RELEASE_FREE_THREADED"])
     assert run(python, "-c", "import fairlock, sys; print(sys._is_gil_enabled())") == "False\n"
+    # Without the GIL, these tests call the client in parallel.
+    project = ROOT / "bindings/python"
+    pinned = (project / "requirements.txt").read_text().splitlines()
+    tools = [line for line in pinned if line.startswith(("pytest", "uvloop"))]
+    run(sys.executable, "-m", "pip", "--python", python, "install", *tools)
+    tests = [project / f"tests/test_{name}.py" for name in ("asyncio", "blocking", "fork", "scopes")]
+    environment = {**os.environ, "PYTHON_GIL": "0"}
+    run(python, "-B", "-m", "pytest", "-pno:cacheprovider", "-k", "thread", *tests, env=environment)
 
 
 def test_static_server(tmp_path):
