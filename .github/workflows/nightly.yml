@@ -62,3 +62,23 @@ jobs:
             target/mutants/*.log
             tests/fuzz/artifacts
             /dev/shm/fairlock-chaos.*
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - uses: taiki-e/install-action@cargo-deny
+      - run: cargo deny check advisories
+
+  # tests/run needs Linux, but these crates do no I/O.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+        with:
+          cache-key: macos
+      - run: cargo test -p fairlock-protocol -p fairlock-engine -p fairlock-session
