@@ -25,7 +25,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - suites: default
+          - suites: standard
           - suites: style docs busy simulation valgrind admin
           - suites: release cross-check
           - suites: sources variants
