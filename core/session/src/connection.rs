@@ -153,6 +153,21 @@ impl Connection {
         self.is_up() && !self.stream.suspect
     }
 
+    /// Returns whether a ping is late, and nothing has arrived since it was sent.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stream.liveness.stalled_at().is_some()
+    }
+
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.is_up() && !self.is_stalled()
+    }
+
+    /// Returns since when the connection has been stalled, if it has requests in flight.
+    pub(crate) fn blocking_since(&self) -> Option<Timestamp> {
+        let liveness = &self.stream.liveness;
+        liveness.stalled_at().filter(|_| !liveness.is_idle())
+    }
+
     /// Returns whether the address is not the node's own, and so may be a load balancer.
     pub(crate) fn is_indirect(&self) -> bool {
         self.node.as_ref() != Some(&self.address)
@@ -274,6 +289,7 @@ impl Connection {
 
     pub(crate) fn start_handshake(&mut self, hello: &Request<'_>, now: Timestamp) {
         self.state = ConnectionState::Handshaking;
+        self.stream.liveness = Liveness::new(now);
         self.write(hello, now);
     }
 

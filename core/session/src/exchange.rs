@@ -2,7 +2,7 @@
 
 use crate::connection::{AttemptError, Transmission};
 use crate::error::Error;
-use crate::io::{CallId, KeyHash, OperationId, PoolSlot};
+use crate::io::{CallId, KeyHash, OperationId, PoolConnectionId, PoolSlot};
 use crate::pool::{Pool, Reachability, Transition};
 use crate::router::{Route, Router};
 use crate::time::{MILLISECOND, Micros, Timestamp};
@@ -341,9 +341,25 @@ impl Exchange {
         {
             return None;
         }
-        let Some(sent) = self.take_current(router, |_| true) else {
-            return Some(Trigger::Ready);
-        };
+        self.supersede(router, |_| true).or(Some(Trigger::Ready))
+    }
+
+    /// Resends the request if it was last sent on `stalled`.
+    pub(crate) fn handle_stall(
+        &mut self,
+        stalled: PoolConnectionId,
+        router: &mut Router,
+    ) -> Option<Trigger> {
+        self.supersede(router, |sent| sent.connection == stalled)
+    }
+
+    /// Stops waiting for the current transmission if it matches `filter`. It may yet be answered.
+    fn supersede(
+        &mut self,
+        router: &mut Router,
+        filter: impl FnOnce(&mut Transmission) -> bool,
+    ) -> Option<Trigger> {
+        let sent = self.take_current(router, filter)?;
         self.accepted |= router.pool.has_accepted(sent);
         self.superseded.push(sent);
         Some(Trigger::Superseded)

@@ -10,7 +10,7 @@ use crate::ops::renew::RenewOp;
 use crate::option_name::option;
 use crate::pool::Pool;
 use crate::time::Timestamp;
-use crate::{messages, recovery};
+use crate::{Address, messages, recovery};
 use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
@@ -123,7 +123,7 @@ impl InboundReply<'_> {
     /// Handles everything except the results of requests for a single key.
     fn handle_other(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match self.reply {
-            Reply::Pong { tag } => cx.router.pool.handle_pong(self.slot, tag),
+            Reply::Pong { tag } => recovery::handle_pong(self.slot, tag, cx),
             Reply::ActiveChanged { address } => recovery::handle_failover(address, cx),
             Reply::DeadlockRow { tag, .. } => self.deliver_row(Opcode::Inspect, tag, cx),
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
@@ -143,6 +143,11 @@ impl InboundReply<'_> {
             } => {
                 let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
                 self.deliver(Opcode::Status, tag, cx);
+                if let Reply::Status(status) = &self.reply
+                    && let Some(Ok(active)) = status.active.map(Address::parse)
+                {
+                    cx.router.pool.handle_report(&active, cx.now);
+                }
             }
             // All other requests are tagged, so this error concerns the connection. A new one may
             // succeed, even after a revocation: its hello may have a newer secret.

@@ -1,39 +1,63 @@
-//! Failure detection for one socket: when to ping and when to give up.
+//! Failure detection for one socket: when to ping, when to suspect it and when to give up.
+//!
+//! A late pong only makes a connection *stalled*. The path or the server may just be slow, and
+//! closing the connection would cost its waiters their positions.
 
-use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
+use crate::time::{Micros, SECOND, Timestamp};
 
-/// The idle time, in either direction, before a ping. Also the time allowed for a response.
+/// The idle time, in either direction, before a ping.
 const PING_INTERVAL: Micros = 5 * SECOND;
 /// Replaces [`PING_INTERVAL`] while a request is in flight.
-pub(crate) const BUSY_PING_INTERVAL: Micros = SECOND;
-/// Replaces [`BUSY_PING_INTERVAL`] for a call that is running out of time. Both intervals together
-/// stay below the second that the call allows for a reply.
-const HURRIED_PING_INTERVAL: Micros = 400 * MILLISECOND;
+const BUSY_PING_INTERVAL: Micros = SECOND;
+/// The time after a ping at which a connection without a response is stalled.
+pub(crate) const STALL_DELAY: Micros = SECOND;
+/// The silence after which a stalled connection is closed.
+const SILENCE_TIMEOUT: Micros = 10 * SECOND;
 /// The server's idle timeout. Only a process that was paused sees a silence this long.
 const MAX_SILENCE: Micros = 15 * SECOND;
+
+/// What to do with a connection whose deadline has passed.
+pub(crate) enum Verdict {
+    Ping,
+    Stalled,
+    Failed,
+}
 
 /// Tracks the traffic on a socket.
 #[derive(Default)]
 pub(crate) struct Liveness {
     last_sent: Timestamp,
     last_received: Timestamp,
-    /// When the last ping was sent, if nothing has been received since.
+    last_ping: Timestamp,
+    /// When the first ping was sent that nothing has been received after.
     pinged_at: Option<Timestamp>,
+    /// When that ping became late.
+    stalled_at: Option<Timestamp>,
     /// Whether to ping at once, however recent the traffic is.
     ping_requested: bool,
     in_flight: usize,
     busy_since: Timestamp,
-    /// When a call asked for a quick verdict, if nothing has been received since.
-    hurried_at: Option<Timestamp>,
+    /// Keeps [`Self::has_slept`] true although the process has sent something since it resumed.
+    slept: bool,
 }
 
 impl Liveness {
+    pub(crate) fn new(now: Timestamp) -> Liveness {
+        Liveness {
+            last_sent: now,
+            last_received: now,
+            ..Liveness::default()
+        }
+    }
+
     pub(crate) fn on_send(&mut self, now: Timestamp) {
+        self.slept = self.has_slept(now);
         self.last_sent = now;
     }
 
     pub(crate) fn on_ping(&mut self, now: Timestamp) {
         self.ping_requested = false;
+        self.last_ping = now;
         self.pinged_at.get_or_insert(now);
     }
 
@@ -42,20 +66,20 @@ impl Liveness {
         self.ping_requested = true;
     }
 
-    /// Shortens the intervals until something is received.
-    pub(crate) fn hurry(&mut self, now: Timestamp) {
-        self.hurried_at.get_or_insert(now);
-    }
-
     /// Any byte counts as a response to a ping, since the pong may be behind a long reply.
     pub(crate) fn on_receive(&mut self, now: Timestamp) {
         self.last_received = now;
         self.pinged_at = None;
-        self.hurried_at = None;
+        self.stalled_at = None;
+    }
+
+    pub(crate) fn on_pong(&mut self) {
+        self.slept = false;
     }
 
     pub(crate) fn add_request(&mut self, now: Timestamp) {
         if self.is_idle() {
+            self.slept = self.has_slept(now);
             self.busy_since = now;
         }
         self.in_flight += 1;
@@ -69,31 +93,54 @@ impl Liveness {
         self.in_flight == 0
     }
 
-    /// Returns whether to give up instead of pinging, now that the deadline has passed.
-    pub(crate) fn has_failed(&self, now: Timestamp) -> bool {
-        (self.pinged_at.is_some() && !self.ping_requested) || self.silent_for(now) >= MAX_SILENCE
+    pub(crate) fn last_ping(&self) -> Timestamp {
+        self.last_ping
     }
 
-    pub(crate) fn silent_for(&self, now: Timestamp) -> Micros {
-        now - self.last_received
+    pub(crate) fn last_received(&self) -> Timestamp {
+        self.last_received
     }
 
-    /// Returns when the pending ping times out or, if there is none, when to send one.
+    pub(crate) fn stalled_at(&self) -> Option<Timestamp> {
+        self.stalled_at
+    }
+
+    /// Returns whether this process was paused, with no request in flight, for so long that the
+    /// server is expected to have closed the connection.
+    pub(crate) fn has_slept(&self, now: Timestamp) -> bool {
+        self.slept || (self.is_idle() && now - self.last_sent >= MAX_SILENCE)
+    }
+
+    /// Returns when to call [`Self::handle_timeout`].
     pub(crate) fn deadline(&self) -> Timestamp {
         if self.ping_requested {
             return self.last_sent;
         }
-        let last_traffic = self.last_sent.min(self.last_received);
-        let idle = self.pinged_at.unwrap_or(last_traffic) + PING_INTERVAL;
+        if let Some(stalled_at) = self.stalled_at {
+            // A pause of this process can delay the ping, which still gets its time.
+            let ping_timeout = stalled_at + (PING_INTERVAL - STALL_DELAY);
+            return ping_timeout.max(self.last_received + SILENCE_TIMEOUT);
+        }
+        if let Some(pinged_at) = self.pinged_at {
+            return pinged_at + STALL_DELAY;
+        }
+        let idle = self.last_sent.min(self.last_received) + PING_INTERVAL;
         if self.is_idle() {
             return idle;
         }
-        let after = |since: Timestamp, interval: Micros| match self.pinged_at {
-            Some(at) => at.max(since + interval) + interval,
-            None => self.last_received.max(since) + interval,
-        };
-        let busy = idle.min(after(self.busy_since, BUSY_PING_INTERVAL));
-        self.hurried_at
-            .map_or(busy, |at| busy.min(after(at, HURRIED_PING_INTERVAL)))
+        idle.min(self.last_received.max(self.busy_since) + BUSY_PING_INTERVAL)
+    }
+
+    pub(crate) fn handle_timeout(&mut self, now: Timestamp) -> Verdict {
+        if now - self.last_received >= MAX_SILENCE {
+            Verdict::Failed
+        } else if self.ping_requested || self.pinged_at.is_none() {
+            Verdict::Ping
+        } else if self.stalled_at.is_none() {
+            self.stalled_at = Some(now);
+            Verdict::Stalled
+        } else {
+            Verdict::Failed
+        }
     }
 }

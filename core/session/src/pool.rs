@@ -2,6 +2,7 @@
 //!
 //! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
 //! connections go to addresses learned from servers and are closed when no longer needed.
+//! A *spare* connection goes to the address of a stalled one, and is closed in the same way.
 
 use crate::Address;
 use crate::active::{ActiveNode, Observation};
@@ -10,12 +11,13 @@ use crate::connection::{
 };
 use crate::error::Error;
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
+use crate::liveness::Verdict;
 use crate::log::{LogLevel, LogRecord};
 use crate::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use crate::text::escape_line;
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
-use fairlock_protocol::{HelloReply, Role, Tag};
+use fairlock_protocol::{HelloReply, Request, Role, Tag};
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
@@ -71,8 +73,6 @@ pub(crate) struct Pool {
     active: ActiveNode,
     /// The last tag that was allocated before a node may have started a disconnect timer.
     last_tag_before_disconnect: u64,
-    /// When a connection to the active node was last dropped for its silence.
-    active_silent_at: Timestamp,
     redial: Option<Redial>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
@@ -105,7 +105,6 @@ impl Pool {
             connect_timeout: from_duration(config.connect_timeout),
             active: ActiveNode::default(),
             last_tag_before_disconnect: 0,
-            active_silent_at: Timestamp::ZERO,
             redial: None,
             peers: Vec::new(),
             last_generation: 0,
@@ -155,7 +154,8 @@ impl Pool {
     }
 
     pub(crate) fn is_seed_healthy(&self) -> bool {
-        self.seeds().iter().any(Connection::is_healthy)
+        let is_usable = |c: &Connection| c.is_healthy() && c.is_responsive();
+        self.seeds().iter().any(is_usable)
     }
 
     pub(crate) fn is_connected_to(&self, address: &Address) -> bool {
@@ -202,15 +202,16 @@ impl Pool {
         self.active.is_reached_by(&self[slot])
     }
 
-    /// Returns whether `slot` is a healthy connection to the active node.
+    /// Returns whether `slot` is a healthy and responsive connection to the active node.
     pub(crate) fn is_serving(&self, slot: PoolSlot) -> bool {
-        self[slot].is_healthy() && self.is_active(slot)
+        self[slot].is_healthy() && self[slot].is_responsive() && self.is_active(slot)
     }
 
     /// Returns whether another node than the one at `slot` is known to be active.
     pub(crate) fn is_replaced(&self, slot: PoolSlot) -> bool {
-        let is_successor =
-            |c: &Connection| self.is_active(c.id.slot) && !c.is_down() && !c.stream.suspect;
+        let is_successor = |c: &Connection| {
+            self.is_active(c.id.slot) && !c.is_down() && !c.is_stalled() && !c.stream.suspect
+        };
         !self.is_active(slot) && self.iter().any(is_successor)
     }
 
@@ -218,14 +219,16 @@ impl Pool {
     /// only just started may yet find one.
     pub(crate) fn has_outage(&self, now: Timestamp) -> bool {
         let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL, now);
+        let active = self.iter().filter(|c| self.is_active(c.id.slot));
+        let stalled_at = active.filter_map(Connection::blocking_since).max();
         let gives_hope = |c: &Connection| {
             if c.is_connecting() {
-                return c.failure().is_none() && !is_silent(c);
+                return stalled_at.is_none() && c.failure().is_none() && !is_silent(c);
             }
-            self.is_serving(c.id.slot)
-                && c.stream.liveness.silent_for(now) <= now - self.active_silent_at
+            self.is_serving(c.id.slot) && Some(c.stream.liveness.last_received()) >= stalled_at
         };
-        !self.iter().any(gives_hope) && self.iter().any(|c| c.has_failed() || is_silent(c))
+        let is_failing = |c: &Connection| c.has_failed() || c.is_stalled() || is_silent(c);
+        !self.iter().any(gives_hope) && self.iter().any(is_failing)
     }
 
     /// Returns whether `slot` leads to the node announced by the last failover notification.
@@ -264,21 +267,20 @@ impl Pool {
 
     /// Handles the expired deadline of `slot`.
     pub(crate) fn handle_timeout(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
-        let liveness = &self[slot].stream.liveness;
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
             ConnectionState::Connecting => format!("connect timed out after {timeout}s"),
             ConnectionState::Handshaking | ConnectionState::Answered => {
                 format!("handshake timed out after {timeout}s")
             }
-            ConnectionState::Established if liveness.has_failed(now) => {
-                let silence = seconds(liveness.silent_for(now));
-                if self.is_active(slot) {
-                    self.active_silent_at = now;
+            ConnectionState::Established => match self[slot].stream.liveness.handle_timeout(now) {
+                Verdict::Ping => return self.ping_or_close(slot, now),
+                Verdict::Stalled => return None,
+                Verdict::Failed => {
+                    let silence = seconds(now - self[slot].stream.liveness.last_received());
+                    format!("no response for {silence:.1}s")
                 }
-                format!("no response for {silence:.1}s")
-            }
-            ConnectionState::Established => return self.ping_or_close(slot, now),
+            },
             ConnectionState::Backoff { .. } if self.is_needed(slot) => {
                 self.connect(slot, now);
                 return None;
@@ -292,7 +294,11 @@ impl Pool {
     }
 
     fn ping_or_close(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
-        if self[slot].stream.liveness.is_idle() && self.is_seed_healthy() && !self.is_needed(slot) {
+        // After a close, a lock with `release_after_disconnect` is lost unless it is verified
+        // in time, which a slow path may not allow.
+        let stream = &self[slot].stream;
+        let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
+        if is_unused && self.is_seed_healthy() && !self.is_needed(slot) {
             return Some(self.close(slot, false));
         }
         let tag = self.next_tag();
@@ -422,6 +428,9 @@ impl Pool {
         if let Some(active) = &hello.active {
             for connection in self.connections.iter_mut().filter(|c| c.leads_to(active)) {
                 connection.stream.suspect = false;
+                if connection.is_up() && hello.role == Role::Active {
+                    connection.role = Some(Role::Active);
+                }
             }
         }
         if hello.role != Role::Active {
@@ -430,7 +439,20 @@ impl Pool {
             self.forget_unreachable_active();
             self.observe(Observation::Hello(&address));
         }
+        if let Some(active) = &hello.active {
+            self.handle_report(active, now);
+        }
         Transition::Established(slot)
+    }
+
+    /// Handles a hello or a status that names the `active` node. It stands for the redirect that a
+    /// stalled node cannot send.
+    pub(crate) fn handle_report(&mut self, active: &Address, now: Timestamp) {
+        let is_outdated =
+            |c: &Connection| c.is_stalled() && self.is_active(c.id.slot) && !c.leads_to(active);
+        if let Some(slot) = self.iter().position(is_outdated) {
+            self.handle_redirect(slot, active.as_str(), now);
+        }
     }
 
     fn observe(&mut self, observation: Observation<'_>) {
@@ -481,7 +503,10 @@ impl Pool {
         }
         let next_at = now + MIN_RECONNECT_DELAY;
         self.redial = Some(Redial { next_at, until });
-        let seeds = self.seeds().iter().filter(|c| c.is_up() && c.is_indirect());
+        let seeds = self
+            .seeds()
+            .iter()
+            .filter(|c| c.is_responsive() && c.is_indirect());
         let (busy, _, slot) = seeds
             .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
             .min()?;
@@ -495,10 +520,89 @@ impl Pool {
         Some(transition)
     }
 
-    pub(crate) fn handle_pong(&mut self, slot: PoolSlot, tag: Option<Tag>) {
-        if let Some(ping) = self[slot].stream.ping.take_if(|ping| Some(ping.tag) == tag) {
-            self.record_reply(ping, true);
+    /// Returns the ping that a pong answers, unless a later one has been sent.
+    pub(crate) fn handle_pong(&mut self, slot: PoolSlot, tag: Option<Tag>) -> Option<Transmission> {
+        let stream = &mut self[slot].stream;
+        let ping = stream.ping.take_if(|ping| Some(ping.tag) == tag)?;
+        stream.liveness.on_pong();
+        self.record_reply(ping, true);
+        Some(ping)
+    }
+
+    /// Looks for another way to the servers while a stalled connection has requests in flight. It
+    /// pings the other connections, and dials a spare one if none of them leads to the same node.
+    pub(crate) fn probe(&mut self, now: Timestamp) {
+        let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
+            return;
+        };
+        for slot in 0..self.connections.len() {
+            if self[slot].is_responsive() && self[slot].stream.liveness.last_ping() < since {
+                // After a split brain, another node can be active without having announced it.
+                if !self.is_active(slot) {
+                    let tag = self.next_tag();
+                    self[slot].send(&Request::Status, tag, now);
+                }
+                let tag = self.next_tag();
+                self[slot].send_ping(tag, now);
+            }
+            let is_attempt = |c: &Connection| !c.is_seed || c.is_connecting();
+            if self.needs_spare(slot)
+                && !self.siblings(slot).any(is_attempt)
+                && let Some(spare) = self.add_discovered(&self[slot].address.clone())
+            {
+                self.connect(spare, now);
+                self.connect_to_peers(now);
+                // The address is a load balancer, which may choose yet another node for the spare.
+                if self.siblings(slot).any(Connection::is_responsive) {
+                    self.start_redial(now);
+                }
+            }
         }
+    }
+
+    /// Returns whether `slot` and all other connections to its node are stalled, while requests
+    /// wait for such a node.
+    fn needs_spare(&self, slot: PoolSlot) -> bool {
+        let is_cut_off = |stalled: &Connection| {
+            let is_alternative = |c: &Connection| c.is_responsive() && c.node == stalled.node;
+            stalled.is_stalled() && !self.iter().any(is_alternative)
+        };
+        let is_blocked = |c: &Connection| c.blocking_since().is_some() && is_cut_off(c);
+        is_cut_off(&self[slot]) && self.iter().any(is_blocked)
+    }
+
+    /// Returns whether `connection` was not configured, and is not the only one to its address.
+    pub(crate) fn is_spare(&self, connection: &Connection) -> bool {
+        !connection.is_seed && self.siblings(connection.id.slot).next().is_some()
+    }
+
+    /// Returns the other connections to the address of `slot`, including planned ones.
+    fn siblings(&self, slot: PoolSlot) -> impl Iterator<Item = &Connection> {
+        self.iter().filter(move |c| {
+            c.id.slot != slot
+                && c.address == self[slot].address
+                && c.state != ConnectionState::Unused
+        })
+    }
+
+    /// Returns the stalled connections whose requests should move, now that `ping` was answered.
+    ///
+    /// Only a ping that was sent after the stall shows that its connection is faster. Otherwise the
+    /// requests on a slow path would move back and forth, and never stay for their replies.
+    pub(crate) fn overtaken_by(&self, ping: Transmission) -> Vec<PoolConnectionId> {
+        let faster = &self[ping.connection.slot];
+        let is_overtaken = |c: &&Connection| {
+            (c.stream.liveness.stalled_at()).is_some_and(|at| at <= ping.sent_at)
+                && self.can_stand_in(faster, c)
+                && (c.stream.suspect || !faster.stream.suspect)
+        };
+        self.iter().filter(is_overtaken).map(|c| c.id).collect()
+    }
+
+    /// Returns whether `other` is responsive, and leads to the active node if `connection` does.
+    fn can_stand_in(&self, other: &Connection, connection: &Connection) -> bool {
+        other.is_responsive()
+            && (self.is_active(other.id.slot) || !self.is_active(connection.id.slot))
     }
 
     /// Returns whether the active node has answered a request that was sent after `request`.
@@ -650,7 +754,9 @@ impl Pool {
                 ConnectionState::Unused | ConnectionState::Backoff { .. } => false,
                 ConnectionState::Connecting
                 | ConnectionState::Handshaking
-                | ConnectionState::Answered => !c.is_seed || c.finished_attempts == 0,
+                | ConnectionState::Answered => {
+                    !self.is_spare(c) && (!c.is_seed || c.finished_attempts == 0)
+                }
                 ConnectionState::Established => !self.is_active(c.id.slot),
             })
     }
@@ -658,10 +764,19 @@ impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
     fn is_needed(&self, slot: PoolSlot) -> bool {
         let connection = &self[slot];
-        if connection.is_seed
-            || self
-                .active()
-                .is_some_and(|active| connection.leads_to(active))
+        if connection.is_seed {
+            return true;
+        }
+        if self.is_spare(connection) {
+            let is_redundant = self
+                .siblings(slot)
+                .any(|c| self.can_stand_in(c, connection));
+            return (connection.is_up() && !is_redundant)
+                || self.siblings(slot).any(|c| self.needs_spare(c.id.slot));
+        }
+        if self
+            .active()
+            .is_some_and(|active| connection.leads_to(active))
         {
             return true;
         }
@@ -738,7 +853,11 @@ impl Pool {
         let address = self[slot].address.clone();
         let reconnect_at = if was_up {
             let message = format!("connection lost: {error}");
-            self.log(LogLevel::Warn, "disconnected", &address, &message);
+            let level = match self[slot].stream.liveness.has_slept(now) {
+                true => LogLevel::Debug,
+                false => LogLevel::Warn,
+            };
+            self.log(level, "disconnected", &address, &message);
             now + self.with_jitter(RECONNECT_INTERVAL)
         } else {
             let message = format!("cannot connect: {error}");

@@ -1,7 +1,7 @@
 //! Resumes, resends and replays requests when a connection or the active node changes.
 
 use crate::exchange::Exchange;
-use crate::io::OperationId;
+use crate::io::{OperationId, PoolSlot};
 use crate::operation::{OpContext, OpInput};
 use crate::ops::cancel::CancelOp;
 use crate::ops::release::ReleaseOp;
@@ -9,6 +9,7 @@ use crate::ops::renew::RenewOp;
 use crate::pool::{Reachability, Transition};
 use crate::replay::Replay;
 use crate::time::Timestamp;
+use fairlock_protocol::Tag;
 
 /// Handles the loss of a connection or the failure of an attempt.
 pub(crate) fn handle_transition(transition: Transition, cx: &mut OpContext) {
@@ -76,6 +77,25 @@ pub(crate) fn handle_failover(address: &str, cx: &mut OpContext) {
     }
     if reachability == Reachability::Connected {
         resend(cx.scheduler.ids(), cx);
+        replay(cx);
+    }
+}
+
+/// Resends the requests of the stalled connections that a pong has overtaken (Clients 4).
+///
+/// Those connections stay open. Closing one would start the `reconnect_grace` of its waiters, and
+/// their retries may take longer than that to arrive.
+pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) {
+    let Some(ping) = cx.router.pool.handle_pong(slot, tag) else {
+        return;
+    };
+    for stalled in cx.router.pool.overtaken_by(ping) {
+        for id in cx.scheduler.in_flight_on(stalled) {
+            cx.dispatch_with(id, |exchange, router| {
+                exchange.handle_stall(stalled, router).map(OpInput::Trigger)
+            });
+        }
+        cx.replay.on_connection_lost(stalled.slot, cx.now);
         replay(cx);
     }
 }

@@ -4,21 +4,18 @@
 //! has passed, without reaching an active node. While no connection is established, the failed
 //! dials are the attempts.
 //!
-//! The time that it takes to detect silence counts towards `retry_for`, except for a call that may
-//! wait, which has a place in a queue to lose.
+//! A stalled connection may only be slow. A call that may wait has a place in a queue to lose, so
+//! it stays until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};
 use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
-use crate::liveness::BUSY_PING_INTERVAL;
+use crate::liveness::STALL_DELAY;
 use crate::messages;
 use crate::option_name::option;
 use crate::pool::{MIN_RECONNECT_DELAY, Pool, SILENT_DIAL};
 use crate::router::{Route, Router};
 use crate::time::{Micros, Timestamp, seconds};
-
-/// How long it takes to detect a silent connection.
-const DETECTION_TIME: Micros = 2 * BUSY_PING_INTERVAL;
 
 #[derive(Clone, Copy)]
 pub(crate) struct RetryConfig {
@@ -53,7 +50,8 @@ pub(crate) struct Retry {
     may_wait: bool,
     /// The end of the call's wait, which also ends `retry_for`.
     wait_deadline: Option<Timestamp>,
-    last_sent_at: Option<Timestamp>,
+    /// For a call that may not wait, when to check whether its connection has stalled for too long.
+    stall_check_at: Option<Timestamp>,
     outage: Option<Outage>,
     /// The pool's failover count when it was last checked.
     failovers: u64,
@@ -65,7 +63,7 @@ impl Retry {
             config,
             may_wait: config.forever,
             wait_deadline: None,
-            last_sent_at: None,
+            stall_check_at: None,
             outage: None,
             failovers: pool.failovers(),
         }
@@ -88,6 +86,9 @@ impl Retry {
     }
 
     pub(crate) fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
+        if exchange.current().is_some() {
+            return self.stall_check_at;
+        }
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
@@ -124,6 +125,7 @@ impl Retry {
             (Trigger::Timeout, RouteState::AwaitingAny) => {
                 self.await_connection(&mut router.pool, now)
             }
+            (Trigger::Timeout, RouteState::Sent) => self.check_stall(exchange, &router.pool, now),
             (Trigger::ConnectFailed, RouteState::AwaitingAny) => {
                 if let Some(outage) = self.outage.as_mut().filter(|_| self.may_wait)
                     && outage.failed_attempts == 0
@@ -190,10 +192,8 @@ impl Retry {
     }
 
     fn outage(&mut self, now: Timestamp) -> &mut Outage {
-        // The limit keeps a pause of this process from using up `retry_for`.
-        let sent_at = self.last_sent_at.filter(|_| !self.may_wait);
         self.outage.get_or_insert(Outage {
-            since: sent_at.map_or(now, |at| at.max(now - DETECTION_TIME)),
+            since: now,
             detected_at: None,
             failed_attempts: 0,
             logged: false,
@@ -204,14 +204,10 @@ impl Retry {
         match exchange.route(router) {
             Route::Ready(slot) => {
                 self.outage.take_if(|outage| outage.failed_attempts == 0);
-                self.last_sent_at = Some(now);
-                let liveness = &mut router.pool[slot].stream.liveness;
-                if !self.may_wait && now + DETECTION_TIME > self.ends_at(now) {
-                    liveness.hurry(now);
-                }
+                self.stall_check_at = (!self.may_wait).then(|| now + self.stall_limit());
                 if self.outage.is_some() {
                     // A queued request gets no reply, so only a pong can end the outage.
-                    liveness.request_ping();
+                    router.pool[slot].stream.liveness.request_ping();
                 }
                 Delivery::Send(slot)
             }
@@ -224,6 +220,25 @@ impl Retry {
                 self.await_connection(&mut router.pool, now)
             }
         }
+    }
+
+    /// Returns how long a call that may not wait stays on a stalled connection. Meanwhile the pool
+    /// makes the attempts on the other connections, which need time to answer their pings.
+    fn stall_limit(&self) -> Micros {
+        self.config.retry_for.max(STALL_DELAY)
+    }
+
+    fn check_stall(&mut self, exchange: &Exchange, pool: &Pool, now: Timestamp) -> Delivery {
+        let (Some(sent), Some(_)) = (exchange.current(), self.stall_check_at) else {
+            return Delivery::Wait;
+        };
+        let stalled_at = pool[sent.connection.slot].blocking_since();
+        let limit = stalled_at.unwrap_or(now).max(sent.sent_at) + self.stall_limit();
+        if now >= limit {
+            return Delivery::Fail(messages::connection_failed(pool, sent.sent_at));
+        }
+        self.stall_check_at = Some(limit);
+        Delivery::Wait
     }
 
     /// Applies the rule while no connection is established. Failed dials are the attempts.

@@ -59,7 +59,8 @@ impl Router {
     }
 
     /// Chooses among the connections that most likely lead to the active node: `prefer` if it is
-    /// one of them, or else the next in turn. Returns `avoid` only if it is the sole candidate.
+    /// one of them, or else the next in turn. Returns a stalled one, or else `avoid`, only if
+    /// there is no other candidate.
     fn choose(&mut self, prefer: Option<PoolSlot>, avoid: Option<PoolSlot>) -> Route {
         let pool = &self.pool;
         let next = |eligible: &dyn Fn(&Connection) -> bool| {
@@ -68,8 +69,11 @@ impl Router {
                 .map(|c| c.id.slot)
                 .min_by_key(|&slot| {
                     (
+                        pool[slot].is_stalled(),
                         Some(slot) == avoid,
                         Some(slot) != prefer,
+                        // A spare connection closes only once it is idle.
+                        pool.is_spare(&pool[slot]),
                         slot <= self.last_slot,
                     )
                 })
@@ -87,7 +91,8 @@ impl Router {
             }
         }
         let seed_healthy = pool.is_seed_healthy();
-        let usable = |c: &Connection| c.is_healthy() && (c.is_seed || !seed_healthy);
+        let usable =
+            |c: &Connection| c.is_healthy() && (c.is_seed || pool.is_spare(c) || !seed_healthy);
         let choice = choice
             .or_else(|| next(&|c| usable(c) && c.role == Some(Role::Active)))
             .or_else(|| next(&usable))

@@ -496,15 +496,17 @@ impl Session {
         cx.abort_lockless();
         for id in cx.locks.ids() {
             cx.stop_renewals(id, Error::closed);
-            cx.locks.remove(id);
+            cx.locks.detach(id);
         }
         self.close(call);
     }
 
-    /// Follows every input: resends overdue requests, completes `Close` calls and ends the session.
+    /// Follows every input: resends overdue requests, probes for a way around stalled connections,
+    /// completes `Close` calls and ends the session.
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
         recovery::resend_overdue(is_needed, &mut self.cx);
+        self.cx.router.pool.probe(self.cx.now);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);

@@ -185,7 +185,7 @@ fn slowly_detected_failure_is_not_final() {
     h.disconnect(0);
     h.advance(20 * MS);
     assert_eq!(h.result(call), None);
-    assert_eq!(h.lines(1)[0], "A k 30 0 #1.2");
+    assert!(h.lines(1).contains(&"A k 30 0 #1.2".to_owned()));
 }
 
 #[test]

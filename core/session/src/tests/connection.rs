@@ -66,13 +66,15 @@ fn idle_connection_is_pinged_then_dropped() {
     let again = h.line(0);
     assert_eq!(h.sockets[&0].id, id, "still the same connection");
     assert!(again.starts_with("P #") && again != ping, "{again}");
-    h.advance(5 * SECOND);
+    h.advance(7 * SECOND - 1);
+    assert_eq!(h.sockets[&0].id, id, "silent for less than 10 s");
+    h.advance(1);
     assert_ne!(h.sockets[&0].id, id, "dropped and reconnected");
     assert!(h.resets >= 1);
 }
 
 #[test]
-fn any_request_shortens_ping_timeout() {
+fn request_moves_to_connection_that_answers_first() {
     for wait in [Wait::No, wait_ms(5000), Wait::Forever] {
         let mut h = Harness::connected(&["a:1"]);
         h.advance(SECOND / 2);
@@ -84,10 +86,12 @@ fn any_request_shortens_ping_timeout() {
         h.advance(1);
         assert_eq!(h.line(index), "P #2");
         h.advance(SECOND - 1);
-        assert_eq!(h.sockets[&index].id, id);
+        assert_eq!(h.all_lines(), []);
         h.advance(1);
-        assert_ne!(h.sockets[&index].id, id);
-        assert!(h.lines(1 - index)[0].ends_with(" #1.1"));
+        assert_eq!(h.all_lines(), [(1 - index, "P #3".to_owned())]);
+        h.reply(1 - index, "P #3");
+        assert!(h.line(1 - index).ends_with(" #1.1"));
+        assert_eq!((h.sockets[&index].id, h.dials.len()), (id, 2));
     }
 }
 

@@ -91,6 +91,11 @@ impl Cluster {
         let (opcode, tag) = (&line[..1], tag(line));
         Some(match opcode {
             "P" => line.to_owned(),
+            "S" => format!(
+                "S role=standby node={} active={} term=1 held=0 waiting=0 connections=1 \
+                 standbys=- server=0",
+                NODES[node], NODES[self.active]
+            ),
             _ if self.minority.contains(&node) => self
                 .fail_fast
                 .then(|| format!("E {opcode} k unavailable {tag} none"))?,
@@ -128,6 +133,61 @@ fn call_after_pause_replaces_connections() {
         let call = h.submit(command);
         Cluster::default().assert_succeeds(&mut h, call);
     }
+}
+
+#[test]
+fn call_leaves_silent_connection() {
+    use FollowRedirects::{Any, Listed};
+    for (servers, follow) in [
+        (&NODES[..1], Any),
+        (&NODES[..3], Any),
+        (&["lb:1"], Any),
+        (&["lb:1"], Listed),
+    ] {
+        for command in [
+            acquire("k", 30_000, Wait::No),
+            acquire("k", 30_000, Wait::Forever),
+        ] {
+            let mut cluster = Cluster {
+                active: if servers == ["lb:1"] { 1 } else { 0 },
+                ..Cluster::default()
+            };
+            let mut h = Harness::with(servers, |config| config.follow_redirects = follow);
+            cluster.run(&mut h, 50 * MS);
+            let call = h.submit(command);
+            let used = h.sockets.values().find(|socket| !socket.lines.is_empty());
+            cluster.nodes.remove(&used.expect("a request").id);
+            cluster.run(&mut h, 2500 * MS);
+            h.grant(call);
+        }
+    }
+}
+
+#[test]
+fn call_replaces_silent_connections() {
+    // In the second case, the client also misses a failover.
+    for (active, blocked) in [(0, vec![]), (3, vec![0])] {
+        for seeds in [1, 3] {
+            let mut cluster = Cluster::default();
+            let mut h = cluster.client(&NODES[..seeds]);
+            (cluster.active, cluster.blocked) = (active, blocked.clone());
+            cluster.nodes.clear();
+            let call = h.acquire("k", Wait::No);
+            cluster.run(&mut h, 3500 * MS);
+            h.grant(call);
+        }
+    }
+}
+
+#[test]
+fn call_leaves_silent_node_for_one_that_announced_nothing() {
+    let mut cluster = Cluster::default();
+    let mut h = cluster.client(&NODES[..2]);
+    (cluster.active, cluster.blocked) = (1, vec![0]);
+    cluster.nodes.retain(|_, node| *node != 0);
+    let call = h.acquire("k", Wait::No);
+    cluster.run(&mut h, 2500 * MS);
+    h.grant(call);
 }
 
 #[test]

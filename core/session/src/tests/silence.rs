@@ -1,4 +1,4 @@
-//! Frozen servers, silent connections and unanswered dials.
+//! Frozen servers, slow paths, silent connections and unanswered dials.
 
 use super::*;
 
@@ -26,25 +26,196 @@ fn frozen_server_is_not_contention() {
         let call = h.acquire("k", wait_ms(wait));
         let (error, elapsed) = failure(&mut h, call);
         assert_eq!(error.kind(), &ErrorKind::ConnectionFailed, "{wait}");
-        assert!(elapsed <= (wait * MS).min(5 * SECOND) + SECOND, "{elapsed}");
+        // The connection is closed after 10 s, and `retry_for` follows.
+        assert_eq!(elapsed, (wait * MS + SECOND).min(13 * SECOND));
     }
+}
+
+/// Runs for `time` on a path that delays the replies to pings and renewals by `round_trip`, and on
+/// which no dial succeeds. Returns the other requests.
+fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> {
+    let (until, mut replies, mut others) = (h.now + time, Vec::new(), Vec::new());
+    while h.now < until {
+        for (slot, line) in h.all_lines() {
+            let reply = match &line[..1] {
+                "P" => line,
+                "S" => continue,
+                "K" => format!("K held ok {}", tag(&line)),
+                _ => {
+                    others.push(line);
+                    continue;
+                }
+            };
+            replies.push((h.now + round_trip, h.sockets[&slot].id, reply));
+        }
+        h.advance(50 * MS);
+        let now = h.now;
+        for (_, id, reply) in replies.extract_if(.., |(due, ..)| *due <= now) {
+            if h.session.send_buffer(id).is_some() {
+                h.reply(id.slot, &reply);
+            }
+        }
+    }
+    others
+}
+
+#[test]
+fn slow_path_costs_neither_position_nor_lock() {
+    for round_trip in [1100, 2500, 4500] {
+        for servers in [&["a:1"][..], &["a:1", "b:1"]] {
+            let mut h = Harness::new(servers);
+            h.accept(0);
+            let role = if servers.len() > 1 {
+                "standby"
+            } else {
+                "active"
+            };
+            h.accept_as(1, role, "a:1", &servers.join(","));
+            let established = [0, 1].map(|slot| h.sockets[&slot].id);
+            h.hold("held", 30_000, true);
+            let calls = ["k", "l"].map(|key| h.acquire(key, Wait::Forever));
+            let requests = run_slowly(&mut h, round_trip * MS, 60 * SECOND);
+            assert_eq!(requests.len(), 2, "nothing is resent: {requests:?}");
+            assert_eq!(calls.map(|call| h.result(call)), [None, None]);
+            assert_eq!([0, 1].map(|slot| h.sockets[&slot].id), established);
+            assert_eq!(h.lost, []);
+            let one_per_server_and_interval = servers.len() * 60 / 3;
+            assert!(h.dials[2..].len() <= one_per_server_and_interval);
+        }
+    }
+}
+
+#[test]
+fn try_gets_late_reply() {
+    let mut h = Harness::impatient(&["a:1"]);
+    let call = h.acquire("k", Wait::No);
+    h.advance(2500 * MS);
+    h.reply(1, "A k 100 #1");
+    h.grant(call);
 }
 
 #[test]
 fn waiter_outlasts_pause_of_server() {
     // The pause starts anywhere between two pings.
     for queued_for in (0..2000).step_by(100) {
-        let mut h = Harness::connected(&["a:1"]);
+        let mut h = Harness::impatient(&["a:1"]);
         let call = h.acquire("k", Wait::Forever);
         h.advance_alive(queued_for * MS);
         h.advance(3500 * MS);
+        assert_eq!((h.result(call), h.resets), (None, 0));
+        assert_eq!(h.dials.len(), 3, "one spare connection");
         h.accept_all();
-        h.advance(20 * MS);
-        assert_eq!(h.result(call), None);
-        // The same tag number resumes the same position.
-        let lines = h.all_lines();
-        let is_retry = |(_, line): &(_, String)| line.starts_with("A k 30 0 #1.");
-        assert!(lines.iter().any(is_retry), "{lines:?}");
+        // Either connection may answer first.
+        h.advance_alive(20 * SECOND);
+        assert_eq!((h.result(call), h.resets), (None, 0));
+        assert_eq!(h.sockets.len(), 2, "the spare connection is closed");
+    }
+}
+
+#[test]
+fn idle_client_does_not_dial_slow_server() {
+    let mut h = Harness::connected(&["a:1"]);
+    run_slowly(&mut h, 4500 * MS, 60 * SECOND);
+    assert_eq!(h.dials.len(), 2);
+}
+
+/// Returns a call whose first attempt is on the stalled connection 1, and its second on 0.
+fn moved_call(h: &mut Harness) -> CallId {
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(2 * SECOND);
+    h.all_lines();
+    h.reply(0, "P #3");
+    assert_eq!(h.line(0), "A k 30 0 #1.1");
+    call
+}
+
+#[test]
+fn late_grant_on_stalled_connection_is_no_second_grant() {
+    for end in ["none", "detach", "exit"] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = moved_call(&mut h);
+        h.reply(0, "A k 100 #1.1");
+        let lock = h.grant(call).lock;
+        if end == "detach" {
+            h.session.detach_lock(lock, h.now);
+        } else if end == "exit" {
+            // The cancel keeps the connections open.
+            h.acquire("l", Wait::Forever);
+            h.submit(Command::Exit);
+            h.all_lines();
+        }
+        h.reply(1, "A k 100 #1");
+        assert_eq!(h.all_lines(), [], "{end}");
+    }
+}
+
+#[test]
+fn spare_connection_to_same_node_is_no_failover() {
+    let mut h = Harness::new(&["a:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "starting", "-", "a:1");
+    }
+    let call = h.acquire("k", Wait::Forever);
+    h.advance(3 * SECOND);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+    h.reply(1, "A k 100 #1");
+    assert_eq!(h.lines(2), ["A k 30 0 #1.1"], "the grant is not released");
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+}
+
+#[test]
+fn spare_connection_stays_open_for_release_after_disconnect() {
+    let mut h = Harness::connected(&["a:1"]);
+    let mut command = acquire("k", 60_000, Wait::Forever);
+    if let Command::Acquire { options, .. } = &mut command {
+        options.release_after_disconnect = Some(Millis(100));
+    }
+    let call = h.submit(command);
+    h.advance(3 * SECOND);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+    h.reply(2, "A k 100 #1.1");
+    h.grant(call);
+    h.advance_alive(20 * SECOND);
+    assert_eq!(h.lost, []);
+}
+
+#[test]
+fn cancel_covers_attempt_on_stalled_connection() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+    h.cancel(call);
+    // The server drops the attempts below this one, whenever they arrive.
+    assert_eq!(h.all_lines(), [(0, "C k #1.2".to_owned())]);
+}
+
+#[test]
+fn pause_of_idle_process_causes_no_warning() {
+    // How long the process is paused, whether it has a waiter, and whether that is worth a warning.
+    for (pause, waits, warns) in [(20, false, false), (20, true, true), (3, false, true)] {
+        // The driver may read from the sockets before or after the next call, or see nothing.
+        for (calls_first, is_closed) in [(true, true), (false, true), (true, false)] {
+            let mut h = Harness::connected(&["a:1"]);
+            if waits {
+                h.acquire("k", Wait::Forever);
+            }
+            h.now += pause * SECOND;
+            if calls_first {
+                h.acquire("l", Wait::Forever);
+            }
+            if is_closed {
+                h.reply(0, "N a:1");
+                h.disconnect(0);
+                h.disconnect(1);
+            }
+            h.advance(MS);
+            let warned = h.logs.iter().any(|log| log.level == crate::LogLevel::Warn);
+            assert_eq!(warned, warns && (is_closed || waits), "{:?}", h.logs);
+        }
     }
 }
 
@@ -60,21 +231,15 @@ fn waiter_outlasts_own_pause() {
 
 #[test]
 fn retry_for_bounds_try_after_one_attempt_per_connection() {
-    for (retry_for, limit) in [(0, 1600), (500, 1600), (2000, 3000), (3000, 3000)] {
+    for (retry_for, expected) in [(0, 3000), (500, 3000), (2000, 4000), (3000, 5000)] {
         let mut h = retrying_for(retry_for);
         h.accept_all();
-        let start = h.now;
         let call = h.acquire("k", Wait::No);
-        let mut attempts = Vec::new();
-        while !h.results.contains_key(&call) && h.now < start + limit * MS {
-            attempts.extend(h.all_lines());
-            h.advance(MS);
-        }
-        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
-        assert!(h.now >= start + retry_for * MS);
-        attempts.retain(|(_, line)| line.starts_with('A'));
-        let slots: Vec<_> = attempts.iter().map(|(slot, _)| *slot).collect();
-        assert_eq!(slots, [1, 0], "{retry_for}");
+        h.advance(2 * SECOND);
+        assert_eq!(h.line(0), "P #3", "the other connection is tried");
+        let (error, elapsed) = failure(&mut h, call);
+        assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        assert_eq!(2 * SECOND + elapsed, expected * MS);
     }
 }
 
