@@ -1,6 +1,6 @@
 //! The faults that can be injected, and their repairs.
 
-use crate::network::{Host, Socket};
+use crate::network::{Host, Path, Socket};
 use crate::time::Micros;
 use fairlock_engine::journal;
 
@@ -37,9 +37,11 @@ pub enum Fault {
     Cut(Host, Host),
     /// Delays all packets in one direction.
     Slow(Host, Host, Micros),
+    /// Delays and drops the packets of a client, in both directions.
+    SlowPath(usize, Path),
     /// Ends one `Cut` or `Slow`. The checkers assume a partition until `Heal`.
     HealLink(Host, Host),
-    /// Ends every `Cut` and `Slow`.
+    /// Ends every `Cut`, `Slow` and `SlowPath`.
     Heal,
     /// Resets a connection.
     Reset(Socket),

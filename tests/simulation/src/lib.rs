@@ -25,7 +25,7 @@ mod world;
 pub use checker::{Property, Violation};
 pub use coverage::Coverage;
 pub use fault::{Crash, DiskState, Fault};
-pub use network::{Host, Socket};
+pub use network::{Host, Path, Socket};
 pub use plan::{ClusterMode, Plan};
 pub use run::{Run, run_seed};
 pub use search::{Report, run_seeds};

@@ -3,7 +3,7 @@
 use crate::checker::Violation;
 use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
-use crate::network::Host;
+use crate::network::{Host, Path};
 use crate::plan::{Profile, one_in, pick};
 use crate::time::{MS, Micros, SECOND};
 use crate::world::World;
@@ -49,6 +49,7 @@ impl<'a> Nemesis<'a> {
                 Profile::Merges => self.disrupted_merge()?,
                 Profile::Outages => self.outage()?,
                 Profile::Chaos => self.any_fault()?,
+                Profile::SlowPaths => self.slow_episode()?,
             }
             match profile {
                 Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
@@ -305,6 +306,80 @@ impl<'a> Nemesis<'a> {
                 self.start_all()
             }
         }
+    }
+
+    /// Delays the clients' requests in one of the ways that must cost no waiter its position.
+    fn slow_episode(&mut self) -> Result {
+        // A slow path may allow no new connection, so let the clients find the active node first.
+        self.wait(2 * SECOND..3 * SECOND)?;
+        let network = self.world.network();
+        let mut sockets = network.open_sockets();
+        sockets.retain(|socket| network.is_client_end(*socket));
+        match (self.rng.u8(..8), self.rng.choice(sockets)) {
+            (0, _) if self.nodes == 1 => {
+                self.world.inject(Fault::Pause(0, 3500 * MS));
+                self.world.run_for(3500 * MS)
+            }
+            (1, Some(socket)) => {
+                self.world.inject(Fault::Silence(socket));
+                self.world.run_for(12 * SECOND)
+            }
+            // The requests arrive after they have been retried, completed or cancelled.
+            (2 | 3, Some(socket)) => {
+                let duration = self.rng.u64(2 * SECOND..8 * SECOND);
+                self.world.inject(Fault::Stall(socket, duration));
+                self.world.run_for(duration)
+            }
+            _ => self.slow_paths(),
+        }
+    }
+
+    /// Slows down about half of the clients, so that the others could overtake them. Sometimes
+    /// their paths also have gaps.
+    fn slow_paths(&mut self) -> Result {
+        let mut clients: Vec<_> = (0..self.world.plan().clients).collect();
+        clients.truncate(clients.len().div_ceil(2));
+        let has_gaps = one_in(&mut self.rng, 3);
+        // The round trip and the jitter in milliseconds, and the loss in percent.
+        let paths: &[_] = match has_gaps {
+            true => &[(0, 0, 0), (300, 0, 0), (300, 900, 0)],
+            false => &[
+                (80, 0, 5),
+                (600, 0, 2),
+                (600, 600, 10),
+                (300, 2200, 0),
+                (1100, 0, 0),
+                (1800, 0, 2),
+                (2500, 0, 0),
+            ],
+        };
+        for &client in &clients {
+            let (round_trip, jitter, loss) = pick(&mut self.rng, paths);
+            let path = Path {
+                round_trip: round_trip * MS,
+                jitter: jitter * MS,
+                loss,
+            };
+            self.world.inject(Fault::SlowPath(client, path));
+        }
+        let mut links = Vec::new();
+        for client in clients.into_iter().map(Host::Client).filter(|_| has_gaps) {
+            for node in (0..self.nodes).map(Host::Node) {
+                links.extend([(client, node), (node, client)]);
+            }
+        }
+        for _ in 0..self.rng.u8(1..=3) {
+            for &(from, to) in &links {
+                self.world.inject(Fault::Cut(from, to));
+            }
+            self.wait(SECOND..4 * SECOND)?;
+            for &(from, to) in &links {
+                self.world.inject(Fault::HealLink(from, to));
+            }
+            self.wait(2 * SECOND..5 * SECOND)?;
+        }
+        self.world.inject(Fault::Heal);
+        Ok(())
     }
 
     fn any_fault(&mut self) -> Result {

@@ -17,6 +17,27 @@ const KEEPALIVE_INTERVAL: Micros = 30 * SECOND;
 /// `TCP_USER_TIMEOUT`.
 const USER_TIMEOUT: Micros = 10 * SECOND;
 
+/// How the packets between a client and all nodes are delayed.
+#[derive(Clone, Copy, Debug)]
+pub struct Path {
+    /// The shortest round trip.
+    pub round_trip: Micros,
+    /// The most that jitter adds to a round trip.
+    pub jitter: Micros,
+    /// The share of packets that are lost once, in percent.
+    pub loss: u8,
+}
+
+impl Path {
+    fn delay(self, rng: &mut Rng) -> Micros {
+        let delay = (self.round_trip + rng.u64(..=self.jitter)) / 2;
+        match rng.u8(..100) < self.loss {
+            true => delay + self.round_trip + rng.u64(RETRANSMIT_DELAY),
+            false => delay,
+        }
+    }
+}
+
 /// A machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Host {
@@ -84,6 +105,7 @@ pub(crate) struct Network {
     powered: BTreeSet<Host>,
     /// The extra delay of each impaired direction, or `NEVER` if it is cut.
     impaired: BTreeMap<(Host, Host), Micros>,
+    slow_paths: BTreeMap<Host, Path>,
     ready: Vec<Socket>,
     woken: Vec<Host>,
     digest: DefaultHasher,
@@ -101,6 +123,7 @@ impl Network {
             listening: BTreeSet::new(),
             powered: BTreeSet::new(),
             impaired: BTreeMap::new(),
+            slow_paths: BTreeMap::new(),
             ready: Vec::new(),
             woken: Vec::new(),
             digest: DefaultHasher::new(),
@@ -237,6 +260,10 @@ impl Network {
         self.impaired.insert((from, to), delay);
     }
 
+    pub(crate) fn set_path(&mut self, client: Host, path: Path) {
+        self.slow_paths.insert(client, path);
+    }
+
     /// Returns the extra delay of one direction, or `NEVER` if it is cut.
     pub(crate) fn impairment(&self, from: Host, to: Host) -> Micros {
         self.impaired.get(&(from, to)).copied().unwrap_or(0)
@@ -252,6 +279,7 @@ impl Network {
 
     pub(crate) fn heal(&mut self) {
         self.impaired.clear();
+        self.slow_paths.clear();
     }
 
     pub(crate) fn open_sockets(&self) -> Vec<Socket> {
@@ -390,7 +418,11 @@ impl Network {
             .impaired
             .get(&self.route(socket))
             .filter(|delay| **delay != NEVER);
-        let due = now + self.rng.u64(self.latency.clone()) + extra.unwrap_or(&0);
+        let mut due = now + self.rng.u64(self.latency.clone()) + extra.unwrap_or(&0);
+        let (from, to) = self.route(socket);
+        if let Some(path) = self.slow_paths.get(&from).or(self.slow_paths.get(&to)) {
+            due += path.delay(&mut self.rng);
+        }
         let end = &mut self.endpoints[socket.0];
         if end.broken && packet != Packet::Reset {
             return;

@@ -36,6 +36,8 @@ pub(crate) enum Profile {
     Outages,
     /// All faults, overlapping.
     Chaos,
+    /// Slow and lossy paths between the clients and healthy nodes, within the limit of Clients 4.
+    SlowPaths,
 }
 
 /// The cluster, its environment and its workload.
@@ -163,6 +165,15 @@ impl Plan {
         // The Raft log replaces the journal.
         self.journal.durability = Durability::Ephemeral;
         self
+    }
+
+    /// Replaces the faults. A slow path is only expected to sustain the default lease.
+    pub(crate) fn with_slow_paths(self) -> Self {
+        Self {
+            profile: Profile::SlowPaths,
+            lease_ms: 30_000..31_000,
+            ..self
+        }
     }
 
     /// Returns how many nodes must run for the cluster to serve.

@@ -20,6 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The time limit for each phase after the faults.
 const PHASE_TIMEOUT: Micros = 90 * SECOND;
+/// One in this many seeds has slow paths instead of other faults.
+const SLOW_PATHS_EVERY: u64 = 16;
 
 /// The outcome of one seed.
 pub struct Run {
@@ -34,7 +36,10 @@ pub struct Run {
 /// Runs one seed. A panic counts as a violation.
 pub fn run_seed(mode: ClusterMode, seed: u64) -> Run {
     let mut rng = Rng::with_seed(seed);
-    let plan = Plan::random(&mut rng, mode);
+    let mut plan = Plan::random(&mut rng, mode);
+    if seed % SLOW_PATHS_EVERY == SLOW_PATHS_EVERY - 1 {
+        plan = plan.with_slow_paths();
+    }
     tracing::info!("{plan:?}");
     let mut world = World::new(plan, rng.u64(..));
     let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, rng))).unwrap_or_else(|panic| {

@@ -32,6 +32,7 @@ pub(crate) const CANDIDATE: &[u8] = b"candidate";
 enum Call {
     Acquire {
         mode: Mode,
+        wait: Wait,
         deadline: Micros,
         lease: Millis,
     },
@@ -56,6 +57,8 @@ pub(crate) struct Workload {
     clock: Clock,
     /// Whether `retry_for` is above zero.
     retries: bool,
+    /// Whether a settled cluster has granted it a lock, so that it has found the active node.
+    is_connected: bool,
     calls: BTreeMap<CallId, Call>,
     locks: BTreeMap<LockId, Lock>,
     /// The locks whose handles were garbage collected. They stay held until they are lost.
@@ -75,6 +78,7 @@ impl Workload {
             client,
             clock,
             retries,
+            is_connected: false,
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
             collected: BTreeMap::new(),
@@ -220,6 +224,7 @@ impl Workload {
                 };
                 let call = Call::Acquire {
                     mode,
+                    wait,
                     deadline,
                     lease: options.lease,
                 };
@@ -263,6 +268,7 @@ impl Workload {
         else {
             return;
         };
+        self.is_connected |= cx.checker.has_ever_settled();
         if one_in(&mut cx.rng, 32) {
             cx.coverage.hit(Case::LockDiscarded);
             return session.discard_lock(lock, Timestamp(self.clock.read(cx.now)));
@@ -283,6 +289,8 @@ impl Workload {
             client,
         });
         let detach = one_in(&mut cx.rng, if long { 4 } else { 32 });
+        // The queues would not drain in time if they kept waiting for the longer leases to expire.
+        let detach = detach && !(self.finishing && cx.plan.profile == Profile::SlowPaths);
         let held = Lock {
             holds: holds.collect(),
             valid_until: cx.now,
@@ -340,12 +348,14 @@ impl Workload {
         {
             Call::Acquire {
                 mode,
+                wait,
                 deadline,
                 lease,
             } => {
                 let timed_out = matches!(&result, Err(e) if *e.kind() == ErrorKind::WaitTimeout);
                 cx.checker.completed(cx.now, lease, timed_out);
                 may_fail |= cx.now >= deadline;
+                may_fail &= !(wait == Wait::Forever && self.is_only_slow(cx));
                 if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
                     self.fail(
                         cx,
@@ -425,6 +435,9 @@ impl Workload {
             }
         }
         session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
+        if reason == LostReason::Unconfirmed && self.is_only_slow(cx) {
+            self.fail(cx, Property::Availability, format!("lost {holds:?}"));
+        }
         if cx.now > valid_until.max(self.paused_until) + MS {
             self.fail(
                 cx,
@@ -432,6 +445,11 @@ impl Workload {
                 format!("the loss of {holds:?} was reported late: {reason}"),
             );
         }
+    }
+
+    /// Returns whether the client is connected, and its path stays within the limit of Clients 4.
+    fn is_only_slow(&self, cx: &Context) -> bool {
+        self.is_connected && cx.plan.profile == Profile::SlowPaths
     }
 
     fn fail(&self, cx: &mut Context, property: Property, message: String) {

@@ -128,6 +128,11 @@ impl World {
             Fault::PauseClient(client, duration) => clients[client].pause(cx, duration),
             Fault::Cut(from, to) => self.impair(from, to, NEVER, Case::LinkCut),
             Fault::Slow(from, to, delay) => self.impair(from, to, delay, Case::LinkSlow),
+            Fault::SlowPath(client, path) => {
+                cx.coverage.hit(Case::SlowPath);
+                cx.coverage.add(Case::LossyPath, path.loss > 0);
+                cx.network.set_path(Host::Client(client), path);
+            }
             Fault::HealLink(from, to) => {
                 cx.coverage.hit(Case::PartialHeal);
                 cx.network.heal_link(from, to);

@@ -14,7 +14,7 @@ use fairlock_protocol::{Millis, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a client may believe a node that has named the wrong one as active: until it finds
-/// that one silent (Clients 4).
+/// that one stalled (Clients 4).
 const RUMOUR: Micros = 2 * SECOND + 100 * MS;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct Calls {
     granted: BTreeSet<Millis>,
     /// The first grant of each pending call, with its lease and the time when it was sent.
     offers: BTreeMap<Token, (Millis, Micros)>,
-    /// When a notification or a redirect last named each address as active.
+    /// When a notification, a redirect or a status last named each address as active.
     named_at: BTreeMap<String, Micros>,
 }
 

@@ -1,5 +1,6 @@
 //! Requests for a key are granted in the order in which they were read (Locks 2 and 3), and a
-//! waiter that retries in time keeps its position (Locks 8, Clustering 10).
+//! waiter that retries in time keeps its position (Locks 8, Clustering 10). A slow path
+//! excuses no late retry (Clients 4).
 //!
 //! Replies on different connections can overtake each other, so tokens define the order of grants.
 
@@ -7,6 +8,7 @@ use super::model::Model;
 use super::replies::{Acquire, AcquireId, Pending};
 use crate::coverage::{Case, Coverage};
 use crate::history::Connection;
+use crate::plan::{Plan, Profile};
 use crate::time::{MS, Micros, NEVER};
 use fairlock_engine::locks::{node_of, term_of};
 use fairlock_protocol::{Key, Token, Wait};
@@ -25,20 +27,24 @@ struct Waiter {
     lease: Micros,
     /// Set once a settled cluster has left it unanswered long enough to have replicated it.
     queued: bool,
-    retry_by: Micros,
+    /// `None` if it must keep its position whenever it retries.
+    retry_by: Option<Micros>,
 }
 
 impl Waiter {
     /// Returns whether the waiter has a position to keep.
     fn detach(&mut self, now: Micros, grace: Micros) -> bool {
         // It may have an unsent grant, which can expire before the grace period ends.
-        self.retry_by = self.retry_by.min(now + grace.min(self.lease * 3 / 4));
+        let deadline = now + grace.min(self.lease * 3 / 4);
+        self.retry_by = self.retry_by.map(|earlier| earlier.min(deadline));
         self.queued
     }
 }
 
 #[derive(Default)]
 pub(super) struct Fifo {
+    /// Whether the faults leave every client connected, so that only it can close a connection.
+    stays_connected: bool,
     first_read: BTreeMap<AcquireId, u64>,
     waiters: BTreeMap<AcquireId, Waiter>,
     serving_since: BTreeMap<usize, Micros>,
@@ -47,6 +53,13 @@ pub(super) struct Fifo {
 }
 
 impl Fifo {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            stays_connected: plan.profile == Profile::SlowPaths,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn requested(&mut self, connection: Connection, request: Pending, acquire: Acquire) {
         let first = *self
             .first_read
@@ -61,7 +74,7 @@ impl Fifo {
                     request,
                     lease,
                     queued: false,
-                    retry_by: NEVER,
+                    retry_by: (!self.stays_connected).then_some(NEVER),
                 },
             );
         } else {
@@ -122,7 +135,9 @@ impl Fifo {
         let executed_at = request.read_at.max(serving_since.unwrap_or(0));
         let kept = |waiter: &Waiter| {
             !request.backpressured
-                && executed_at <= waiter.retry_by
+                && waiter
+                    .retry_by
+                    .is_none_or(|deadline| executed_at <= deadline)
                 && model.is_continuous_since(waiter.request.read_at)
         };
         let queued = self

@@ -87,7 +87,8 @@ pub enum Property {
     Observers,
     /// Clients end waits and report lost locks on time.
     Deadlines,
-    /// No call fails in a rolling restart, and no node with a healthy disk exits by itself.
+    /// No call fails in a rolling restart, no unlimited wait or lock ends because of a slow path,
+    /// and no node with a healthy disk exits by itself.
     Availability,
     /// At most one node serves.
     SingleActive,
@@ -150,7 +151,7 @@ impl Checker {
             model: Model::new(plan),
             replies: Replies::default(),
             tokens: Tokens::new(ephemeral),
-            fifo: Fifo::default(),
+            fifo: Fifo::new(plan),
             grants: Durability::new(plan),
             holders: Holders::default(),
             unsent_releases: BTreeSet::new(),
@@ -481,6 +482,10 @@ impl Checker {
                     let reply = Reply::parse(line).expect("a valid reply");
                     if let Reply::ActiveChanged { address } | Reply::Redirect { address, .. } =
                         reply
+                    {
+                        self.calls.named(now, address);
+                    } else if let Reply::Status(status) = &reply
+                        && let Some(address) = status.active
                     {
                         self.calls.named(now, address);
                     }
