@@ -30,7 +30,7 @@ jobs:
           - suites: fuzz
           - suites: upgrade oldest-rust oldest-python newest-go
           # Network namespaces and registering QEMU need root.
-          - suites: chaos-search emulation
+          - suites: chaos-search emulation sqlx
             root: true
     env:
       SEED: ${{ inputs.seed }}
@@ -44,6 +44,9 @@ jobs:
           cache-key: ${{ matrix.suites }}
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@nextest
+      - name: Remove the runner's MySQL, which conflicts with MariaDB
+        if: contains(matrix.suites, 'sqlx')
+        run: sudo apt-get purge --yes 'mysql-*' && sudo rm -rf /var/lib/mysql
       - if: inputs.seed
         run: echo "FAIRLOCK_SEED=$SEED" >>"$GITHUB_ENV"
       - if: ${{ !matrix.root }}

@@ -14,15 +14,17 @@ from polling import wait_for
 from servers import DATABASES, start_nodes
 
 ALL = tuple(DATABASES)
-# The workers of workers.sh, and the databases that each supports.
+# MySQL differs from MariaDB in its SQL, which the core writes, so two helpers are enough for it.
+MOST = ("postgresql", "mariadb", "sqlite")
+# The workers of workers.sh that run a helper, and the databases that each is tested with.
 WORKERS = {
     "python-dbapi": ALL,
-    "python-django": ALL,
-    "python-sqlalchemy": ALL,
-    "python-sqlalchemy-async": ALL,
+    "python-django": MOST,
+    "python-sqlalchemy": MOST,
+    "python-sqlalchemy-async": MOST,
     "node": ("postgresql",),
-    "java-jdbc": ALL,
-    "java-spring": ALL,
+    "java-jdbc": MOST,
+    "java-spring": MOST,
     "go": ALL,
 }
 BUILDER = ThreadPoolExecutor(1)
@@ -30,17 +32,18 @@ KEYS = (f"account:{number}" for number in itertools.count())
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "dialects(*names): run only on these databases")
+    config.addinivalue_line("markers", "nightly: takes minutes to build, so only `-m nightly` runs it")
+    config.addinivalue_line("markers", "dialects(*names): run only on databases of these dialects")
 
 
 def pytest_generate_tests(metafunc):
     """Run a test with each worker if it uses `worker`, and on each database if it uses `db`."""
     marker = metafunc.definition.get_closest_marker("dialects")
-    dialects = marker.args if marker else ALL
+    dialects = [name for name in ALL if not marker or DATABASES[name].dialect in marker.args]
     own = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
     if "dialect" not in metafunc.fixturenames or "dialect" in str(own):
         return
-    if "language" in metafunc.fixturenames:
+    if "language" in metafunc.fixturenames and "language" not in own:
         pairs = [(name, d) for name in WORKERS for d in WORKERS[name] if d in dialects]
         metafunc.parametrize(("language", "dialect"), pairs)
     else:
@@ -122,7 +125,7 @@ def background():
 
 @pytest.fixture
 def reference(db, client):
-    """Return a function that creates a holder which runs the guide's SQL."""
+    """Return a function that creates a holder which runs the core's SQL without a helper."""
     with contextlib.ExitStack() as stack:
 
         def create(isolation=None, client=client):
@@ -162,7 +165,7 @@ def build_worker(name):
 
 
 def worker_command(name):
-    return build_worker(name).result().split()
+    return build_worker(name).result().splitlines()
 
 
 @pytest.fixture(scope="session")

@@ -1,8 +1,8 @@
-"""Two kinds of lock holder with the same methods: a helper in a worker, and the guide's SQL.
+"""Two kinds of lock holder with the same methods: a worker, and the core's SQL on its own.
 
 A worker is a program in workers/. It has one fairlock client, configured by FAIRLOCK_SERVERS and
 FAIRLOCK_NAMESPACE, and at most one connection to the database whose URL is its last argument. It
-prints `ready`, and answers each line of input with `ok [VALUE]`, `stale` or `error MESSAGE`.
+prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE` or `error MESSAGE`.
 
     lock KEY[,KEY] LEASE_MS [shared]   acquire without renewal, and answer with the token
     release                            succeeds even if the lock was lost
@@ -14,12 +14,13 @@ prints `ready`, and answers each line of input with `ok [VALUE]`, `stale` or `er
                                        disconnected caller would, and release the lock
 """
 
-import math
+import dataclasses
 import os
 import select
 import subprocess
+import uuid
 
-from fence_sql import SQL
+from servers import ERRORS
 
 NAMESPACE = "app/"
 # Outlasts any test, in seconds.
@@ -83,7 +84,7 @@ class Worker(Holder):
         print(f"{command} -> {reply}")
         status, _, value = reply.partition(" ")
         if status == "stale":
-            raise Stale
+            raise Stale(value)
         if status == "error":
             raise WorkerError(value)
         assert status == "ok", reply or "the worker exited"
@@ -116,54 +117,61 @@ class Worker(Holder):
 
 
 class Reference(Holder):
-    """Follows "The SQL" in docs/fencing.md. Its client has no namespace."""
+    """Follows "Any driver or ORM" in docs/fencing.md. Its client has no namespace."""
 
     def __init__(self, database, client, isolation=None):
-        self.database = database
+        self.dialect = database.dialect
         self.client = client
-        self.statements = SQL[database.dialect]
         self.connection = database.connect(isolation)
         self.sql = self.connection.sql
         self.close = self.connection.close
-        self.limited = False
+        self.fence = None
+        self.is_claimed = False
 
     def lock(self, key, lease=LONG_LEASE):
-        token = self.client.acquire(NAMESPACE + key, lease=lease).detach()
-        self.assume(key, token, lease)
-        return token
+        lock = self.client.acquire(NAMESPACE + key, lease=lease)
+        self.fence = lock.fence_sql(self.dialect)
+        self.is_claimed = False
+        self.grant = (lock.key, lock.detach())
+        return lock.token
 
-    def assume(self, key, token, lease=LONG_LEASE):
-        """Act as the holder of a token, without asking a server."""
-        self.row = ((NAMESPACE + key).encode(), token)
-        self.lease = lease
+    def assume(self, key, token):
+        """Act as the holder of a token that no server has granted."""
+        with self.client.lock(str(uuid.uuid4()), lease=LONG_LEASE) as lock:
+            template = lock.fence_sql(self.dialect)
+
+        def rewrite(statement):
+            statement = statement.replace(str(lock.token), str(token))
+            return statement.replace(lock.key_bytes.hex(), (NAMESPACE + key).encode().hex())
+
+        claim, check = rewrite(template.claim), rewrite(template.check)
+        self.fence = dataclasses.replace(template, claim=claim, check=check)
+        self.is_claimed = False
 
     def release(self):
-        name, token = self.row
-        self.client.release(name.decode(), token)
+        self.client.release(*self.grant)
 
     def begin(self, fenced=True):
         if fenced:
-            self.claim()
+            self.claim_once()
             self.check()
         else:
             self.sql("BEGIN")
 
-    def claim(self):
-        self.begin_with_limit()
-        self.sql(self.statements["claim"], *self.row)
-        self.commit()
+    def claim_once(self):
+        if not self.is_claimed:
+            self.sql(self.fence.claim)
+            self.is_claimed = True
 
     def check(self):
-        self.begin_with_limit()
-        if self.sql(self.statements["check"], *self.row) is None:
-            self.rollback()
-            raise Stale
-
-    def begin_with_limit(self):
         self.sql("BEGIN")
-        if "limit" in self.statements:
-            self.sql(self.statements["limit"], self.database.limit(math.ceil(self.lease)))
-            self.limited = True
+        try:
+            self.sql(self.fence.check)
+        except ERRORS as error:
+            if "stale fencing token" not in str(error):
+                raise
+            self.rollback()
+            raise Stale from error
 
     def commit(self):
         self.end("COMMIT")
@@ -173,6 +181,5 @@ class Reference(Holder):
 
     def end(self, statement):
         self.sql(statement)
-        if self.limited and "reset" in self.statements:
-            self.sql(self.statements["reset"])
-        self.limited = False
+        if self.fence and self.fence.reset:
+            self.sql(self.fence.reset)

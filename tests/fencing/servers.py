@@ -1,5 +1,6 @@
 """Starts private databases and fairlock nodes. Each is stopped when its `ExitStack` closes."""
 
+import functools
 import os
 import shutil
 import signal
@@ -13,11 +14,18 @@ from pathlib import Path
 import psycopg
 import pymysql
 
-from fence_sql import SQL
+import fairlock
 from polling import wait_for
 
 ERRORS = (psycopg.Error, pymysql.Error, sqlite3.Error)
 IS_ROOT = os.geteuid() == 0
+
+
+@functools.cache
+def table_sql(dialect):
+    with fairlock.Server() as server, fairlock.Client(server.address) as client:
+        with client.lock("any") as lock:
+            return lock.fence_sql(dialect).table
 
 
 def reserve_port(cleanup):
@@ -64,7 +72,10 @@ class Connection:
 
     def rows(self, statement, *parameters):
         cursor = self.raw.cursor()
-        cursor.execute(statement.replace("?", self.placeholder), parameters)
+        if parameters:
+            cursor.execute(statement.replace("?", self.placeholder), parameters)
+        else:
+            cursor.execute(statement)
         return list(cursor.fetchall()) if cursor.description else []
 
     def sql(self, statement, *parameters):
@@ -85,7 +96,7 @@ class Database:
         self.admin = wait_for(self.connect, self.dialect, timeout=120, ignore=ERRORS)
         cleanup.callback(self.admin.close)
         self.sql = self.admin.sql
-        self.sql(SQL[self.dialect]["table"])
+        self.sql(table_sql(self.dialect))
         self.sql("CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL)")
         self.sql("CREATE TABLE ledger (amount integer NOT NULL)")
         self.sql("INSERT INTO account VALUES (1, 0)")
@@ -119,7 +130,8 @@ class PostgreSQL(Database):
         port = reserve_port(cleanup)
         self.url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
         settings = f"-D . -h 127.0.0.1 -p {port} -k {self.directory} --fsync={fsync}"
-        command = [programs / "postgres", *settings.split(), "--log_min_messages=panic"]
+        settings += " --log_min_messages=panic --shared_preload_libraries=pg_stat_statements"
+        command = [programs / "postgres", *settings.split()]
         spawn(cleanup, command, stop=signal.SIGQUIT, **options)
 
     def connect(self, isolation=None):
@@ -142,6 +154,9 @@ class MariaDB(Database):
     def start(self, cleanup, fsync):
         self.port = reserve_port(cleanup)
         self.url = f"mysql://root@127.0.0.1:{self.port}/test"
+        self.start_server(cleanup, fsync)
+
+    def start_server(self, cleanup, fsync):
         # Without grant tables, the server needs no installed data directory.
         Path(self.directory, "test").mkdir()
         settings = f"""
@@ -175,6 +190,26 @@ class MariaDB(Database):
         return int(waiters) > 0
 
 
+class MySQL(MariaDB):
+    def start_server(self, cleanup, fsync):
+        Path(self.directory, "init.sql").write_text("CREATE DATABASE test;\n")
+        settings = f"""
+            --no-defaults --datadir={self.directory}/data --log-error={self.directory}/log
+            --innodb-redo-log-capacity=8M --innodb-doublewrite=off --skip-log-bin
+            --innodb-flush-log-at-trx-commit={int(fsync)} {"--user=root" if IS_ROOT else ""}
+        """
+        command = [os.environ["FENCING_MYSQLD"], *settings.split()]
+        subprocess.run([*command, "--initialize-insecure"], check=True)
+        settings = f"""
+            --socket={self.directory}/socket --bind-address=127.0.0.1 --port={self.port}
+            --mysqlx=off --init-file={self.directory}/init.sql
+        """
+        spawn(cleanup, [*command, *settings.split()])
+
+    def has_waiters(self):
+        return self.sql("SELECT count(*) FROM performance_schema.data_lock_waits") > 0
+
+
 class SQLite(Database):
     dialect = "sqlite"
 
@@ -197,4 +232,4 @@ class SQLite(Database):
         return True
 
 
-DATABASES = {database.dialect: database for database in (PostgreSQL, MariaDB, SQLite)}
+DATABASES = {"postgresql": PostgreSQL, "mariadb": MariaDB, "mysql": MySQL, "sqlite": SQLite}

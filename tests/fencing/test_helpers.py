@@ -1,4 +1,4 @@
-"""Runs every language's helper through the hazards, against a rival that runs the guide's SQL.
+"""Runs every language's helper through the hazards, against a rival that runs the core's SQL.
 
 A test with `fenced=False` is a control: the same steps in ordinary transactions lose an update.
 """
@@ -7,9 +7,9 @@ import contextlib
 
 import pytest
 
-from fence_sql import SQL
 from holders import NAMESPACE, Stale, WorkerError
 from polling import wait_for
+from servers import table_sql
 
 with_control = pytest.mark.parametrize("fenced", [True, False], ids=["fenced", "control"])
 with_idle_limit = pytest.mark.dialects("postgresql", "mysql")
@@ -162,7 +162,7 @@ def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key,
 
 
 @pytest.mark.dialects("mysql")
-def test_retry_after_a_deadlock_is_fenced(db, worker, reference, key, force_release, deadlock):
+def test_writes_after_a_swallowed_deadlock_are_rolled_back(db, worker, reference, key, force_release, deadlock):
     worker.lock(key)
     worker.begin()
     balance = worker.read()
@@ -170,10 +170,80 @@ def test_retry_after_a_deadlock_is_fenced(db, worker, reference, key, force_rele
     assert force_release(key)
     reference().deposit(key)
     worker.write(balance)
-    with pytest.raises(Stale):
+    with pytest.raises(WorkerError, match="ended early"):
         worker.commit()
     worker.release()
     assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
+def test_ending_the_transaction_in_the_body_is_an_error(db, worker, key, statement):
+    worker.lock(key)
+    worker.begin()
+    # A helper may notice at any of these steps.
+    with pytest.raises(WorkerError, match="ended early"):
+        worker.sql(statement)
+        worker.sql("BEGIN")
+        worker.write(0)
+        worker.commit()
+    worker.release()
+    worker.deposit(key)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+def test_grant_claims_only_once(db, worker, reference, key, force_release):
+    """A second claim would readmit the holder after its successor's row was pruned."""
+    worker.lock(key)
+    balance = worker.load()
+    assert force_release(key)
+    reference().deposit(key)
+    db.sql("DELETE FROM fairlock_fence")
+    with pytest.raises(Stale):
+        worker.save(balance)
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+def test_stale_token_of_a_held_lock_suggests_another_server(db, worker, reference, key):
+    foreign = reference()
+    foreign.assume(key, 1 << 62)
+    foreign.load()
+    worker.lock(key)
+    with pytest.raises(Stale, match="stale fencing token .* tokens from another server"):
+        worker.begin()
+    worker.release()
+
+
+@with_idle_limit
+def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, force_release):
+    stuck = reference()
+    stuck.lock(key)
+    stuck.begin()
+    assert force_release(key)
+    setting = "lock_timeout" if db.dialect == "postgresql" else "innodb_lock_wait_timeout"
+    worker.sql(f"SET SESSION {setting} = 1")
+    worker.lock(key)
+    with pytest.raises(WorkerError, match="another holder's open transaction"):
+        worker.begin()
+    worker.sql(f"SET SESSION {setting} = DEFAULT")
+    stuck.commit()
+    worker.save(worker.load())
+    worker.release()
+
+
+@pytest.mark.dialects("postgresql")
+def test_round_trips(db, worker, key):
+    """An ordinary transaction with this body has four statements."""
+    db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
+    worker.lock(key)
+    for limit in 7, 6:
+        db.sql("SELECT pg_stat_statements_reset()")
+        worker.begin()
+        worker.sql(f"UPDATE account SET balance = {worker.read()}")
+        worker.commit()
+        statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
+        assert sum(calls for query, calls in statements if "pg_stat" not in query) <= limit
+    worker.release()
 
 
 def test_lost_lock_without_a_successor_commits(db, worker, key, force_release):
@@ -205,7 +275,7 @@ def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
 
 
 def test_missing_table_error_has_the_statement(db, worker, key):
-    table = SQL[db.dialect]["table"]
+    table = table_sql(db.dialect)
     worker.lock(key)
     db.sql("DROP TABLE fairlock_fence")
     try:

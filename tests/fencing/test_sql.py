@@ -1,24 +1,27 @@
-"""Tests the SQL of docs/fencing.md at each isolation level, and the guide's advice."""
+"""Tests the SQL of `fence_sql` at each isolation level, and the advice of docs/fencing.md."""
 
 import contextlib
 import os
 import random
 import time
+from pathlib import Path
 
+import psycopg
 import pytest
 
-from fence_sql import SQL
 from holders import NAMESPACE, Stale
 from polling import wait_for
-from servers import ERRORS
+from servers import ERRORS, table_sql
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
 CONFIGURATIONS = [
     *(("postgresql", level) for level in LEVELS),
-    *(("mysql", level) for level in ["read uncommitted", *LEVELS]),
+    *((name, level) for name in ("mariadb", "mysql") for level in ["read uncommitted", *LEVELS]),
     ("sqlite", None),
 ]
 each_level = pytest.mark.parametrize(("dialect", "isolation"), CONFIGURATIONS)
+GUIDE = Path("docs/fencing.md").read_text()
+PRUNE = "DELETE FROM fairlock_fence WHERE token < ?"
 SEED = int(os.environ.get("FAIRLOCK_SEED", "0").partition("..")[0])
 
 
@@ -28,12 +31,12 @@ def test_claim_rejects_earlier_holders(db, reference, isolation, key):
     slow.assume(key, 1)
     fast.assume(key, 2)
     balance = slow.load()
-    slow.claim()
     newer = fast.load()
-    # Neither the second half of a call nor a new call succeeds.
-    for step in slow.check, lambda: slow.save(balance):
-        with pytest.raises(Stale):
-            step()
+    with pytest.raises(Stale):
+        slow.save(balance)
+    slow.sql(slow.fence.claim)
+    with pytest.raises(Stale):
+        slow.save(balance)
     fast.save(newer)
     assert db.totals() == {"deposits": 1, "lost": 0}
 
@@ -51,6 +54,134 @@ def test_claim_waits_for_an_open_transaction(db, reference, isolation, key, back
     slow.commit()
     fast.save(loaded.result())
     assert db.totals() == {"deposits": 2, "lost": 0}
+
+
+def test_check_fails_without_a_claim(db, reference, key):
+    holder = reference()
+    holder.lock(key)
+    with pytest.raises(Stale):
+        holder.check()
+    # Some ORMs quote the statement in every error.
+    assert "stale fencing token" not in holder.fence.check
+
+
+@pytest.mark.dialects("mysql")
+def test_check_fails_in_a_permissive_sql_mode(db, reference, key):
+    holder = reference()
+    holder.sql("SET SESSION sql_mode = ''")
+    holder.lock(key)
+    with pytest.raises(Stale):
+        holder.check()
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mariadb"])
+def test_check_fails_outside_a_transaction(db, reference, key):
+    holder = reference()
+    holder.lock(key)
+    holder.claim_once()
+    with pytest.raises(ERRORS, match="inside a transaction"):
+        holder.sql(holder.fence.check)
+
+
+def test_largest_set_with_hostile_keys(db, reference, client):
+    keys = [b"%4d'); DROP TABLE ledger; --\\?%%s:\0\xff" % n for n in range(1024)]
+    keys = [key.ljust(512) for key in keys]
+    holder = reference()
+    with client.lock_all(keys) as lock:
+        holder.fence = lock.fence_sql(db.dialect)
+        holder.save(holder.load())
+        rows = db.admin.rows("SELECT name, token FROM fairlock_fence")
+        assert {bytes(name): token for name, token in rows} == {
+            key: lock.token_for(key) for key in keys
+        }
+        db.sql("UPDATE fairlock_fence SET token = token + 1 WHERE name = ?", keys[-1])
+        with pytest.raises(Stale):
+            holder.load()
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@pytest.mark.dialects("postgresql", "mysql")
+def test_other_keys_are_not_blocked(db, reference, key, background):
+    holder = reference()
+    holder.lock(key)
+    holder.begin()
+    for neighbour in f"{key}:after", f"0{key}":
+        background(reference().deposit, neighbour).result(timeout=30)
+    holder.commit()
+
+
+@pytest.mark.dialects("postgresql")
+def test_grants_leave_no_trace_in_pg_stat_statements(db, reference, key):
+    db.sql("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
+    db.sql("SELECT pg_stat_statements_reset()")
+    holder = reference()
+    for number in range(1, 20):
+        holder.lock(f"{key}:{number}", lease=number * 100)
+        holder.load()
+    statements = db.admin.rows("SELECT query, calls FROM pg_stat_statements")
+    assert [calls for query, calls in statements if "fairlock_fence" in query] == [19, 19]
+
+
+@pytest.mark.dialects("postgresql", "mysql")
+def test_stricter_idle_limit_is_kept(db, reference, key):
+    holder = reference()
+    if db.dialect == "postgresql":
+        holder.sql("SET idle_in_transaction_session_timeout = '50s'")
+        holder.sql("SET tcp_user_timeout = '40s'")
+    else:
+        holder.sql("SET SESSION wait_timeout = 50")
+    holder.lock(key, lease=3600)
+    holder.begin()
+    assert holder.sql(db.show_limit) == db.limit(50)
+    if db.dialect == "postgresql":
+        assert holder.sql("SHOW tcp_user_timeout") == "40000"
+    holder.commit()
+    assert holder.sql(db.show_limit) == db.limit(50)
+
+
+@pytest.mark.dialects("mysql")
+def test_reset_undoes_any_number_of_checks(db, reference, key):
+    holder = reference()
+    before = holder.sql(db.show_limit)
+    holder.lock(key, lease=45)
+    holder.begin()
+    holder.sql(holder.fence.check)
+    assert holder.sql(db.show_limit) == 45
+    holder.commit()
+    holder.sql(holder.fence.reset)
+    assert holder.sql(db.show_limit) == before
+
+
+@pytest.mark.dialects("postgresql")
+def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
+    paused, successor = reference(), reference()
+    paused.lock(key, lease=1)
+    paused.begin()
+    # These make the kernel end the connection if the holder's host is gone.
+    assert paused.sql("SHOW tcp_keepalives_idle") == paused.sql("SHOW tcp_keepalives_interval") == "1"
+    with paused.connection.raw.cursor().copy("COPY ledger FROM STDIN"):
+        successor.lock(key, lease=1)
+        with pytest.raises(psycopg.errors.LockNotAvailable, match="fairlock_fence"):
+            successor.load()
+    paused.rollback()
+    assert successor.sql("SHOW lock_timeout") == "0"
+    successor.save(successor.load())
+
+
+@pytest.mark.dialects("postgresql")
+def test_documented_privileges_are_enough(db, reference, key):
+    db.sql("CREATE ROLE application")
+    db.sql("GRANT SELECT, INSERT, UPDATE ON fairlock_fence TO application")
+    holder = reference()
+    holder.sql("SET ROLE application")
+    holder.lock(key)
+    holder.begin()
+    holder.commit()
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
+def test_guide_has_the_table(dialect):
+    assert table_sql(dialect) in GUIDE
 
 
 @pytest.mark.dialects("postgresql")
@@ -82,7 +213,7 @@ def test_random_interleavings(db, reference, isolation, key, background, fenced)
 
         def transaction(body):
             if fenced:
-                holder.claim()
+                holder.claim_once()
                 pause()
                 holder.check()
             else:
@@ -174,7 +305,8 @@ def test_row_lock_is_enough_within_one_transaction(db, reference, background):
 
 
 @pytest.mark.parametrize("cutoff", ["old", "recent"])
-def test_pruning_is_safe_only_with_an_old_cutoff(db, reference, key, cutoff):
+def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
+    assert PRUNE in GUIDE
     finished, slow, fast = reference(), reference(), reference()
     finished.assume("finished", 1)
     finished.load()
@@ -182,20 +314,13 @@ def test_pruning_is_safe_only_with_an_old_cutoff(db, reference, key, cutoff):
     balance = slow.load()
     fast.assume(key, 11)
     fast.save(fast.load())
-    db.sql(SQL["all"]["prune"], 5 if cutoff == "old" else 12)
+    db.sql(PRUNE, 5 if cutoff == "old" else 12)
     assert NAMESPACE + "finished" not in db.fence()
-    with contextlib.suppress(Stale):
+    with pytest.raises(Stale):
         slow.save(balance)
-    assert db.totals()["lost"] == (0 if cutoff == "old" else 1)
-
-
-def test_pruning_the_row_of_a_current_holder_is_harmless(db, reference, key):
-    holder = reference()
-    holder.assume(key, 1)
-    balance = holder.load()
-    db.sql(SQL["all"]["prune"], 2)
-    assert db.fence() == {}
-    holder.save(balance)
+    # Pruning the row of the current holder rejects that too.
+    with pytest.raises(Stale) if cutoff == "recent" else contextlib.nullcontext():
+        fast.load()
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 
@@ -206,5 +331,7 @@ def test_emptying_the_table_admits_a_cluster_with_lower_tokens(db, reference, no
     with pytest.raises(Stale):
         moved.load()
     db.sql("DELETE FROM fairlock_fence")
+    moved.release()
+    moved.lock(key)
     moved.save(moved.load())
     assert db.totals() == {"deposits": 2, "lost": 0}

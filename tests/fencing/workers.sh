@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # Builds the workers, which holders.py describes. Source this file after packaging/common.sh.
 
-# Builds a worker, and prints its command without the database's URL.
+words() { printf '%s\n' "$@"; }
+
+# Builds a worker, and prints its command without the database's URL, one argument on each line.
 worker_command() { # worker
     local build=$CARGO_TARGET_DIR/debug sources=$ROOT/tests/fencing/workers
     local out=$CARGO_TARGET_DIR/fencing modules
     mkdir -p "$out"
     case $1 in
-    python-*) echo "$FENCING_PYTHON $sources/worker.py ${1#python-}" ;;
+    python-*) words "$FENCING_PYTHON" "$sources/worker.py" "${1#python-}" ;;
     go)
         "$ROOT/bindings/go/generate.sh" >&2 &&
             go -C "$sources/go" build -tags libsqlite3 -o "$out/worker-go" >&2 &&
@@ -15,8 +17,8 @@ worker_command() { # worker
         ;;
     node)
         modules=$(node_tools fencing pg@8.23.1) &&
-            echo "env NODE_PATH=$modules FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so" \
-                "node --unhandled-rejections=strict $sources/worker.mjs"
+            words env "NODE_PATH=$modules" "FAIRLOCK_NODE_ADDON=$build/libfairlock_node.so" \
+                node --unhandled-rejections=strict "$sources/worker.mjs"
         ;;
     java-*)
         local java=$ROOT/bindings/java jars=$out/java.classpath
@@ -28,8 +30,8 @@ worker_command() { # worker
         javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -d "$out/$1" -cp "$(<"$jars")" \
             "$java"/fairlock/src/main/java/io/fairlock/*.java "$sources/Worker.java" \
             "$java"/*-starter/src/main/java/io/fairlock/spring/{FencedTransactionTemplate,OpenInView,Transactions}.java >&2 &&
-            echo "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED" \
-                "-Dfairlock.native.path=$build/libfairlock_java.so -cp $out/$1:$(<"$jars") Worker ${1#java-}"
+            words java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED \
+                "-Dfairlock.native.path=$build/libfairlock_java.so" -cp "$out/$1:$(<"$jars")" Worker "${1#java-}"
         ;;
     *) echo "unknown worker: $1" >&2 && return 64 ;;
     esac

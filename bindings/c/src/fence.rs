@@ -1,10 +1,77 @@
-//! Fencing token checks for in-memory resources.
+//! Fencing of databases and of in-memory resources.
 
-use crate::args::{self, bytes, required};
+use crate::args::{self, bytes, output, required};
 use crate::error::{catch, catch_or_default};
+use crate::lock::fairlock_lock;
 use crate::types::fairlock_status;
 use fairlock::{Fence, Token};
-use std::ffi::c_void;
+use std::ffi::{CString, c_char, c_void};
+use std::ptr;
+
+/// The statements that fence the transactions of one grant. They have no parameters, and their
+/// results need not be read. Free them with fairlock_fence_sql_free().
+#[repr(C)]
+pub struct fairlock_fence_sql {
+    /// Creates the table fairlock_fence. It is the same for every lock.
+    pub table: *const c_char,
+    /// Records the grant's tokens. Run it once after the acquire, in autocommit mode.
+    pub claim: *const c_char,
+    /// Run it first in every transaction. It raises an error that contains "stale fencing token"
+    /// unless the table has the grant's tokens.
+    pub check: *const c_char,
+    /// For MySQL, restores the connection's idle limit after the commit or rollback. Otherwise NULL.
+    pub reset: *const c_char,
+}
+
+impl Drop for fairlock_fence_sql {
+    fn drop(&mut self) {
+        for statement in [self.table, self.claim, self.check, self.reset] {
+            if !statement.is_null() {
+                // SAFETY: the pointer came from `CString::into_raw`, and this struct owns it.
+                drop(unsafe { CString::from_raw(statement.cast_mut()) });
+            }
+        }
+    }
+}
+
+/// Stores in `*sql` the statements that make a database reject this grant's transactions once a
+/// later holder has claimed one of its keys. `dialect` is "postgresql", "mysql", "mariadb" or
+/// "sqlite". Does not contact the server. See docs/fencing.md, and "Fenced transactions" in
+/// docs/semantics.md.
+///
+/// Errors: FAIRLOCK_FORKED, or FAIRLOCK_INVALID_ARGUMENT if the dialect is unknown or the lock is
+/// shared, a permit, released or detached.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn fairlock_lock_fence_sql(
+    lock: Option<&fairlock_lock>,
+    dialect: *const c_char,
+    sql: *mut *mut fairlock_fence_sql,
+) -> fairlock_status {
+    catch(|| {
+        // SAFETY: `sql` is NULL or writable.
+        let sql = required(unsafe { output(sql) }, "sql")?;
+        // SAFETY: `dialect` is NULL or a NUL-terminated string.
+        let dialect = required(unsafe { args::string(dialect, "dialect") }?, "dialect")?;
+        let statements = required(lock, "lock")?.inner.fence_sql(dialect.parse()?)?;
+        let owned = |statement: String| {
+            let statement = CString::new(statement).expect("keys are written in hexadecimal");
+            statement.into_raw().cast_const()
+        };
+        *sql = Box::into_raw(Box::new(fairlock_fence_sql {
+            table: owned(statements.table),
+            claim: owned(statements.claim),
+            check: owned(statements.check),
+            reset: statements.reset.map_or(ptr::null(), owned),
+        }));
+        Ok(())
+    })
+}
+
+/// Frees the statements. NULL is ignored.
+#[unsafe(no_mangle)]
+pub extern "C" fn fairlock_fence_sql_free(sql: Option<Box<fairlock_fence_sql>>) {
+    drop(sql);
+}
 
 /// Records the highest fencing token of each key and rejects lower ones.
 ///
@@ -14,8 +81,8 @@ use std::ffi::c_void;
 /// 1. Check the token before reading. From then on, earlier holders cannot write.
 /// 2. Check it again atomically with the write, for example under the resource's mutex.
 ///
-/// Checking only at the write loses updates. A fence is kept in memory; a persistent resource must
-/// store the token itself. See docs/fencing.md and examples/c/protected_resource.c.
+/// Checking only at the write loses updates. A fence is kept in memory; for a database, use
+/// fairlock_lock_fence_sql(). See docs/fencing.md and examples/c/protected_resource.c.
 pub struct fairlock_fence(Fence);
 
 /// Creates an empty fence. Free it with fairlock_fence_free().

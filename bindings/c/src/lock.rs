@@ -24,7 +24,7 @@ use std::time::Duration;
 /// fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
 pub struct fairlock_lock {
     /// Shared with calls that outlive the handle.
-    inner: Arc<Lock>,
+    pub(crate) inner: Arc<Lock>,
     key: Vec<u8>,
     listener: LossListener,
     references: AtomicUsize,

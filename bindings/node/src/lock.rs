@@ -5,11 +5,20 @@ use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
 use fairlock::Lock;
-use napi::bindgen_prelude::{BigInt, Buffer};
 use napi_derive::napi;
 use std::convert::identity;
 
 type Handle = i64;
+
+#[napi(object, object_from_js = false)]
+pub(crate) struct FenceSql {
+    pub table: String,
+    pub claim: String,
+    pub check: String,
+    pub reset: Option<String>,
+    pub mark: Option<String>,
+    pub verify: String,
+}
 
 /// The locks of one environment.
 #[napi]
@@ -55,13 +64,29 @@ impl Locks {
         Ok(self.get(handle)?.check().err().map(ErrorInfo::from))
     }
 
-    /// Returns the keys with their namespace, and their tokens, in key order.
     #[napi(catch_unwind)]
-    pub fn fence_rows(&self, handle: Handle) -> Result<Vec<(Buffer, BigInt)>> {
-        let rows = self.get(handle)?.fence_rows()?.into_iter();
-        Ok(rows
-            .map(|(name, token)| (name.into(), token.get().into()))
-            .collect())
+    pub fn fence_sql(&self, handle: Handle, dialect: String) -> Result<FenceSql> {
+        let sql = self.get(handle)?.fence_sql(dialect.parse()?)?;
+        Ok(FenceSql {
+            table: sql.table,
+            claim: sql.claim,
+            check: sql.check,
+            reset: sql.reset,
+            mark: sql.mark,
+            verify: sql.verify,
+        })
+    }
+
+    /// Throws `StaleToken`, or returns an explanation of a database's error if there is one.
+    #[napi(catch_unwind)]
+    pub fn explain_fence_error(
+        &self,
+        handle: Handle,
+        dialect: String,
+        message: String,
+    ) -> Result<Option<String>> {
+        let lock = self.get(handle)?;
+        Ok(lock.explain_fence_error(dialect.parse()?, &message)?)
     }
 
     #[napi(catch_unwind)]

@@ -8,6 +8,16 @@ use std::convert::identity;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+/// `table`, `claim`, `check`, `reset`, `mark` and `verify`.
+type FenceSql = (
+    String,
+    String,
+    String,
+    Option<String>,
+    Option<String>,
+    String,
+);
+
 /// A granted lock. Until `retain` is called, dropping it has the effect of `abandon`.
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Lock {
@@ -84,13 +94,27 @@ impl Lock {
         self.inner.token_for(key).map(fairlock::Token::get)
     }
 
-    fn fence_rows(&self, py: Python<'_>) -> PyResult<Vec<(Vec<u8>, u64)>> {
-        let rows = self.inner.fence_rows();
-        let rows = rows.map_err(|error| error::from_client(py, &error))?;
-        Ok(rows
-            .into_iter()
-            .map(|(name, token)| (name, token.get()))
-            .collect())
+    fn fence_sql(&self, py: Python<'_>, dialect: &str) -> PyResult<FenceSql> {
+        let sql = dialect
+            .parse()
+            .and_then(|dialect| self.inner.fence_sql(dialect));
+        let sql = sql.map_err(|error| error::from_client(py, &error))?;
+        Ok((
+            sql.table, sql.claim, sql.check, sql.reset, sql.mark, sql.verify,
+        ))
+    }
+
+    /// Raises `StaleToken`, or returns an explanation of a database's error if there is one.
+    fn explain_fence_error(
+        &self,
+        py: Python<'_>,
+        dialect: &str,
+        message: &str,
+    ) -> PyResult<Option<String>> {
+        dialect
+            .parse()
+            .and_then(|dialect| self.inner.explain_fence_error(dialect, message))
+            .map_err(|error| error::from_client(py, &error))
     }
 
     fn renew(&self, lease: Option<f64>) -> PyResult<Call> {

@@ -13,8 +13,8 @@ use std::sync::{Mutex, PoisonError};
 /// 1. Check the token **before reading**. From then on, earlier holders cannot write.
 /// 2. Check it again **atomically with the write**, for example under the resource's mutex.
 ///
-/// Checking only at the write loses updates. A `Fence` is kept in memory; a persistent resource
-/// must store the token itself. See `docs/fencing.md`.
+/// Checking only at the write loses updates. A `Fence` is kept in memory; for a database, use
+/// `Lock::fence_sql`. See `docs/fencing.md`.
 ///
 /// ```
 /// # mod fairlock { pub use {fairlock_protocol::Token, fairlock_session::*}; }

@@ -16,6 +16,7 @@
 mod connection_error;
 mod error;
 mod fence;
+mod fence_sql;
 mod log;
 pub mod maps;
 pub mod option_name;
@@ -69,6 +70,7 @@ pub use config::address::Address;
 pub use connection_error::ConnectionError;
 pub use error::{Error, ErrorKind, InvalidDuration, LockEnd, LostReason};
 pub use fence::Fence;
+pub use fence_sql::{FenceSql, SqlDialect};
 pub use io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus,
     PoolConnectionId, Renewal, SessionConfig,

@@ -3,6 +3,7 @@
 use crate::connection::{AttemptError, ConnectionState};
 use crate::error::{Error, LostReason};
 use crate::exchange::Trigger;
+use crate::fence_sql::{self, FenceRow, FenceSql, SqlDialect};
 use crate::identity::HelloIdentity;
 use crate::io::{
     CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,
@@ -22,8 +23,9 @@ use crate::router::Router;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
 use crate::{ConnectionError, inbound, messages, recovery};
 use bytes::BytesMut;
-use fairlock_protocol::{ErrorCode, Opcode, Token, Wait};
+use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;
+use std::time::Duration;
 
 /// With this many operations in flight, only releases and `Close` are accepted.
 pub(crate) const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
@@ -133,17 +135,48 @@ impl Session {
         Some(loss)
     }
 
-    /// Returns what a fenced transaction claims: the keys of a lock, sorted and with the namespace,
-    /// and their tokens. A lost lock has them too, because only the database can refuse it.
-    pub fn fence_rows(&self, lock: LockId) -> Result<Vec<(Vec<u8>, Token)>, Error> {
-        let row = |id| match self.cx.locks.get(id).filter(|lock| !lock.release_called) {
-            Some(lock) if lock.is_exclusive => Ok((lock.key.decode(), lock.token)),
-            Some(_) => Err(Error::invalid_argument(
-                "a fenced transaction needs an exclusive lock, not a shared lock or a permit",
-            )),
-            None => Err(Error::invalid_argument("lock was released or detached")),
+    /// Returns the statements that fence the transactions of a lock. A lost lock has them too,
+    /// because only the database can refuse it.
+    pub fn fence_sql(&self, lock: LockId, dialect: SqlDialect) -> Result<FenceSql, Error> {
+        let mut rows = Vec::new();
+        let mut lease = Duration::MAX;
+        for id in self.cx.locks.members(lock) {
+            let member = self.cx.locks.get(id).filter(|lock| !lock.release_called);
+            let member =
+                member.ok_or_else(|| Error::invalid_argument("lock was released or detached"))?;
+            if !member.is_exclusive {
+                return Err(Error::invalid_argument(
+                    "a fenced transaction needs an exclusive lock, not a shared lock or a permit",
+                ));
+            }
+            rows.push(FenceRow {
+                name: member.key.decode(),
+                token: member.token,
+            });
+            lease = lease.min(member.lease.length.duration());
+        }
+        Ok(FenceSql::new(dialect, &rows, lease))
+    }
+
+    /// Interprets the failure of a statement of [`fence_sql`](Self::fence_sql), given the database's
+    /// SQLSTATE and message. Fails with `StaleToken`, or returns an explanation if there is one.
+    pub fn explain_fence_error(
+        &mut self,
+        lock: LockId,
+        dialect: SqlDialect,
+        message: &str,
+        now: Timestamp,
+    ) -> Result<Option<String>, Error> {
+        let Some(token) = fence_sql::stale_token(message) else {
+            return Ok(fence_sql::explain(dialect, message));
         };
-        self.cx.locks.members(lock).map(row).collect()
+        let is_held = self.lock_status(lock, now).held;
+        let locks = &self.cx.locks;
+        let mut members = locks.members(lock).filter_map(|id| locks.get(id));
+        let member = members.find(|member| member.token.get() == token);
+        let mut error = fence_sql::stale_error(token, member.map(|member| &member.key), is_held);
+        self.namespace.strip_all(error.keys_mut());
+        Err(error)
     }
 
     /// Reports that a garbage collector has freed the handle of a lock (Clients 11). The session

@@ -8,7 +8,9 @@ use super::{cork, driver, log, runtime};
 use crate::sys::clock;
 use crate::sys::fork::PerProcess;
 use fairlock_protocol::{ClientId, Key, Token};
-use fairlock_session::{CallId, Command, Error, ErrorKind, LockId, LockStatus, Session, Timestamp};
+use fairlock_session::{
+    CallId, Command, Error, ErrorKind, FenceSql, LockId, LockStatus, Session, SqlDialect, Timestamp,
+};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::{fmt, io};
@@ -131,9 +133,25 @@ impl Handle {
         self.shared.with(|state, _| state.session.loss(lock))?
     }
 
-    pub(super) fn fence_rows(&self, lock: LockId) -> Result<Vec<(Vec<u8>, Token)>, Error> {
-        let rows = self.shared.with(|state, _| state.session.fence_rows(lock));
-        rows.unwrap_or_else(|| Err(Error::forked()))
+    pub(super) fn fence_sql(&self, lock: LockId, dialect: SqlDialect) -> Result<FenceSql, Error> {
+        self.shared
+            .with(|state, _| state.session.fence_sql(lock, dialect))
+            .unwrap_or_else(|| Err(Error::forked()))
+    }
+
+    pub(super) fn explain_fence_error(
+        &self,
+        lock: LockId,
+        dialect: SqlDialect,
+        message: &str,
+    ) -> Result<Option<String>, Error> {
+        self.shared
+            .with(|state, now| {
+                state
+                    .session
+                    .explain_fence_error(lock, dialect, message, now)
+            })
+            .unwrap_or_else(|| Err(Error::forked()))
     }
 
     /// Returns whether the lock is still being renewed, or `None` if it is not held.

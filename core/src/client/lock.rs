@@ -5,7 +5,8 @@ use super::callback;
 use super::handle::{Handle, LockHandle};
 use fairlock_protocol::{Key, Token};
 use fairlock_session::{
-    CallOutcome, Command, Error, LockEnd, LockId, LockStatus, LostReason, validate,
+    CallOutcome, Command, Error, FenceSql, LockEnd, LockId, LockStatus, LostReason, SqlDialect,
+    validate,
 };
 use std::borrow::Cow;
 use std::fmt;
@@ -52,11 +53,42 @@ impl Lock {
         Self(self.0.clone())
     }
 
-    /// Returns the keys, with the namespace, and the tokens that a fenced transaction claims.
+    /// Returns the SQL that makes a database reject this grant's transactions once a later holder
+    /// has claimed one of its keys. It works with any driver, and does not contact the server.
+    ///
+    /// See `docs/fencing.md`, and "Fenced transactions" in `docs/semantics.md`.
+    ///
+    /// ```
+    /// # fn example(lock: fairlock::Lock, execute: impl Fn(&str)) -> Result<(), fairlock::Error> {
+    /// let fence = lock.fence_sql(fairlock::SqlDialect::PostgreSql)?;
+    /// execute(&fence.claim); // Once for each grant.
+    /// execute("BEGIN");
+    /// execute(&fence.check); // Raises an error if the token is stale.
+    /// execute("UPDATE invoices SET paid = true WHERE id = 42");
+    /// execute("COMMIT");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the lock is shared, a permit,
+    /// released or detached, and [`Forked`](crate::ErrorKind::Forked) in a forked child.
+    pub fn fence_sql(&self, dialect: SqlDialect) -> Result<FenceSql, Error> {
+        let sql = self.0.handle.fence_sql(self.0.id, dialect);
+        sql.map_err(|error| error.with_key(self.key_bytes()))
+    }
+
+    /// Interprets the failure of a statement of [`fence_sql`](Self::fence_sql), given the database's
+    /// SQLSTATE and message. Fails with `StaleToken`, or returns an explanation if there is one.
     #[doc(hidden)]
-    pub fn fence_rows(&self) -> Result<Vec<(Vec<u8>, Token)>, Error> {
-        let rows = self.0.handle.fence_rows(self.0.id);
-        rows.map_err(|error| error.with_key(self.key_bytes()))
+    pub fn explain_fence_error(
+        &self,
+        dialect: SqlDialect,
+        message: &str,
+    ) -> Result<Option<String>, Error> {
+        self.0
+            .handle
+            .explain_fence_error(self.0.id, dialect, message)
     }
 
     /// Reports that the application's handle was garbage collected, and disables release on drop.

@@ -1,5 +1,5 @@
 /*
- * ../protected_resource.c with the counter in SQLite 3.35 or later, using the fenced transactions
+ * ../protected_resource.c with the counter in SQLite 3.38 or later, using the fenced transactions
  * of docs/fencing.md. Link with -lsqlite3. The optional argument is the path of a new database.
  */
 
@@ -9,13 +9,7 @@
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-static const char TABLE[] =
-    "CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)";
-static const char CLAIM[] =
-    "INSERT INTO fairlock_fence (name, token) VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET token = excluded.token WHERE fairlock_fence.token < excluded.token";
-static const char CHECK[] =
-    "UPDATE fairlock_fence SET token = token WHERE name = ? AND token = ? RETURNING token";
+#include <string.h>
 
 static sqlite3 *db;
 
@@ -23,6 +17,12 @@ static void fail(const char *message)
 {
     fprintf(stderr, "error: %s\n", message);
     exit(EXIT_FAILURE);
+}
+
+static void execute(const char *sql)
+{
+    if (sqlite3_exec(db, sql, NULL, NULL, NULL) != SQLITE_OK)
+        fail(sqlite3_errmsg(db));
 }
 
 static sqlite3_stmt *prepare(const char *sql)
@@ -42,52 +42,43 @@ static int64_t run(sqlite3_stmt *statement)
     return value;
 }
 
-/* Runs CLAIM or CHECK. The name is a blob: the client's namespace, followed by the key. */
-static int64_t run_for_lock(const char *sql, const fairlock_lock *lock)
+static fairlock_fence_sql *fence_for(const fairlock_lock *lock)
 {
-    const char *prefix = getenv("FAIRLOCK_NAMESPACE"); /* Or key_namespace, if you set that. */
-    size_t key_length;
-    const char *key = fairlock_lock_key(lock, &key_length);
-    sqlite3_str *name = sqlite3_str_new(db);
-    sqlite3_str_appendall(name, prefix ? prefix : "");
-    sqlite3_str_append(name, key, (int)key_length);
-    int length = sqlite3_str_length(name);
-
-    sqlite3_stmt *statement = prepare(sql);
-    sqlite3_bind_blob(statement, 1, sqlite3_str_finish(name), length, sqlite3_free);
-    sqlite3_bind_int64(statement, 2, (int64_t)fairlock_lock_token(lock));
-    return run(statement);
+    fairlock_fence_sql *fence;
+    if (fairlock_lock_fence_sql(lock, "sqlite", &fence) != FAIRLOCK_OK)
+        fail(fairlock_last_error());
+    return fence;
 }
 
 /* Begins a transaction, or returns false if a later holder has claimed the key. */
-static bool begin_fenced(const fairlock_lock *lock)
+static bool begin_fenced(const fairlock_fence_sql *fence)
 {
-    /* The claim commits on its own, so that a rollback of the transaction cannot undo it. */
-    run_for_lock(CLAIM, lock);
-    run(prepare("BEGIN"));
-    if (run_for_lock(CHECK, lock) >= 0)
+    execute("BEGIN");
+    if (sqlite3_exec(db, fence->check, NULL, NULL, NULL) == SQLITE_OK)
         return true;
-    run(prepare("ROLLBACK"));
+    if (!strstr(sqlite3_errmsg(db), "stale fencing token"))
+        fail(sqlite3_errmsg(db));
+    execute("ROLLBACK");
     return false;
 }
 
-static int64_t counter_read(const fairlock_lock *lock)
+static int64_t counter_read(const fairlock_fence_sql *fence)
 {
-    if (!begin_fenced(lock))
+    if (!begin_fenced(fence))
         fail("stale token");
     int64_t value = run(prepare("SELECT value FROM counter"));
-    run(prepare("COMMIT"));
+    execute("COMMIT");
     return value;
 }
 
-static bool counter_write(const fairlock_lock *lock, int64_t value)
+static bool counter_write(const fairlock_fence_sql *fence, int64_t value)
 {
-    if (!begin_fenced(lock))
+    if (!begin_fenced(fence))
         return false;
     sqlite3_stmt *update = prepare("UPDATE counter SET value = ?");
     sqlite3_bind_int64(update, 1, value);
     run(update);
-    run(prepare("COMMIT"));
+    execute("COMMIT");
     return true;
 }
 
@@ -105,29 +96,36 @@ int main(int argc, char **argv)
 {
     if (sqlite3_open(argc > 1 ? argv[1] : ":memory:", &db) != SQLITE_OK)
         fail(sqlite3_errmsg(db));
-    run(prepare(TABLE));
-    run(prepare("CREATE TABLE counter AS SELECT 0 AS value"));
+    execute("CREATE TABLE counter AS SELECT 0 AS value");
     fairlock_client *client;
     if (fairlock_client_open(NULL, NULL, &client) != FAIRLOCK_OK)
         fail(fairlock_last_error());
 
     fairlock_lock *slow = acquire(client, 500);
-    int64_t slow_value = counter_read(slow);
+    fairlock_fence_sql *slow_fence = fence_for(slow);
+    execute(slow_fence->table); /* An application creates it in a migration. */
+    execute(slow_fence->claim); /* Once for each grant, outside a transaction. */
+    int64_t slow_value = counter_read(slow_fence);
     printf("slow writer read %" PRId64 " with token %" PRIu64 "\n", slow_value,
            fairlock_lock_token(slow));
 
     /* Granted when the slow writer's lease expires. */
     fairlock_lock *fast = acquire(client, 30000);
-    int64_t fast_value = counter_read(fast);
+    fairlock_fence_sql *fast_fence = fence_for(fast);
+    execute(fast_fence->claim);
+    int64_t fast_value = counter_read(fast_fence);
     printf("fast writer read %" PRId64 " with token %" PRIu64 "\n", fast_value,
            fairlock_lock_token(fast));
 
-    bool slow_ok = counter_write(slow, slow_value + 1);
+    bool slow_ok = counter_write(slow_fence, slow_value + 1);
     printf("slow write %s\n", slow_ok ? "accepted" : "rejected");
-    bool fast_ok = counter_write(fast, fast_value + 1);
+    bool fast_ok = counter_write(fast_fence, fast_value + 1);
     printf("fast write %s\n", fast_ok ? "accepted" : "rejected");
 
-    printf("accepted increments: %d, counter: %" PRId64 "\n", slow_ok + fast_ok, counter_read(fast));
+    printf("accepted increments: %d, counter: %" PRId64 "\n", slow_ok + fast_ok,
+           counter_read(fast_fence));
+    fairlock_fence_sql_free(slow_fence);
+    fairlock_fence_sql_free(fast_fence);
     fairlock_release(slow); /* Frees the handle and returns FAIRLOCK_LOCK_LOST. */
     if (fairlock_release(fast) != FAIRLOCK_OK)
         fail(fairlock_last_error());

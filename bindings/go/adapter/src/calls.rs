@@ -3,11 +3,13 @@
 //! A function that starts a call returns its ID. If an argument is invalid, it reports the error
 //! and returns zero.
 
-use crate::memory::{Input, lend};
+use crate::memory::{Input, lend, lend_optional};
 use crate::options::{self, count, duration};
 use crate::{driver, host, report};
 use fairlock_protocol::{Key, Millis, Token, Wait};
-use fairlock_session::{Command, Error, LogLevel, LogRecord, Namespace, Target, validate};
+use fairlock_session::{
+    Command, Error, LogLevel, LogRecord, Namespace, SqlDialect, Target, validate,
+};
 use std::time::Duration;
 
 /// The number of locks that `locks` fetches at a time.
@@ -208,20 +210,44 @@ extern "C" fn check_lock(lock: u64) -> u64 {
     report::nanos(status.remaining)
 }
 
-/// Reports the rows that a fenced transaction claims, and returns the length of the lease.
+/// Reports the statements of a fenced transaction.
 #[unsafe(no_mangle)]
-extern "C" fn fence_rows(lock: u64) -> u64 {
-    driver::with(|driver, now| {
-        match driver.session.fence_rows(lock.into()) {
-            Ok(rows) => {
-                for (name, token) in &rows {
-                    host::fence_row(lend(name), token.get());
-                }
-            }
-            Err(error) => report::error(&error),
-        }
-        report::nanos(driver.session.lock_status(lock.into(), now).lease)
-    })
+extern "C" fn fence_sql(lock: u64, dialect: Input) {
+    let sql = to_dialect(dialect).and_then(|dialect| {
+        driver::with(|driver, _| driver.session.fence_sql(lock.into(), dialect))
+    });
+    match sql {
+        Ok(sql) => host::fence_sql(
+            lend(&sql.table),
+            lend(&sql.claim),
+            lend(&sql.check),
+            lend_optional(sql.reset.as_ref()),
+            lend_optional(sql.mark.as_ref()),
+            lend(&sql.verify),
+        ),
+        Err(error) => report::error(&error),
+    }
+}
+
+/// Reports a stale token as an error, or else an explanation of a database's error, if any.
+#[unsafe(no_mangle)]
+extern "C" fn explain_fence_error(lock: u64, dialect: Input, message: Input) {
+    let message = message.text().unwrap_or_default();
+    let explanation = to_dialect(dialect).and_then(|dialect| {
+        driver::with(|driver, now| {
+            driver
+                .session
+                .explain_fence_error(lock.into(), dialect, &message, now)
+        })
+    });
+    match explanation {
+        Ok(text) => host::explanation(lend_optional(text.as_ref())),
+        Err(error) => report::error(&error),
+    }
+}
+
+fn to_dialect(name: Input) -> Result<SqlDialect, Error> {
+    name.text().unwrap_or_default().parse()
 }
 
 /// Forgets a lock without releasing it.

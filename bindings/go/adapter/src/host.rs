@@ -52,7 +52,15 @@ unsafe extern "C" {
     );
     /// Called for each key of a lock.
     pub(crate) safe fn grant(lock: u64, key: Output<'_>, token: u64);
-    pub(crate) safe fn fence_row(name: Output<'_>, token: u64);
+    pub(crate) safe fn fence_sql(
+        table: Output<'_>,
+        claim: Output<'_>,
+        check: Output<'_>,
+        reset: Output<'_>,
+        mark: Output<'_>,
+        verify: Output<'_>,
+    );
+    pub(crate) safe fn explanation(text: Output<'_>);
     pub(crate) safe fn confirmed();
     pub(crate) safe fn count(count: u64);
     pub(crate) safe fn next_page(after: Output<'_>);

@@ -16,10 +16,10 @@ pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
         "is_held" => Reply::of(lock.is_some_and(|lock| lock.is_held())),
         "remaining" => Reply::of(lock.map_or(Duration::ZERO, |lock| lock.remaining())),
         "check" => Reply::of(check(lock.as_ref())?),
-        "fence_rows" => {
-            let released = || Failure::argument("lock was released or detached".to_owned());
-            let lock = lock.ok_or_else(released)?;
-            Reply::of((lock.fence_rows()?, lock.lease()))
+        "fence_sql" => Reply::of(unreleased(lock)?.fence_sql(request.text().parse()?)?),
+        "explain_fence_error" => {
+            let dialect = request.text().parse()?;
+            Reply::of(unreleased(lock)?.explain_fence_error(dialect, request.text())?)
         }
         "detach" => Reply::of(lock.map(|lock| lock.detach())),
         "discard" => {
@@ -33,6 +33,10 @@ pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
         })),
         _ => unreachable!("unknown method {method}"),
     })
+}
+
+fn unreleased(lock: Option<Lock>) -> Result<Lock> {
+    lock.ok_or_else(|| Failure::argument("lock was released or detached".to_owned()))
 }
 
 fn check(lock: Option<&Lock>) -> Result<()> {

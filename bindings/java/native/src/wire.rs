@@ -6,8 +6,8 @@
 
 use crate::error::{Failure, Result};
 use fairlock::{
-    HeldLock, Holders, KeyState, Leader, LockPage, LogLevel, LogRecord, Status, Token, Waiter,
-    Waiters,
+    FenceSql, HeldLock, Holders, KeyState, Leader, LockPage, LogLevel, LogRecord, Status, Token,
+    Waiter, Waiters,
 };
 use std::time::Duration;
 
@@ -234,6 +234,15 @@ encode_as!(KeyState, |state| match state {
     KeyState::Free { waiters } => (None, *waiters),
     _ => (None, 0),
 });
+encode_as!(
+    FenceSql,
+    |sql| sql.table,
+    sql.claim,
+    sql.check,
+    sql.reset,
+    sql.mark,
+    sql.verify,
+);
 encode_as!(Holders, |holders| holders.count, holders.first);
 encode_as!(Waiters, |waiters| waiters.count, waiters.first);
 encode_as!(LockPage, |page| page.locks, page.next);

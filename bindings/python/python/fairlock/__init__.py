@@ -33,6 +33,7 @@ from ._native import VERSION as __version__
 from ._scope import current_lock
 from ._server import Server
 from ._types import (
+    FenceSql,
     GrantState,
     HeldLock,
     Holders,
@@ -42,6 +43,7 @@ from ._types import (
     LockPage,
     LostReason,
     Mode,
+    SqlDialect,
     Status,
     Waiter,
     Waiters,
@@ -62,6 +64,7 @@ __all__ = [
     "Election",
     "Error",
     "Fence",
+    "FenceSql",
     "ForkedClient",
     "GrantState",
     "HeldLock",
@@ -80,6 +83,7 @@ __all__ = [
     "ReleaseUnconfirmed",
     "Server",
     "ServerError",
+    "SqlDialect",
     "StaleToken",
     "Status",
     "WaitTimeout",

@@ -11,7 +11,7 @@ from . import _callbacks, _convert, _native, _options
 from ._dispatcher import Dispatcher
 from ._options import ClientOptions, Options, Unpack
 from ._scope import Scope
-from ._types import Key, LostReason, OnLost
+from ._types import FenceSql, Key, LostReason, OnLost, SqlDialect
 
 L = TypeVar("L", bound="BaseLock")
 
@@ -159,6 +159,25 @@ class BaseLock(Scope):
         one by one, each with `token_for(key)`.
         """
         return self._handle.detach()
+
+    def fence_sql(self, dialect: SqlDialect) -> FenceSql:
+        """Return the SQL that fences this grant's transactions, for any driver or ORM.
+
+            fence = lock.fence_sql("postgresql")
+            await db.execute(fence.claim)  # Once for each grant.
+            async with db.transaction():
+                await db.execute(fence.check)  # Raises if a later holder has claimed the key.
+                await db.execute("UPDATE invoices SET paid = true WHERE id = 42")
+
+        It does not contact the server. See docs/fencing.md, and "Fenced transactions" in
+        docs/semantics.md.
+
+        Raises:
+            ValueError: The dialect is unknown, or the lock is shared, a permit, released or detached.
+            ForkedClient: The lock belongs to the parent process.
+        """
+        table, claim, check, reset, *_ = self._handle.fence_sql(dialect)
+        return FenceSql(table, claim, check, reset)
 
     def token_for(self, key: Key) -> int:
         """Return the fencing token for one key of a set, or raise `KeyError`."""

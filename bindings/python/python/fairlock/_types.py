@@ -14,8 +14,24 @@ LostReason = Literal["expired", "taken", "unconfirmed", "closed"]
 LockEnd = Literal[LostReason, "released"]
 Mode = Literal["exclusive", "shared", "permit"]
 GrantState = Literal["held", "released", "expired"]
+SqlDialect = Literal["postgresql", "mysql", "mariadb", "sqlite"]
 OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
+
+
+@dataclass(frozen=True, slots=True)
+class FenceSql:
+    """The result of `Lock.fence_sql`: statements without parameters, whose results need no reading."""
+
+    table: str
+    """Creates the table `fairlock_fence`. It is the same for every lock."""
+    claim: str
+    """Records the grant's tokens. Run it once after the acquire, in autocommit mode."""
+    check: str
+    """Run it first in every transaction. Unless the table has the grant's tokens, it raises the
+    driver's error, which contains "stale fencing token"."""
+    reset: str | None
+    """For MySQL, restores the connection's idle limit. Run it after the commit or rollback."""
 
 
 @dataclass(frozen=True, slots=True)

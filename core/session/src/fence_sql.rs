@@ -1,0 +1,286 @@
+//! The SQL of fenced transactions, which `docs/fencing.md` describes. No binding has a copy.
+//!
+//! The statements contain only constants, integers and hexadecimal digits, so no key can inject SQL.
+//! They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
+
+use crate::error::{Error, ErrorKind};
+use crate::messages::quote_key;
+use fairlock_protocol::{Key, Token};
+use std::str::FromStr;
+use std::time::Duration;
+
+const STALE: &str = "stale fencing token ";
+/// The savepoint or setting that exists only as long as the transaction of `check`.
+const MARKER: &str = "fairlock_transaction";
+const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
+/// A short lease must not fail a claim that waits for an ordinary transaction.
+const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
+
+/// A database that supports fenced transactions.
+///
+/// It parses from `postgresql`, `mysql`, `mariadb` and `sqlite`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum SqlDialect {
+    /// PostgreSQL 12 or later.
+    PostgreSql,
+    /// MySQL 8 or later, and MariaDB.
+    MySql,
+    /// SQLite 3.38 or later.
+    Sqlite,
+}
+
+impl SqlDialect {
+    fn table(self) -> String {
+        let (name, token, options) = match self {
+            Self::PostgreSql => ("bytea", "bigint", ""),
+            Self::MySql => ("varbinary(512)", "bigint", " ENGINE = InnoDB"),
+            Self::Sqlite => ("blob", "integer", ""),
+        };
+        format!(
+            "CREATE TABLE fairlock_fence (name {name} PRIMARY KEY, token {token} NOT NULL){options}"
+        )
+    }
+
+    fn bytes(self, bytes: &[u8]) -> String {
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        match self {
+            Self::PostgreSql => format!("decode('{hex}', 'hex')"),
+            Self::MySql | Self::Sqlite => format!("x'{hex}'"),
+        }
+    }
+
+    /// Returns the values of a claim.
+    fn values(self, rows: &[FenceRow]) -> String {
+        let value = |row: &FenceRow| format!("({}, {})", self.bytes(&row.name), row.token);
+        rows.iter().map(value).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the branches of a `CASE` that locks the rows in order, and yields an error message
+    /// at the first one without its token.
+    fn when_stale(self, rows: &[FenceRow]) -> String {
+        let branch = |FenceRow { name, token }: &FenceRow| {
+            let name = self.bytes(name);
+            let lock = if self == Self::Sqlite {
+                ""
+            } else {
+                " FOR UPDATE"
+            };
+            // Some ORMs quote the statement in every error, so it must not contain the whole phrase.
+            let message = match self {
+                Self::MySql => format!("concat('stale', ' fencing token {token}')"),
+                Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
+            };
+            format!(
+                "WHEN NOT EXISTS (SELECT 1 FROM fairlock_fence \
+                 WHERE name = {name} AND token = {token}{lock}) THEN {message}"
+            )
+        };
+        rows.iter().map(branch).collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl FromStr for SqlDialect {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self, Error> {
+        match name {
+            "postgresql" => Ok(Self::PostgreSql),
+            "mysql" | "mariadb" => Ok(Self::MySql),
+            "sqlite" => Ok(Self::Sqlite),
+            _ => Err(Error::invalid_argument(format!(
+                "dialect must be postgresql, mysql, mariadb or sqlite, got {name:?}"
+            ))),
+        }
+    }
+}
+
+/// A key with its namespace, and the token of its grant.
+pub(crate) struct FenceRow {
+    pub(crate) name: Vec<u8>,
+    pub(crate) token: Token,
+}
+
+/// The statements that fence the transactions of one grant. Returned by `Lock::fence_sql`.
+///
+/// They have no parameters, and their results need not be read. See `docs/fencing.md`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct FenceSql {
+    /// Creates the table `fairlock_fence`. It is the same for every lock.
+    pub table: String,
+    /// Records the grant's tokens. Run it once after the acquire, in autocommit mode. It waits for
+    /// an earlier holder's open transaction, and fails if that takes too long.
+    pub claim: String,
+    /// Run it first in every transaction. It raises an error that contains "stale fencing token"
+    /// unless the table has the grant's tokens, and limits the transaction's idle time to the lease.
+    pub check: String,
+    /// For MySQL, restores the connection's idle limit. Run it after the commit or rollback.
+    pub reset: Option<String>,
+    /// The bindings' helpers run this after `check`, to prepare `verify`.
+    #[doc(hidden)]
+    pub mark: Option<String>,
+    /// The helpers run this before the commit. It raises unless the transaction is that of `check`.
+    #[doc(hidden)]
+    pub verify: String,
+}
+
+impl FenceSql {
+    /// The rows must be sorted, so that two sets cannot deadlock.
+    pub(crate) fn new(dialect: SqlDialect, rows: &[FenceRow], lease: Duration) -> Self {
+        let idle_seconds = (lease.as_millis().div_ceil(1000) as u64).min(MAX_IDLE_SECONDS);
+        match dialect {
+            SqlDialect::PostgreSql => Self::postgresql(rows, idle_seconds),
+            SqlDialect::MySql => Self::mysql(rows, idle_seconds),
+            SqlDialect::Sqlite => Self::sqlite(rows),
+        }
+    }
+
+    /// Raises with a failed cast. A `DO` block could raise a cleaner error, but would leave an entry
+    /// in `pg_stat_statements` for each grant.
+    fn postgresql(rows: &[FenceRow], idle_seconds: u64) -> Self {
+        let dialect = SqlDialect::PostgreSql;
+        // A transaction in COPY, or with an unread result, is not idle. The TCP settings end it if
+        // its client's host is gone.
+        let probe_seconds = idle_seconds.div_ceil(4);
+        let limits = format!(
+            "('idle_in_transaction_session_timeout', '', '{idle_seconds}s'), \
+             ('tcp_user_timeout', 'ms', '{idle_seconds}s'), \
+             ('tcp_keepalives_idle', 's', '{probe_seconds}s'), \
+             ('tcp_keepalives_interval', 's', '{probe_seconds}s')"
+        );
+        let wait_seconds = idle_seconds.max(MIN_CLAIM_WAIT_SECONDS);
+        let claim_limits = format!("{limits}, ('lock_timeout', '', '{wait_seconds}s')");
+        Self {
+            table: dialect.table(),
+            claim: format!(
+                "INSERT INTO fairlock_fence (name, token) SELECT * FROM (VALUES {}) AS claimed \
+                 WHERE {} {KEEP_HIGHER_TOKEN}",
+                dialect.values(rows),
+                tighten_settings(&claim_limits),
+            ),
+            check: format!(
+                "SELECT CAST(CASE WHEN transaction_timestamp() = statement_timestamp() \
+                 THEN 'the fence must be checked inside a transaction' {} \
+                 ELSE set_config('fairlock.{MARKER}', '1', true) END AS integer) WHERE {}",
+                dialect.when_stale(rows),
+                tighten_settings(&limits),
+            ),
+            reset: None,
+            mark: None,
+            verify: format!(
+                "SELECT CAST(CASE current_setting('fairlock.{MARKER}', true) WHEN '1' THEN '1' \
+                 ELSE '{MARKER} has ended' END AS integer)"
+            ),
+        }
+    }
+
+    /// Raises by giving a variable an invalid value, which unlike a failed cast is an error in every
+    /// SQL mode. A failed `SET` changes no variable.
+    fn mysql(rows: &[FenceRow], idle_seconds: u64) -> Self {
+        let dialect = SqlDialect::MySql;
+        let original = "CAST(COALESCE(@fairlock_wait_timeout, @@SESSION.wait_timeout) AS UNSIGNED)";
+        Self {
+            table: dialect.table(),
+            claim: format!(
+                "INSERT INTO fairlock_fence (name, token) VALUES {} \
+                 ON DUPLICATE KEY UPDATE token = GREATEST(token, VALUES(token))",
+                dialect.values(rows),
+            ),
+            // Only MariaDB has `in_transaction`, and only MariaDB executes such a comment.
+            check: format!(
+                "SET SESSION sql_notes = CASE /*M! WHEN @@autocommit AND NOT @@in_transaction \
+                 THEN 'the fence must be checked inside a transaction' */ {} \
+                 WHEN @@SESSION.sql_notes THEN 'ON' ELSE 'OFF' END, \
+                 @fairlock_wait_timeout = {original}, \
+                 SESSION wait_timeout = LEAST(@@SESSION.wait_timeout, {idle_seconds})",
+                dialect.when_stale(rows),
+            ),
+            reset: Some(format!(
+                "SET SESSION wait_timeout = {original}, @fairlock_wait_timeout = NULL"
+            )),
+            mark: Some(format!("SAVEPOINT {MARKER}")),
+            verify: format!("RELEASE SAVEPOINT {MARKER}"),
+        }
+    }
+
+    /// Raises with an invalid JSON path. `check` inserts nothing, but takes the write lock.
+    fn sqlite(rows: &[FenceRow]) -> Self {
+        let dialect = SqlDialect::Sqlite;
+        Self {
+            table: dialect.table(),
+            claim: format!(
+                "INSERT INTO fairlock_fence (name, token) VALUES {} {KEEP_HIGHER_TOKEN}",
+                dialect.values(rows),
+            ),
+            check: format!(
+                "INSERT INTO fairlock_fence SELECT NULL, NULL \
+                 WHERE json_extract('0', CASE {} ELSE '$' END)",
+                dialect.when_stale(rows),
+            ),
+            reset: None,
+            mark: Some(format!("SAVEPOINT {MARKER}")),
+            verify: format!("RELEASE SAVEPOINT {MARKER}"),
+        }
+    }
+}
+
+const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \
+                                 WHERE fairlock_fence.token < excluded.token";
+
+/// Returns a true condition that changes PostgreSQL's settings until the transaction ends, except
+/// those that are already stricter. `unit` is the one that `current_setting` omits.
+fn tighten_settings(settings: &str) -> String {
+    format!(
+        "(SELECT count(set_config(name, value, true)) \
+         FROM (VALUES {settings}) AS settings (name, unit, value) \
+         WHERE CAST(current_setting(name) || unit AS interval) \
+         NOT BETWEEN '1ms' AND CAST(value AS interval)) >= 0"
+    )
+}
+
+/// Returns the token that a database error reports as stale.
+pub(crate) fn stale_token(message: &str) -> Option<u64> {
+    let (_, rest) = message.split_once(STALE)?;
+    let mut digits = rest.split(|c: char| !c.is_ascii_digit());
+    digits.next()?.parse().ok()
+}
+
+/// A client that still holds its lock has no successor on its own server.
+pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error {
+    let cause = if is_held {
+        "the lock is still held here, so either another node has granted the key, or \
+         fairlock_fence has tokens from another server, such as a test's"
+    } else {
+        "a later holder has claimed the key"
+    };
+    let subject = key.map_or_else(String::new, |key| format!(" for {}", quote_key(key)));
+    let message = format!("{STALE}{token}{subject}: {cause}");
+    Error::new(ErrorKind::StaleToken, message).or_key(key)
+}
+
+/// Returns the cause and the remedy of another failure of a statement, if they are known.
+/// PostgreSQL's messages are often translated, so it is matched by SQLSTATE.
+pub(crate) fn explain(dialect: SqlDialect, message: &str) -> Option<String> {
+    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
+    if mentions(&["42P01", "fairlock_fence' doesn't exist", "no such table"]) {
+        let table = dialect.table();
+        Some(format!(
+            "the fence table is missing; create it with: {table}"
+        ))
+    } else if mentions(&["55P03", "Lock wait timeout exceeded"]) {
+        Some(
+            "timed out waiting for another holder's open transaction, which has locked a row of \
+             fairlock_fence; that holder may be paused in COPY or a batch, so end its database session"
+                .to_owned(),
+        )
+    } else if mentions(&[MARKER]) {
+        Some(
+            "the fenced transaction ended early, so later statements were not fenced; do not commit \
+             or roll back inside it, or ignore an error that ends it"
+                .to_owned(),
+        )
+    } else {
+        None
+    }
+}
