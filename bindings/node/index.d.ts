@@ -438,6 +438,24 @@ export class Lock implements AsyncDisposable {
   check(): void
 
   /**
+   * Returns the SQL that fences this lock's transactions, for any driver or ORM, without contacting
+   * the server. It also works after the lock is lost. For node-postgres, `fenced` in `fairlock/pg`
+   * runs the statements for you. See docs/semantics.md, "Fenced transactions".
+   *
+   * @throws `RangeError` for an unknown dialect, or if the lock is shared, a permit, released or
+   * detached.
+   *
+   * @example
+   * const { claim, check } = lock.fenceSql('postgresql')
+   * await prisma.$executeRawUnsafe(claim)
+   * await prisma.$transaction(async (tx) => {
+   *   await tx.$executeRawUnsafe(check)
+   *   await tx.account.update({ where: { id }, data: { balance } })
+   * })
+   */
+  fenceSql(dialect: SqlDialect): FenceSql
+
+  /**
    * Stops renewing the lock and returns its token for {@link Client.attach}. The key stays locked
    * until the lease expires, even if this process exits. This handle no longer affects the lock.
    *
@@ -456,6 +474,31 @@ export class Lock implements AsyncDisposable {
    * both errors in a `SuppressedError`.
    */
   [Symbol.asyncDispose](): Promise<void>
+}
+
+/** A database that supports fenced transactions. */
+export type SqlDialect = 'postgresql' | 'mysql' | 'mariadb' | 'sqlite'
+
+/**
+ * The statements that fence the transactions of one grant. They have no parameters, and their
+ * results need not be read. See docs/fencing.md, and the recipes in examples/fencing.
+ */
+export interface FenceSql {
+  /** Creates the table `fairlock_fence`. It is the same for every lock. */
+  table: string
+  /**
+   * Records the grant's tokens. Run it once after the acquire, in autocommit mode. It waits for an
+   * earlier holder's open transaction, and fails if that takes too long.
+   */
+  claim: string
+  /**
+   * Run it first in every transaction. It fails with an error that contains "stale fencing token"
+   * unless the table has the grant's tokens. PostgreSQL and MySQL then close the connection if the
+   * transaction is idle for the lease, so handle the driver's `error` event.
+   */
+  check: string
+  /** Only for MySQL and MariaDB. Run it after the commit or rollback to restore the idle limit. */
+  reset: string | undefined
 }
 
 /**
@@ -730,8 +773,8 @@ export class Server implements AsyncDisposable {
 }
 
 /**
- * Tracks the highest fencing token per key for an in-memory resource. For PostgreSQL, use `fenced`
- * from `fairlock/pg` instead. See docs/semantics.md, "Fencing tokens".
+ * Tracks the highest fencing token per key for an in-memory resource. For a database, use
+ * {@link Lock.fenceSql} or `fairlock/pg` instead. See docs/semantics.md, "Fencing tokens".
  *
  * A read-modify-write needs two checks: one before the read, and one that is atomic with the write.
  * Checking only at the write loses updates.

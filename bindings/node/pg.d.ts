@@ -30,19 +30,23 @@ export interface FencedOptions {
 }
 
 /**
- * Claims the keys of `lock` in the table `fairlock_fence`, runs `body` in a transaction and commits
- * it. Resolves to the result of `body`. If `body` throws, the transaction is rolled back. Read and
- * write inside `fenced`, and await it before you release the lock. See docs/fencing.md.
+ * Runs `body` in a fenced transaction and commits it. Resolves to the result of `body`. If `body`
+ * throws, the transaction is rolled back. The first call for a `lock` and `db` claims the lock's
+ * keys in the table `fairlock_fence`. Read and write inside `fenced`, and await it before you
+ * release the lock. For an ORM or another driver, use {@link Lock.fenceSql}. See docs/fencing.md.
  *
- * `body` must use the client that it receives, and must not commit, roll back or call `fenced`. If
- * it leaves the transaction idle for the lock's lease, rounded up to seconds, PostgreSQL closes the
- * connection and `fenced` rejects with that error. A broken connection does not return to its pool.
+ * Only the client that `body` receives is fenced. If `body` runs `BEGIN`, `COMMIT` or `ROLLBACK`,
+ * `fenced` closes the connection, so that later statements cannot write, and rejects; use
+ * savepoints instead. If it leaves the transaction idle for the lock's lease, rounded up to
+ * seconds, PostgreSQL closes the connection and `fenced` rejects with that error. A broken
+ * connection does not return to its pool.
  *
  * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
  * @throws `RangeError` if the lock is shared, a permit, released or detached, if the client is
- * in a transaction, or if the call is inside the body of another on the same `db`.
- * @throws `Error` if the table is missing, or if `body` ignored the failure of a statement, after
- * which PostgreSQL cannot commit. Other errors of `pg` are passed on.
+ * in a transaction, or if the call is inside the body of another with the same `db` or `lock`.
+ * @throws `Error` if the table is missing, if the claim times out behind another holder's open
+ * transaction, or if `body` ignored the failure of a statement, after which PostgreSQL cannot
+ * commit. Other errors of `pg` are passed on.
  *
  * @example
  * await client.withLock('invoice:42', async (lock) => {

@@ -46,6 +46,13 @@ test('an open transaction is refused and left as it is', async (t) => {
   assert.equal(await count(), 1)
 })
 
+test('a BEGIN that is still running counts as an open transaction', async (t) => {
+  const db = await connect(t)
+  const begun = db.query('BEGIN')
+  await assert.rejects(fenced(db, lock, unreachable), /^RangeError.*open transaction/)
+  await begun
+})
+
 test('an aborted transaction is refused', async (t) => {
   const db = await connect(t)
   await assert.rejects(db.query('BEGIN; SELECT 1 / 0'), { code: '22012' })
@@ -64,6 +71,56 @@ test('a nested call on the same pool is refused until the body ends', async (t) 
   await outer
   await later
   assert.equal(await count(), 1)
+})
+
+test('a nested call with the same lock on another connection is refused', async (t) => {
+  const other = await connect(t)
+  // Without the refusal, the nested call would wait for its caller's row.
+  await other.query("SET lock_timeout = '5s'")
+  const nested = () => fenced(other, lock, unreachable)
+  await assert.rejects(fenced(pool, lock, nested), /^RangeError.*nested/)
+})
+
+test('a body with its own BEGIN and COMMIT writes nothing', async () => {
+  const body = async (db) => {
+    await db.query('BEGIN')
+    await insert(db)
+    await db.query('COMMIT')
+    await insert(db)
+  }
+  await assert.rejects(fenced(pool, lock, body), /ended early/)
+  assert.equal(await count(), 0)
+})
+
+for (const end of ['COMMIT', 'ROLLBACK']) {
+  test(`a write that is queued behind a ${end} does not run`, async () => {
+    const body = (db) => Promise.allSettled([db.query(end), insert(db)])
+    await assert.rejects(fenced(pool, lock, body), /ended early/)
+    assert.equal(await count(), 0)
+  })
+}
+
+test('a chained transaction is not committed', async () => {
+  const body = (db) => db.query('COMMIT AND CHAIN').then(() => insert(db))
+  await assert.rejects(fenced(pool, lock, body), /ended early/)
+  assert.equal(await count(), 0)
+})
+
+test('a body can roll back to a savepoint', async () => {
+  await fenced(pool, lock, async (db) => {
+    await db.query('SAVEPOINT attempt')
+    await assert.rejects(db.query('SELECT 1 / 0'), { code: '22012' })
+    await db.query('ROLLBACK TO attempt')
+    await insert(db)
+  })
+  assert.equal(await count(), 1)
+})
+
+test('a lock claims its key in each database', async (t) => {
+  const other = await connect(t)
+  await other.query('SET search_path = pg_temp')
+  await other.query(lock.fenceSql('postgresql').table)
+  for (const db of [pool, other]) await fenced(db, lock, () => {})
 })
 
 test('concurrent calls on one client are refused', async (t) => {
@@ -137,6 +194,13 @@ test('the error for a missing table has a cause', async (t) => {
   const db = await connect(t)
   await db.query('SET search_path = pg_catalog')
   await assert.rejects(fenced(db, lock, unreachable), (error) => error.cause.code === '42P01')
+})
+
+test('the error for an ORM points to fenceSql', async () => {
+  // The shapes of Prisma, Drizzle, Knex, and of Sequelize or mysql2.
+  for (const orm of [{ $transaction() {} }, { query: {} }, () => {}, { query() {}, on() {} }]) {
+    await assert.rejects(fenced(orm, lock, unreachable), /^TypeError.*lock\.fenceSql/)
+  }
 })
 
 test('invalid arguments are refused', async () => {

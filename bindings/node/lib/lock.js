@@ -33,8 +33,10 @@ function registerRecent() {
   recent = Object.create(null)
 }
 
-/** Returns what a fenced transaction claims for a lock. `name` is a key with its namespace. */
-let fenceRows
+/** Returns the statements of `Lock.fenceSql`, and those that only `fairlock/pg` needs. */
+let fenceSql
+/** Returns the error to throw for the failure of one of those statements. */
+let fenceError
 
 /** Documented in index.d.ts. */
 class Lock {
@@ -48,12 +50,18 @@ class Lock {
   #lostController
 
   static {
-    fenceRows = (lock) => {
+    fenceSql = (lock, dialect) => {
       if (!(lock instanceof Lock)) throw typeError('lock must be a Lock')
+      validate.string(dialect, 'dialect')
       if (lock.#released) throw rangeError('lock was released or detached')
-      return convertErrors(() => locks().fenceRows(lock.#handle)).map(([name, token], index) => {
-        return { name, token, keyBytes: toBytes(lock.#keysAndTokens[2 * index]) }
-      })
+      return convertErrors(() => locks().fenceSql(lock.#handle, dialect))
+    }
+    fenceError = (lock, dialect, cause) => {
+      if (lock.#released) return cause
+      const text = `${cause.code} ${cause.message}`
+      const result = locks().explainFenceError(lock.#handle, dialect, text)
+      if (result === null) return cause
+      return typeof result === 'string' ? new Error(result, { cause }) : fromNative(result)
     }
   }
 
@@ -130,6 +138,11 @@ class Lock {
     if (error !== null) throw fromNative(error)
   }
 
+  fenceSql(dialect) {
+    const { table, claim, check, reset } = fenceSql(this, dialect)
+    return { table, claim, check, reset }
+  }
+
   detach() {
     if (!this.#released) locks().detach(this.#handle)
     return this.token
@@ -199,4 +212,4 @@ function abortOnLoss(handle, controller) {
   submit((id) => locks().waitLost(id, handle), onEnd)
 }
 
-module.exports = { Lock, RENEW_OPTIONS, fenceRows, requestLock }
+module.exports = { Lock, RENEW_OPTIONS, fenceError, fenceSql, requestLock }

@@ -5,6 +5,7 @@ use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
 use fairlock::Lock;
+use napi::Either;
 use napi_derive::napi;
 use std::convert::identity;
 
@@ -77,16 +78,20 @@ impl Locks {
         })
     }
 
-    /// Throws `StaleToken`, or returns an explanation of a database's error if there is one.
+    /// Returns an explanation of a database's error, or `StaleToken`, which would lose its key if
+    /// it were thrown.
     #[napi(catch_unwind)]
     pub fn explain_fence_error(
         &self,
         handle: Handle,
         dialect: String,
         message: String,
-    ) -> Result<Option<String>> {
+    ) -> Result<Either<Option<String>, ErrorInfo>> {
         let lock = self.get(handle)?;
-        Ok(lock.explain_fence_error(dialect.parse()?, &message)?)
+        Ok(match lock.explain_fence_error(dialect.parse()?, &message) {
+            Ok(explanation) => Either::A(explanation),
+            Err(error) => Either::B(error.into()),
+        })
     }
 
     #[napi(catch_unwind)]

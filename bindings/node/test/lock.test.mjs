@@ -623,3 +623,21 @@ test('a stream of results does not starve timers', async (t) => {
     await status
   }
 })
+
+test('fenceSql returns only the public statements', async (t) => {
+  const client = newClient(t, server)
+  const lock = await client.acquire(newKey())
+  const sql = lock.fenceSql('postgresql')
+  assert.deepEqual(Object.keys(sql), ['table', 'claim', 'check', 'reset'])
+  assert.match(sql.table, /^CREATE TABLE fairlock_fence/)
+  for (const statement of [sql.claim, sql.check]) assert.ok(statement.includes(lock.token))
+  assert.equal(sql.reset, undefined)
+  assert.match(lock.fenceSql('mariadb').reset, /wait_timeout/)
+  assert.throws(() => lock.fenceSql('oracle'), /^RangeError.*dialect must be/)
+  assert.throws(() => lock.fenceSql(), /^TypeError.*dialect must be/)
+  await lock.release()
+  assert.throws(() => lock.fenceSql('sqlite'), /^RangeError.*released/)
+  await client.withLock(newKey(), { shared: true }, (shared) => {
+    assert.throws(() => shared.fenceSql('sqlite'), RangeError)
+  })
+})
