@@ -107,10 +107,10 @@ missing_toolchain() { # language
             echo "Python's venv module (apt-get install python3-venv)"
         fi
         ;;
-    node)
+    node*)
         has_version 20 node --version && command -v npm >/dev/null || echo "Node.js 20 or later, and npm"
         ;;
-    go)
+    go*)
         if ! has_version 1.26 go version; then
             echo "Go 1.26 or later"
         elif ! has_wasm_target && ! command -v micromamba >/dev/null; then

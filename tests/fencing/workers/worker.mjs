@@ -1,21 +1,72 @@
-// The worker for fairlock/pg. ../holders.py describes the commands.
+// The worker for fairlock/pg and the recipes. ../holders.py describes the commands.
 
 import { createRequire } from 'node:module'
+import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client, StaleToken } from '../../../bindings/node/index.mjs'
 import { fenced } from '../../../bindings/node/pg.mjs'
 
-// Only `require` searches NODE_PATH.
-const { Pool } = createRequire(import.meta.url)('pg')
-const pool = new Pool({ connectionString: process.argv.at(-1), max: 1, idleTimeoutMillis: 0 })
+// Named after the worker. It has the worker's packages, and copies of the recipes.
+const directory = process.env.WORKER_DIRECTORY
+const require = createRequire(`${directory}/`)
+const poolOptions = { connectionString: process.argv.at(-1), max: 1, idleTimeoutMillis: 0 }
+const isStaleMessage = (error) => error.message.includes('stale fencing token')
+
+/** `fence` resolves to a runner of fenced transactions, and `plain` runs an ordinary one. */
+const stacks = {
+  node() {
+    const pool = new (require('pg').Pool)(poolOptions)
+    return {
+      db: pool,
+      fence: (db, lock) => (body) => fenced(db, lock, body),
+      plain: (body) => plainTransaction(pool, body),
+      query: async (db, text) => (await db.query(text)).rows,
+      isStale: (error) => error instanceof StaleToken,
+    }
+  },
+  async 'node-prisma'() {
+    const { fence } = await import(`${directory}/prisma.mjs`)
+    const db = new (require('./client').PrismaClient)({
+      adapter: new (require('@prisma/adapter-pg').PrismaPg)(poolOptions),
+      // Prisma's own limits must not end a transaction before the fence does.
+      transactionOptions: { maxWait: 60_000, timeout: 600_000 },
+    })
+    await db.fairlockFence.findMany() // Fails unless the model matches the table.
+    const query = (db, text) => db.$queryRawUnsafe(text)
+    return { db, fence, plain: (body) => db.$transaction(body), query, isStale: isStaleMessage }
+  },
+  async 'node-drizzle'() {
+    const { createPool, fairlockFence, fence } = await import(`${directory}/drizzle.mjs`)
+    const db = require('drizzle-orm/node-postgres').drizzle(createPool(poolOptions))
+    await db.select().from(fairlockFence) // Fails unless the model matches the table.
+    const query = async (db, text) => (await db.execute(text)).rows
+    const isStale = ({ cause }) => cause !== undefined && isStaleMessage(cause)
+    return { db, fence, plain: (body) => db.transaction(body), query, isStale }
+  },
+  async 'node-knex'() {
+    const { fence } = await import(`${directory}/knex.mjs`)
+    const db = require('knex')({
+      client: 'pg',
+      connection: poolOptions.connectionString,
+      pool: { min: 1, max: 1 },
+      log: { warn: console.error, error: console.error },
+    })
+    const query = async (db, text) => (await db.raw(text)).rows
+    return { db, fence, plain: (body) => db.transaction(body), query, isStale: isStaleMessage }
+  },
+}
+
+const stack = await stacks[basename(directory)]()
 const client = await Client.connect()
 const rollbackError = new Error('rollback')
 let lock
+/** The runner of fenced transactions, once the lock has needed one. */
+let runFenced
 /** While inside a body: its client, the functions that end it, and the promise of the helper. */
 let open
 
-async function plainTransaction(body) {
+async function plainTransaction(pool, body) {
   const db = await pool.connect()
   try {
     await db.query('BEGIN')
@@ -45,24 +96,33 @@ const commands = {
     lock = await (keys.length > 1
       ? client.acquireAll(keys, options)
       : client.acquire(list, options))
+    runFenced = undefined
     return lock.token
   },
   async release() {
     await lock.release()
   },
-  begin: (mode) =>
-    new Promise((entered, failed) => {
+  async begin(mode) {
+    const run = mode === 'plain' ? stack.plain : (runFenced ??= await stack.fence(stack.db, lock))
+    await new Promise((entered, failed) => {
       const body = (db) =>
         new Promise((resolve, reject) => {
           open = { db, resolve, reject, finished }
           entered()
         })
-      const finished = mode === 'plain' ? plainTransaction(body) : fenced(pool, lock, body)
+      const finished = run(body)
       finished.catch(failed)
-    }),
+    })
+  },
   async sql(text) {
-    const { rows } = await (open?.db ?? pool).query({ text, rowMode: 'array' })
-    return rows[0]?.[0]
+    try {
+      const [row = {}] = await stack.query(open?.db ?? stack.db, text)
+      return Object.values(row)[0]
+    } catch (error) {
+      // The helper has closed the connection, and reports the reason when its body ends.
+      if (open?.db.connection?.stream.errored?.message.includes('ended early')) await leave(error)
+      throw error
+    }
   },
   commit: () => leave(),
   rollback: () =>
@@ -82,9 +142,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     const value = await commands[name](words.join(' '))
     console.log(value === undefined ? 'ok' : `ok ${value}`)
   } catch (error) {
-    console.log(
-      error instanceof StaleToken ? 'stale' : `error ${error.message.replace(/\n/g, ' ')}`,
-    )
+    console.log(stack.isStale(error) ? 'stale' : 'error', error.message.replace(/\n/g, ' '))
   }
 }
 process.exit()
