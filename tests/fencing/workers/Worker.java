@@ -1,3 +1,4 @@
+import com.zaxxer.hikari.HikariConfig;
 import com.zaxxer.hikari.HikariDataSource;
 import io.fairlock.FairlockClient;
 import io.fairlock.FencedTransaction;
@@ -11,6 +12,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Properties;
 import java.util.Scanner;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -25,9 +27,10 @@ import org.springframework.transaction.support.TransactionTemplate;
 class Worker {
   final Scanner input = new Scanner(System.in, StandardCharsets.UTF_8);
   final FairlockClient client = FairlockClient.builder().build();
-  final HikariDataSource pool = new HikariDataSource();
-  final TransactionTemplate plain = new TransactionTemplate(new JdbcTransactionManager(pool));
   final boolean spring;
+  final URI url;
+  HikariDataSource pool;
+  TransactionTemplate plain;
   LockHandle lock;
   CompletableFuture<Void> cancellation;
 
@@ -39,6 +42,14 @@ class Worker {
 
   Worker(boolean spring, URI url) {
     this.spring = spring;
+    this.url = url;
+    connect(new Properties());
+  }
+
+  void connect(Properties properties) {
+    pool = new HikariDataSource();
+    new HikariConfig(properties).copyStateTo(pool);
+    plain = new TransactionTemplate(new JdbcTransactionManager(pool));
     String scheme = url.getScheme().replace("mysql", "mariadb");
     pool.setJdbcUrl(
         scheme.equals("sqlite")
@@ -69,7 +80,7 @@ class Worker {
     } catch (Rollback e) {
       return "ok";
     } catch (StaleTokenException e) {
-      return "stale";
+      return "stale " + e.getMessage();
     } catch (Exception e) {
       return "error " + e.toString().replace('\n', ' ');
     }
@@ -95,6 +106,14 @@ class Worker {
         } else {
           FencedTransaction.of(lock).execute(pool, this::body);
         }
+      }
+      case "pool" -> {
+        // Replaces the pool with one that has no autocommit, and has the given property.
+        var properties = new Properties();
+        properties.setProperty("autoCommit", "false");
+        properties.setProperty(words[1], line.split(" ", 3)[2]);
+        pool.close();
+        connect(properties);
       }
       case "sql" -> {
         try (Connection connection = pool.getConnection()) {

@@ -21,9 +21,9 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 @Timeout(60)
 class DepositsTest {
-  // The numbers of a deposit's commits. A claim precedes each.
+  // The numbers of a deposit's commits. The first is that of the claim.
   static final int READ = 2;
-  static final int WRITE = 4;
+  static final int WRITE = 3;
 
   @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
 

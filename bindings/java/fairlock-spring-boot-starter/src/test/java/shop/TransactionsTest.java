@@ -20,14 +20,11 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
-import java.lang.reflect.InvocationHandler;
-import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Function;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
@@ -35,9 +32,9 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.annotation.Value;
@@ -47,7 +44,10 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -158,8 +158,9 @@ class TransactionsTest {
   static void start() {
     server = Server.builder().listen("127.0.0.1:0").start();
     context = run("shop.db");
-    new JdbcTemplate(context.getBean(DataSource.class))
-        .execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)");
+    try (var lock = context.getBean(FairlockClient.class).tryLock("any").orElseThrow()) {
+      new JdbcTemplate(context.getBean(DataSource.class)).execute(lock.fenceSql("sqlite").table());
+    }
   }
 
   @AfterAll
@@ -174,91 +175,106 @@ class TransactionsTest {
     db.update("REPLACE INTO Account (id, balance) VALUES (1, 0)");
   }
 
+  /** The control shows the hazard: an unrelated transaction flushes the change. */
   @ParameterizedTest
   @ValueSource(booleans = {true, false})
-  void entityLoadedBeforeTheLockLosesAnUpdateUnlessFenced(boolean fence) {
-    openInView(
-        factory,
-        () -> {
-          account();
-          // The previous holder deposits.
-          db.update("UPDATE Account SET balance = balance + 1");
-          try (var lock = client.tryLock("account:1").orElseThrow()) {
-            if (fence) {
-              assertRefused(() -> fenced.execute(lock, status -> account().balance++));
-              entities.clear();
-              fenced.execute(lock, status -> account().balance++);
-            } else {
-              plain.execute(status -> account().balance++);
-            }
-          }
-        });
-    assertEquals(fence ? 2 : 1, balance());
-  }
-
-  @ParameterizedTest
-  @CsvSource({"true, true", "true, false", "false, true", "false, false"})
-  void entityFromAnEarlierTransactionIsSavedAsInAPlainOne(boolean inView, boolean fence) {
+  void openInViewWritesOutsideATransactionSoTheFenceRefusesIt(boolean fence) {
     try (var lock = client.tryLock("account:1").orElseThrow()) {
-      Function<TransactionCallback<?>, ?> execute =
-          body -> fence ? fenced.execute(lock, body) : plain.execute(body);
       Runnable request =
           () -> {
-            Account account = (Account) execute.apply(status -> account());
-            account.balance += 1;
-            execute.apply(status -> account.balance += 10);
+            TransactionCallback<Account> load = status -> account();
+            Account account = fence ? fenced.execute(lock, load) : plain.execute(load);
+            account.balance++;
+            plain.executeWithoutResult(status -> {});
           };
-      if (inView) {
-        openInView(factory, request);
+      if (fence) {
+        assertRefused(() -> openInView(factory, request));
       } else {
-        request.run();
+        openInView(factory, request);
       }
     }
-    assertEquals(inView ? 11 : 0, balance());
+    assertEquals(fence ? 0 : 1, balance());
   }
 
   @Test
-  void changeBetweenTransactionsRollsBackWithTheLaterOne() {
-    Runnable body =
-        () -> {
-          fenced.execute(CurrentLock.get(), status -> account()).balance++;
-          fenced.execute(CurrentLock.get(), status -> Math.floorDiv(1, 0));
+  void entityFromOneFencedTransactionIsSavedInAnother() {
+    try (var lock = client.tryLock("account:1").orElseThrow()) {
+      Account account = fenced.execute(lock, status -> account());
+      account.balance++;
+      fenced.execute(lock, status -> entities.merge(account));
+    }
+    assertEquals(1, balance());
+  }
+
+  @Test
+  void grantClaimsEachDatabaseOfARoutingDataSource() throws Exception {
+    var routing = new DelegatingDataSource();
+    var template =
+        new FencedTransactionTemplate(new TransactionTemplate(new JdbcTransactionManager(routing)));
+    try (var lock = client.lock("order:1")) {
+      for (String shard : List.of("first.db", "second.db")) {
+        routing.setTargetDataSource(
+            new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve(shard)));
+        new JdbcTemplate(routing).execute(lock.fenceSql("sqlite").table());
+        assertEquals(shard, template.execute(lock, status -> shard));
+      }
+    }
+  }
+
+  @Test
+  void jdbcFenceDoesNotCommitATransactionThatTheDataSourceLendsOut() throws Exception {
+    var lending = new TransactionAwareDataSourceProxy(db.getDataSource());
+    try (var lock = client.lock("order:1")) {
+      plain.executeWithoutResult(
+          status -> {
+            db.update("UPDATE Account SET balance = 1");
+            assertThrows(
+                IllegalArgumentException.class,
+                () -> FencedTransaction.of(lock).execute(lending, same -> 1));
+            status.setRollbackOnly();
+          });
+    }
+    assertEquals(0, balance());
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"commit", "rollback", "autocommit"})
+  void jdbcBodyCannotEndTheTransaction(String call) throws Exception {
+    FencedTransaction.Body<Integer> body =
+        connection -> {
+          connection.rollback(connection.setSavepoint());
+          connection.setAutoCommit(false);
+          try (var statement = connection.createStatement()) {
+            statement.execute("UPDATE Account SET balance = 1");
+            assertEndedEarly(
+                () -> {
+                  switch (call) {
+                    case "commit" -> connection.commit();
+                    case "rollback" -> connection.rollback();
+                    default -> connection.setAutoCommit(true);
+                  }
+                });
+            return statement.executeUpdate("UPDATE Account SET balance = 2");
+          }
         };
-    assertThrows(ArithmeticException.class, () -> openInView(factory, () -> orders.run(1, body)));
+    try (var lock = client.lock("order:1")) {
+      assertEndedEarly(() -> FencedTransaction.of(lock).execute(db.getDataSource(), body));
+    }
     assertEquals(0, balance());
   }
 
   @Test
-  void fenceRefusesTheEntitiesOfAnEarlierGrant() {
-    openInView(
-        factory,
-        () -> {
-          Account account;
-          try (var lock = client.tryLock("account:1").orElseThrow()) {
-            account = fenced.execute(lock, status -> account());
-          }
-          try (var lock = client.tryLock("account:1").orElseThrow()) {
-            assertRefused(() -> fenced.execute(lock, status -> account.balance++));
-          }
-        });
-  }
-
-  @Test
-  void fenceRefusesOpenInViewWithAnotherProvider() {
-    try (var lock = client.tryLock("account:1").orElseThrow();
-        EntityManager hibernate = factory.createEntityManager()) {
-      InvocationHandler hideSession =
-          (proxy, method, arguments) ->
-              method.getName().equals("getDelegate") ? proxy : method.invoke(hibernate, arguments);
-      var other =
-          (EntityManager)
-              Proxy.newProxyInstance(
-                  getClass().getClassLoader(), new Class<?>[] {EntityManager.class}, hideSession);
-      TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(other));
-      var error = assertRefused(() -> fenced.execute(lock, status -> 1));
-      assertFalse(error.getMessage().contains("clear()"));
-    } finally {
-      TransactionSynchronizationManager.unbindResource(factory);
+  void jdbcFenceNestsOnlyForAnotherDatabase() throws Exception {
+    var other = new DriverManagerDataSource("jdbc:sqlite:" + directory.resolve("other.db"));
+    try (var lock = client.lock("order:1");
+        var second = db.getDataSource().getConnection()) {
+      new JdbcTemplate(other).execute(lock.fenceSql("sqlite").table());
+      var jdbc = FencedTransaction.of(lock);
+      FencedTransaction.Body<Exception> nested =
+          connection ->
+              assertThrows(IllegalArgumentException.class, () -> jdbc.execute(second, same -> 1));
+      var error = jdbc.execute(db.getDataSource(), outer -> jdbc.execute(other, nested));
+      assertTrue(error.getMessage().contains("nested"));
     }
   }
 
@@ -270,7 +286,7 @@ class TransactionsTest {
         () -> {
           Account account = account();
           db.update("UPDATE Account SET balance = balance + 1");
-          assertRefused(deposit);
+          assertRefused(deposit::run);
           assertTrue(entities.contains(account));
           entities.clear();
           orders.run(
@@ -310,9 +326,7 @@ class TransactionsTest {
           account.balance++;
           fenced.execute(CurrentLock.get(), status -> entities.merge(account));
         };
-    var error =
-        assertThrows(
-            StaleTokenException.class, () -> openInView(factory, () -> orders.run(1, body)));
+    var error = assertThrows(StaleTokenException.class, () -> orders.run(1, body));
     assertEquals("order:1", error.key().orElseThrow());
     assertEquals(0, balance());
   }
@@ -503,10 +517,14 @@ class TransactionsTest {
     assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
   }
 
-  static IllegalStateException assertRefused(Runnable call) {
-    var error = assertThrows(IllegalStateException.class, call::run);
+  static void assertRefused(Executable call) {
+    var error = assertThrows(IllegalStateException.class, call);
     assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
-    return error;
+  }
+
+  static void assertEndedEarly(Executable call) {
+    var error = assertThrows(IllegalStateException.class, call);
+    assertTrue(error.getMessage().contains("ended early"));
   }
 
   Account account() {

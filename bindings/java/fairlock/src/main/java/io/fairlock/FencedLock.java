@@ -173,6 +173,15 @@ public final class FencedLock implements Lock {
     return hold.lock.token();
   }
 
+  /**
+   * Like {@link LockHandle#fenceSql}, for this thread's grant.
+   *
+   * @throws IllegalMonitorStateException if this thread has no outstanding unlock
+   */
+  public FenceSql fenceSql(String dialect) {
+    return handle().fenceSql(dialect);
+  }
+
   /** Returns whether this thread has the lock and has not lost it, without contacting a server. */
   public boolean isHeldByCurrentThread() {
     return getHoldCount() > 0;

@@ -1,17 +1,21 @@
 package io.fairlock;
 
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Duration;
-import java.util.List;
+import java.util.Locale;
 import java.util.Objects;
+import java.util.Set;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
 /**
  * Runs JDBC transactions that the database refuses once a later holder has claimed the lock's key.
  * It supports PostgreSQL, MySQL, MariaDB and SQLite, and needs the table {@code fairlock_fence}
- * from docs/fencing.md. See "Fenced transactions" in docs/semantics.md.
+ * from docs/fencing.md. See "Fenced transactions" in docs/semantics.md. For a library that manages
+ * its own transactions, use {@link LockHandle#fenceSql}.
  *
  * <pre>{@code
  * try (var lock = client.lock("invoice:42")) {
@@ -23,6 +27,9 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  */
 public final class FencedTransaction {
+  /** The innermost transaction whose body this thread is running. */
+  private static final ThreadLocal<@Nullable Steps> ENCLOSING = new ThreadLocal<>();
+
   private final LockHandle lock;
 
   private FencedTransaction(LockHandle lock) {
@@ -30,7 +37,8 @@ public final class FencedTransaction {
   }
 
   /**
-   * The work of a transaction. It must not commit, roll back or close the connection.
+   * The work of a transaction. It must not commit, roll back or close the connection. Only that
+   * connection is fenced.
    *
    * @param <T> the type of the result
    */
@@ -54,138 +62,232 @@ public final class FencedTransaction {
     return new FencedTransaction(lock.handle());
   }
 
-  /** Returns the lock's {@link LockHandle#token}, even after a loss. */
-  public long token() {
-    return lock.token();
-  }
-
-  /** Like {@link #execute(Connection, Body)}, with a connection that it borrows for this call. */
+  /**
+   * Like {@link #execute(Connection, Body)}, with a connection that it borrows for this call. A
+   * grant claims once for each data source.
+   */
   public <T extends @Nullable Object> T execute(DataSource dataSource, Body<T> body)
       throws SQLException {
+    // The pool may have no second connection.
+    refuseNesting(dataSource);
     try (Connection connection = dataSource.getConnection()) {
-      return execute(connection, body);
+      // Without autocommit, HikariCP leaves the setup of a new connection in an open transaction.
+      // It restores the mode itself. Another data source may lend out the caller's transaction.
+      if (connection.getClass().getName().startsWith("com.zaxxer.hikari.")) {
+        connection.setAutoCommit(true);
+      }
+      return steps(dataSource, connection).execute(body);
     }
   }
 
   /**
-   * Claims the lock's keys, runs {@code body} in a new transaction, commits and returns its result.
-   * The transaction has the connection's isolation level. The database closes the connection if it
-   * is idle for a whole lease, except in SQLite.
+   * Runs {@code body} in a new transaction, commits and returns its result. A grant's first call on
+   * a connection claims the lock's keys. The transaction has the connection's isolation level. The
+   * database closes the connection if it is idle for a whole lease, except in SQLite.
    *
-   * @throws StaleTokenException if a later holder has claimed a key; nothing is written
-   * @throws IllegalArgumentException if the connection has an open transaction, or the lock is
-   *     shared, a permit, released or detached
-   * @throws IllegalStateException if the table is missing
+   * @throws StaleTokenException if the table has another token for a key; nothing is written
+   * @throws IllegalArgumentException if the connection has an open transaction, the call is nested
+   *     in another for the same database, or the lock is shared, a permit, released or detached
+   * @throws IllegalStateException if the table is missing, the wait for an earlier holder's
+   *     transaction times out, or {@code body} ends the transaction
    */
   public <T extends @Nullable Object> T execute(Connection connection, Body<T> body)
       throws SQLException {
-    Steps steps = steps(connection);
-    if (steps.dialect.inTransaction(connection)) {
-      throw new IllegalArgumentException(
-          "a fenced transaction cannot run inside an open transaction; end that first");
+    return steps(connection, connection).execute(body);
+  }
+
+  /**
+   * Not part of the API: it is public only for the Spring Boot starter.
+   *
+   * @hidden
+   */
+  public Steps steps(Object source, Connection connection) throws SQLException {
+    return new Steps(lock, source, connection);
+  }
+
+  /** A nested call could wait for its caller's row. The database is a source or a URL. */
+  private static void refuseNesting(Object database) {
+    for (Steps outer = ENCLOSING.get(); outer != null; outer = outer.enclosing) {
+      if (outer.source == database || outer.url.equals(database)) {
+        throw new IllegalArgumentException(
+            "fenced transactions cannot be nested; use the connection of the open transaction");
+      }
     }
-    // The claim commits on its own, so that a rollback of the body cannot undo it.
-    steps.inTransaction(same -> steps.claim());
-    return steps.inTransaction(same -> steps.check(body));
   }
 
   /**
-   * For a framework that manages transactions: makes the database close the connection if it is
-   * idle for a lease. Call it first in the transactions of {@link #claim} and {@link #check}, and
-   * close the result after the commit or rollback.
+   * Not part of the API: runs the statements of one transaction.
+   *
+   * @hidden
    */
-  public AutoCloseable limitIdleTime(Connection connection) throws SQLException {
-    return steps(connection).limitIdleTime();
-  }
+  public static final class Steps {
+    private static final String ACTIVE_TRANSACTION = "25001";
 
-  /**
-   * The first step of {@code execute}, for a framework that manages transactions. Call it in a new
-   * transaction, commit that, and continue with {@link #check}.
-   */
-  public void claim(Connection connection) throws SQLException {
-    steps(connection).claim();
-  }
+    private final @Nullable Steps enclosing = ENCLOSING.get();
+    private final LockHandle lock;
+    private final Object source;
+    private final Connection connection;
+    private final String url;
+    private final String dialect;
+    private final FenceSql sql;
+    private final @Nullable String mark;
+    private final String verify;
 
-  /**
-   * The second step, after {@link #claim}: runs {@code body} unless a token is stale. Call it in
-   * another new transaction before any query, and commit that, or roll it back if this throws.
-   */
-  public <T extends @Nullable Object> T check(Connection connection, Body<T> body)
-      throws SQLException {
-    return steps(connection).check(body);
-  }
+    private Steps(LockHandle lock, Object source, Connection connection) throws SQLException {
+      this.lock = lock;
+      this.source = source;
+      this.connection = connection;
+      // One data source may route to several databases.
+      url = String.valueOf(connection.getMetaData().getURL());
+      refuseNesting(url);
+      dialect = connection.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
+      Reply reply = lock.fenceStatements(dialect);
+      sql = FenceSql.read(reply);
+      mark = reply.optional(Reply::text);
+      verify = reply.text();
+    }
 
-  private Steps steps(Connection connection) throws SQLException {
-    Reply reply = lock.fenceRows();
-    List<Row> rows = reply.list(row -> new Row(row.array(), row.number()));
-    return new Steps(connection, Dialect.of(connection), lock.keys(), rows, reply.duration());
-  }
+    /** Claims in autocommit mode, unless the grant already has. Returns whether it did so now. */
+    public boolean claim() throws SQLException {
+      Set<String> claimed = lock.claimedUrls(source);
+      if (claimed.contains(url)) {
+        return false;
+      }
+      boolean autoCommit = connection.getAutoCommit();
+      connection.setAutoCommit(true);
+      try (Undo undo = () -> connection.setAutoCommit(autoCommit)) {
+        run(sql.claim());
+      }
+      claimed.add(url);
+      return true;
+    }
 
-  private record Row(byte[] name, long token) {}
+    /** Runs {@code body} in the connection's new transaction, unless a token is stale. */
+    public <T extends @Nullable Object> T check(Body<T> body) throws SQLException {
+      run(sql.check());
+      if (mark != null) {
+        run(mark);
+      }
+      ENCLOSING.set(this);
+      try (Undo undo = () -> ENCLOSING.set(enclosing)) {
+        T result = body.run(connection);
+        // If the body has swallowed an error, PostgreSQL's commit would silently roll back, and
+        // after a deadlock, MySQL's would commit a new transaction that has no fence.
+        run(verify);
+        return result;
+      }
+    }
 
-  /** The keys are in the order of the rows, and have no namespace. */
-  private record Steps(
-      Connection connection, Dialect dialect, List<String> keys, List<Row> rows, Duration lease) {
+    /** Restores the connection's idle limit, after the commit or rollback. */
+    public void reset(Connection target) throws SQLException {
+      if (sql.reset() != null) {
+        try (var statement = target.createStatement()) {
+          statement.execute(sql.reset());
+        }
+      }
+    }
 
-    <T extends @Nullable Object> T inTransaction(Body<T> work) throws SQLException {
+    private <T extends @Nullable Object> T execute(Body<T> body) throws SQLException {
+      if (inTransaction()) {
+        throw new IllegalArgumentException(
+            "a fenced transaction cannot run inside an open transaction; end that first");
+      }
+      claim();
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
       T result;
-      try (var limit = limitIdleTime()) {
-        result = work.run(connection);
+      try {
+        result = check(same -> body.run(guardedConnection()));
         connection.commit();
       } catch (Throwable e) {
         try {
           connection.rollback();
           // This would commit if the rollback had failed.
           connection.setAutoCommit(autoCommit);
+          reset(connection);
         } catch (SQLException failure) {
           e.addSuppressed(failure);
         }
         throw e;
       }
-      connection.setAutoCommit(autoCommit);
+      try {
+        connection.setAutoCommit(autoCommit);
+        reset(connection);
+      } catch (SQLException e) {
+        // An exception would make the caller repeat a write that has committed.
+        System.getLogger("io.fairlock")
+            .log(System.Logger.Level.WARNING, "cannot restore the connection after a commit", e);
+      }
       return result;
     }
 
-    Dialect.Undo limitIdleTime() throws SQLException {
-      return dialect.limitIdleTime(connection, lease);
-    }
-
-    @Nullable Void claim() throws SQLException {
+    /** JDBC cannot ask this, so it tries a change that is allowed only between transactions. */
+    private boolean inTransaction() throws SQLException {
       try {
-        for (Row row : rows) {
-          Dialect.execute(connection, dialect.claim(), row.name, row.token);
+        switch (dialect) {
+          case "postgresql" -> connection.setReadOnly(connection.isReadOnly());
+          case "mysql", "mariadb" -> run("SET TRANSACTION READ WRITE");
+          default -> {
+            // Without autocommit, SQLite's driver always has a transaction open.
+            return !connection.getAutoCommit();
+          }
         }
-        return null;
+        return false;
       } catch (SQLException e) {
-        if (dialect.isMissingTable(e)) {
-          throw new IllegalStateException(
-              "the fence table is missing; create it with: " + dialect.table, e);
+        if (ACTIVE_TRANSACTION.equals(e.getSQLState())) {
+          return true;
         }
         throw e;
       }
     }
 
-    <T extends @Nullable Object> T check(Body<T> body) throws SQLException {
-      checkTokens();
-      T result = body.run(connection);
-      // If the body has swallowed an error, PostgreSQL's commit would silently roll back, and
-      // after a deadlock, MySQL's would commit a new transaction that has no fence.
-      checkTokens();
-      return result;
+    /** Returns a connection that rolls back and throws if the body tries to end the transaction. */
+    private Connection guardedConnection() {
+      InvocationHandler guard =
+          (proxy, method, arguments) -> {
+            String name = method.getName();
+            if (name.equals("commit")
+                || (name.equals("rollback") && arguments == null)
+                || (name.equals("setAutoCommit") && (boolean) arguments[0])) {
+              connection.rollback();
+              throw new IllegalStateException(
+                  lock.explainFenceError(dialect, "fairlock_transaction"));
+            }
+            try {
+              return name.equals("equals")
+                  ? proxy == arguments[0]
+                  : method.invoke(connection, arguments);
+            } catch (InvocationTargetException e) {
+              throw e.getCause();
+            }
+          };
+      Class<?>[] types = {Connection.class};
+      return (Connection) Proxy.newProxyInstance(getClass().getClassLoader(), types, guard);
     }
 
-    private void checkTokens() throws SQLException {
-      for (int i = 0; i < rows.size(); i++) {
-        Row row = rows.get(i);
-        if (!Dialect.execute(connection, dialect.check(), row.name, row.token)) {
-          String message =
-              "stale fencing token %s: another holder has claimed key \"%s\""
-                  .formatted(row.token, keys.get(i));
-          throw new StaleTokenException(new FairlockException.Details(message, keys.get(i), false));
+    /** A plain statement stays out of the driver's cache of prepared statements. */
+    private void run(String text) throws SQLException {
+      try (var statement = connection.createStatement()) {
+        statement.execute(text);
+      } catch (SQLException e) {
+        String explanation;
+        try {
+          explanation = lock.explainFenceError(dialect, e.getSQLState() + " " + e.getMessage());
+        } catch (StaleTokenException | IllegalArgumentException staleOrReleased) {
+          staleOrReleased.initCause(e);
+          throw staleOrReleased;
         }
+        if (explanation != null) {
+          throw new IllegalStateException(explanation, e);
+        }
+        throw e;
       }
     }
+  }
+
+  /** Lets try-with-resources undo a change, so that a failure to do so hides no earlier one. */
+  private interface Undo extends AutoCloseable {
+    @Override
+    void close() throws SQLException;
   }
 }

@@ -4,9 +4,13 @@ import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
+import java.util.WeakHashMap;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -25,7 +29,7 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>After a forced release, lost server state or split brain, another client may hold the lock
  * before you are notified. Protect the resource with the fencing {@link #token}, or a database with
- * a {@link FencedTransaction}. See "Leases" in docs/semantics.md.
+ * a {@link FencedTransaction} or {@link #fenceSql}. See "Leases" in docs/semantics.md.
  *
  * <p>Only {@link #waitLost} responds to an interrupt. The other methods complete, and leave the
  * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
@@ -34,6 +38,9 @@ public final class LockHandle implements AutoCloseable {
   private final long number;
   private final List<Grant> grants;
   private final Cleaner.Cleanable cleanable;
+
+  /** The URLs of the databases that this grant has claimed, by data source or connection. */
+  private final Map<Object, Set<String>> claims = new WeakHashMap<>();
 
   private record Grant(String key, long token) {}
 
@@ -73,6 +80,18 @@ public final class LockHandle implements AutoCloseable {
       }
     }
     throw new IllegalArgumentException("the lock does not cover key \"" + key + "\"");
+  }
+
+  /**
+   * Returns the SQL that fences this grant's transactions, even after a loss. This does not contact
+   * the server.
+   *
+   * @param dialect {@code postgresql}, {@code mysql}, {@code mariadb} or {@code sqlite}
+   * @throws IllegalArgumentException if the dialect is unknown, or the lock is shared, a permit,
+   *     released or detached
+   */
+  public FenceSql fenceSql(String dialect) {
+    return FenceSql.read(fenceStatements(dialect));
   }
 
   /** Returns whether the lock is held, without contacting the server. */
@@ -180,9 +199,20 @@ public final class LockHandle implements AutoCloseable {
     return "LockHandle[key=" + key() + ", token=" + token() + "]";
   }
 
-  /** Returns a reply with the rows that a fenced transaction claims, and then the lease. */
-  Reply fenceRows() {
-    return call("lock.fence_rows");
+  /** Returns a reply with a {@link FenceSql}, and then the statements that only helpers run. */
+  Reply fenceStatements(String dialect) {
+    return call("lock.fence_sql", dialect);
+  }
+
+  /** Throws if the error of a fence's statement means a stale token, and else may explain it. */
+  @Nullable String explainFenceError(String dialect, String error) {
+    return call("lock.explain_fence_error", dialect, error).optional(Reply::text);
+  }
+
+  Set<String> claimedUrls(Object source) {
+    synchronized (claims) {
+      return claims.computeIfAbsent(source, same -> ConcurrentHashMap.newKeySet());
+    }
   }
 
   /** Checks a lock that is about to be passed to the application, which gets it only if held. */
@@ -271,9 +301,13 @@ public final class LockHandle implements AutoCloseable {
     return new Request(operation).add(number);
   }
 
-  private Reply call(String operation) {
+  private Reply call(String operation, String... arguments) {
+    Request request = request(operation);
+    for (String argument : arguments) {
+      request.add(argument);
+    }
     try {
-      return request(operation).call();
+      return request.call();
     } finally {
       Reference.reachabilityFence(this);
     }

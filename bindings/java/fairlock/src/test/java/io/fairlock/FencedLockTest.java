@@ -2,6 +2,8 @@ package io.fairlock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -29,6 +31,23 @@ class FencedLockTest extends Fixture {
     lock.unlock();
     assertFalse(other.locked("k"));
     assertThrows(IllegalMonitorStateException.class, lock::unlock);
+  }
+
+  @Test
+  void fenceSqlIsThatOfTheThreadsExclusiveGrant() throws Exception {
+    assertThrows(IllegalMonitorStateException.class, () -> lock.fenceSql("mysql"));
+    lock.lock();
+    FenceSql sql = lock.fenceSql("mysql");
+    assertTrue(sql.table().startsWith("CREATE TABLE fairlock_fence"));
+    assertTrue(sql.claim().startsWith("INSERT") && sql.claim().contains("" + lock.token()));
+    assertTrue(sql.check().contains("fencing token " + lock.token()));
+    assertNotNull(sql.reset());
+    assertNull(lock.fenceSql("postgresql").reset());
+    assertThrows(IllegalArgumentException.class, () -> lock.fenceSql("h2"));
+    lock.unlock();
+    try (var reader = client.lock("k", DEFAULTS.shared())) {
+      assertThrows(IllegalArgumentException.class, () -> reader.fenceSql("mysql"));
+    }
   }
 
   @Test

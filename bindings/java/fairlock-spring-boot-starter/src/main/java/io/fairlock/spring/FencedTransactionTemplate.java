@@ -34,10 +34,9 @@ import org.springframework.transaction.support.TransactionTemplate;
  * }
  * }</pre>
  *
- * <p>An open-in-view {@code EntityManager} keeps its entities between calls with one lock, as it
- * does between plain transactions. It must have none at the first call, because they may be stale.
- * Only Hibernate reveals that, so other providers need open-in-view turned off. A second-level
- * cache is not cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
+ * <p>It needs {@code spring.jpa.open-in-view=false}, because any later transaction would flush the
+ * changed entities of a request's {@code EntityManager} without a fence. A second-level cache is
+ * not fenced or cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
  * default in Spring, or the connection returns to the pool with the idle limit.
  */
 public final class FencedTransactionTemplate {
@@ -50,13 +49,15 @@ public final class FencedTransactionTemplate {
   }
 
   /**
-   * Claims the lock's keys, runs {@code body} in a new transaction, commits and returns its result.
+   * Runs {@code body} in a new transaction, commits and returns its result. A grant's first call
+   * claims the lock's keys.
    *
-   * @throws StaleTokenException if a later holder has claimed a key; nothing is written
+   * @throws StaleTokenException if the table has another token for a key; nothing is written
    * @throws IllegalArgumentException if a transaction is active, or the lock is shared, a permit,
    *     released or detached
-   * @throws IllegalStateException if the table is missing, the manager has no JDBC connection, or
-   *     an open-in-view {@code EntityManager} has entities from before the lock's first call
+   * @throws IllegalStateException if an open-in-view {@code EntityManager} is bound, the manager
+   *     has no JDBC connection, the table is missing, the wait for an earlier holder's transaction
+   *     times out, or {@code body} ends the transaction
    */
   public <T extends @Nullable Object> T execute(LockHandle lock, TransactionCallback<T> body) {
     return execute(FencedTransaction.of(lock), body);
@@ -74,53 +75,57 @@ public final class FencedTransactionTemplate {
           "a fenced transaction cannot run inside an open transaction;"
               + " remove @Transactional from this method and its callers");
     }
-    PlatformTransactionManager manager = transactions.getTransactionManager();
-    DataSource dataSource = dataSource(manager);
-    Step<@Nullable Void> claim =
-        (connection, status) -> {
-          fenced.claim(connection);
-          return null;
+    if (OpenInView.isBound()) {
+      throw new IllegalStateException(
+          "a fenced transaction could lose updates, because the open-in-view EntityManager keeps"
+              + " entities outside it; set spring.jpa.open-in-view=false");
+    }
+    Outcome<T> outcome;
+    do {
+      outcome = transactions.execute(status -> claimOrRun(fenced, status, body));
+    } while (outcome == null);
+    return outcome.value;
+  }
+
+  private record Outcome<T extends @Nullable Object>(T value) {}
+
+  /**
+   * Returns null after a claim, which uses up the transaction. Only the transaction's connection
+   * reveals the database, and therefore whether a claim is needed.
+   */
+  private <T extends @Nullable Object> @Nullable Outcome<T> claimOrRun(
+      FencedTransaction fenced, TransactionStatus status, TransactionCallback<T> body) {
+    DataSource dataSource = dataSource(transactions.getTransactionManager());
+    // The fence would protect nothing on a connection other than the transaction's.
+    if (!TransactionSynchronizationManager.hasResource(dataSource)) {
+      throw unsupported(transactions.getTransactionManager());
+    }
+    ConnectionCallback<@Nullable Outcome<T>> callback =
+        connection -> {
+          // JdbcTemplate's proxy applies the transaction's timeout to the wait for another holder.
+          var steps = fenced.steps(dataSource, connection);
+          if (steps.claim()) {
+            return null;
+          }
+          // It would also refuse the reset once the transaction has timed out.
+          var reset = new Reset(steps, DataSourceUtils.getTargetConnection(connection));
+          TransactionSynchronizationManager.registerSynchronization(reset);
+          return new Outcome<>(steps.check(same -> body.doInTransaction(status)));
         };
-    OpenInView.claim(manager, fenced.token(), () -> inTransaction(fenced, dataSource, claim));
-    return inTransaction(
-        fenced,
-        dataSource,
-        (connection, status) -> fenced.check(connection, same -> body.doInTransaction(status)));
+    return new JdbcTemplate(dataSource).execute(callback);
   }
 
   /** Spring calls this after the commit or rollback, and before it releases the connection. */
-  private record ResetLimit(AutoCloseable limit) implements TransactionSynchronization {
+  private record Reset(FencedTransaction.Steps steps, Connection connection)
+      implements TransactionSynchronization {
     @Override
     public void afterCompletion(int status) {
       try {
-        limit.close();
-      } catch (Exception e) {
+        steps.reset(connection);
+      } catch (SQLException e) {
         throw new IllegalStateException("cannot reset the connection's idle limit", e);
       }
     }
-  }
-
-  private interface Step<T extends @Nullable Object> {
-    T run(Connection connection, TransactionStatus status) throws SQLException;
-  }
-
-  private <T extends @Nullable Object> T inTransaction(
-      FencedTransaction fenced, DataSource dataSource, Step<T> step) {
-    return transactions.execute(
-        status -> {
-          // The fence would protect nothing on a connection other than the transaction's.
-          if (!TransactionSynchronizationManager.hasResource(dataSource)) {
-            throw unsupported(transactions.getTransactionManager());
-          }
-          ConnectionCallback<T> callback =
-              connection -> {
-                // JdbcTemplate's proxy would refuse the reset once the transaction has timed out.
-                var limit = fenced.limitIdleTime(DataSourceUtils.getTargetConnection(connection));
-                TransactionSynchronizationManager.registerSynchronization(new ResetLimit(limit));
-                return step.run(connection, status);
-              };
-          return new JdbcTemplate(dataSource).execute(callback);
-        });
   }
 
   private static DataSource dataSource(@Nullable PlatformTransactionManager manager) {
