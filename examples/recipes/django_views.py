@@ -18,7 +18,7 @@ client, async_client = fairlock.Client(), fairlock.AsyncClient()
 
 def add_deposit(lock, account, amount):
     with fenced("default", lock):
-        row = Account.objects.get(id=account)
+        row = Account.objects.using("default").get(id=account)  # Never a replica.
     time.sleep(0.02)  # Slow work, such as a fraud check.
     with fenced("default", lock):
         Deposit.objects.create(account=account, amount=amount)

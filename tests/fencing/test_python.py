@@ -2,11 +2,14 @@
 
 import asyncio
 import contextlib
+import gc
+import runpy
 import sqlite3
 import subprocess
 import sys
 import threading
 import warnings
+import weakref
 
 import asyncpg
 import django
@@ -16,6 +19,8 @@ import psycopg2
 import pymysql
 import pytest
 import sqlalchemy as sa
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.db import connections, transaction
@@ -42,6 +47,10 @@ only_postgresql = pytest.mark.dialects("postgresql")
 
 def refused():
     return pytest.raises(ValueError, match="inside an open transaction")
+
+
+def ended_early():
+    return pytest.raises(fairlock.Error, match="ended early")
 
 
 @pytest.fixture
@@ -86,7 +95,7 @@ DRIVERS = {
     ),
 }
 POSTGRESQL = [("postgresql", "psycopg"), ("postgresql", "psycopg2")]
-MYSQL = [("mysql", "pymysql"), ("mysql", "mysqlclient")]
+MYSQL = [("mariadb", "pymysql"), ("mariadb", "mysqlclient")]
 each_driver = pytest.mark.parametrize(
     ("dialect", "driver"), [*POSTGRESQL, *MYSQL, ("sqlite", "sqlite3")]
 )
@@ -147,6 +156,106 @@ def test_dbapi_refusal_leaves_the_open_transaction(db, connection, lock):
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
+@each_driver
+@each_mode
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_dbapi_rolls_back_writes_after_an_early_end(db, connection, lock, end):
+    with ended_early(), fairlock.dbapi.fenced(connection, lock):
+        getattr(connection, end)()
+        deposit(connection)
+    assert db.totals()["deposits"] == 0
+
+
+@each_driver
+def test_dbapi_accepts_a_traced_connection(db, connection, lock):
+    class Proxy:
+        """Behaves like wrapt's, which OpenTelemetry and ddtrace use."""
+
+        __class__ = type(connection)
+
+        def __getattr__(self, name):
+            return getattr(connection, name)
+
+        def __setattr__(self, name, value):
+            setattr(connection, name, value)
+
+    with fairlock.dbapi.fenced(Proxy(), lock):
+        deposit(connection)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@only_postgresql
+def test_psycopg2_connection_in_its_own_with_block(db, lock):
+    with contextlib.closing(psycopg2.connect(db.url)) as connection, connection:
+        with fairlock.dbapi.fenced(connection, lock):
+            deposit(connection)
+        assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@only_postgresql
+def test_lock_does_not_keep_a_connection_alive(db, lock):
+    with psycopg.connect(db.url) as connection, fairlock.dbapi.fenced(connection, lock):
+        reference = weakref.ref(connection)
+    del connection
+    gc.collect()
+    assert reference() is None
+
+
+@pytest.mark.dialects("sqlite")
+def test_grant_claims_once_in_each_database(db, client, key):
+    def enter(name):
+        with contextlib.closing(sqlite3.connect(name)) as connection:
+            if name == ":memory:":
+                connection.execute(lock.fence_sql("sqlite").table)
+            with client.lock(key, reentrant=True) as inner:
+                with fairlock.dbapi.fenced(connection, inner):
+                    pass
+
+    with client.lock(key) as lock:
+        for name in db.path, ":memory:", ":memory:":
+            enter(name)
+        db.clear()
+        with pytest.raises(fairlock.StaleToken):
+            enter(db.path)
+
+
+@only_postgresql
+def test_nested_call_on_a_second_connection_is_refused(db, session, client, lock, key):
+    with psycopg.connect(db.url) as connection, client.lock(f"{key}:other") as other:
+        with fairlock.dbapi.fenced(connection, lock):
+            with pytest.raises(ValueError, match="enclosing fenced"):
+                with fairlock.sqlalchemy.fenced(session, lock):
+                    pass
+            with fairlock.sqlalchemy.fenced(session, other):
+                orm_deposit(session)
+            deposit(connection)
+    assert db.totals() == {"deposits": 2, "lost": 0}
+
+
+@only_postgresql
+def test_task_is_nested_only_until_the_block_ends(db, lock):
+    engine = create_async_engine(engine_url(db, postgresql="asyncpg"))
+
+    async def write(after=None):
+        if after:
+            await after.wait()
+        async with AsyncSession(engine) as session, fairlock.sqlalchemy.fenced(session, lock):
+            await session.run_sync(orm_deposit)
+
+    async def main():
+        has_ended = asyncio.Event()
+        async with AsyncSession(engine) as session, fairlock.sqlalchemy.fenced(session, lock):
+            with refused():
+                await asyncio.create_task(write())
+            later = asyncio.create_task(write(after=has_ended))
+        has_ended.set()
+        await asyncio.gather(later, write())
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert db.totals() == {"deposits": 2, "lost": 0}
+
+
 @pytest.mark.parametrize(("dialect", "driver"), MYSQL)
 @with_control
 def test_mysql_snapshot_from_an_earlier_query(db, connection, client, reference, key, fenced):
@@ -188,12 +297,18 @@ def test_psycopg_isolation_level_applies(db, lock):
 def test_error_for_an_async_connection_has_the_remedy(db, lock, module, connect):
     async def main():
         connection = await connect(db.url)
-        with pytest.raises(TypeError, match="create_async_engine"):
+        with pytest.raises(TypeError, match="fence_sql"):
             async with module.fenced(connection, lock):
                 pass
         await connection.close()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("module", [fairlock.dbapi, fairlock.django])
+def test_error_for_an_orm_has_the_remedy(lock, module):
+    with pytest.raises(TypeError, match="fence_sql"), module.fenced(orm.Session(), lock):
+        pass
 
 
 # SQLAlchemy
@@ -246,6 +361,27 @@ def test_orm_read_before_the_lock(db, session, client, reference, key, fenced):
             orm_deposit(session)
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
     assert cached.balance == db.sql(READ)
+
+
+@pytest.mark.dialects("sqlite")
+def test_each_session_is_expired_once_for_a_grant(db, lock):
+    engine = create_async_engine(engine_url(db, sqlite="aiosqlite"))
+
+    async def main():
+        sessions = [AsyncSession(engine, expire_on_commit=False) for _ in range(2)]
+        cached = []
+        for session in sessions:
+            async with session.begin():
+                cached.append(await session.get_one(Account, 1))
+        for session in sessions:
+            async with fairlock.sqlalchemy.fenced(session, lock):
+                account = await session.get_one(Account, 1)
+            async with fairlock.sqlalchemy.fenced(session, lock):
+                account.balance += 1
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert db.sql(READ) == 2
 
 
 @each_mode
@@ -302,7 +438,7 @@ def test_session_on_a_connection_in_a_transaction_is_refused(engine, lock):
 
 
 def test_session_reports_a_swallowed_flush_error(db, session, lock):
-    with pytest.raises(sa.exc.InvalidRequestError), fairlock.sqlalchemy.fenced(session, lock):
+    with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
         session.execute(sa.text(ENTRY))
         session.add(Account(id=1, balance=0))
         with pytest.raises(sa.exc.IntegrityError):
@@ -310,23 +446,109 @@ def test_session_reports_a_swallowed_flush_error(db, session, lock):
     assert db.totals()["deposits"] == 0
 
 
-@pytest.mark.dialects("mysql")
-def test_session_that_ends_the_transaction_leaks_no_limit(db, session, lock):
-    for end in session.commit, session.rollback:
-        with fairlock.sqlalchemy.fenced(session, lock):
-            end()
+@each_mode
+@pytest.mark.parametrize("end", ["commit", "rollback", "close"])
+def test_session_that_ends_the_transaction_stores_nothing(db, session, lock, end):
+    """SQLModel's tutorial calls `commit()` after every change."""
+    with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
+        account = session.get_one(Account, 1)
+        orm_deposit(session)
+        getattr(session, end)()
+    if db.dialect != "sqlite":
         with session.begin():
             assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
+    with fairlock.sqlalchemy.fenced(session, lock):
+        assert end == "close" or account.balance == 0
+        orm_deposit(session)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@only_postgresql
+def test_connection_refuses_a_commit_but_allows_a_savepoint(db, engine, lock):
+    with engine.connect() as connection:
+        with ended_early(), fairlock.sqlalchemy.fenced(connection, lock):
+            connection.execute(sa.text(ENTRY))
+            with ended_early():
+                connection.commit()
+        with fairlock.sqlalchemy.fenced(connection, lock), connection.begin_nested():
+            connection.execute(sa.text(ENTRY))
+    assert db.totals()["deposits"] == 1
 
 
 @pytest.mark.dialects("mysql")
 @pytest.mark.parametrize("autocommit", [True])
 def test_sqlalchemy_does_not_autocommit_after_a_deadlock(db, session, lock, deadlock):
-    with pytest.raises(fairlock.StaleToken), fairlock.sqlalchemy.fenced(session, lock):
+    with ended_early(), fairlock.sqlalchemy.fenced(session, lock):
         deadlock(lambda statement: session.execute(sa.text(statement)))
-        db.sql("UPDATE fairlock_fence SET token = token + 1")
         session.execute(sa.text(ENTRY))
     assert db.totals()["deposits"] == 0
+
+
+@pytest.mark.dialects("postgresql", "mysql")
+def test_sqlalchemy_claims_in_autocommit_mode(db, engine, session, lock):
+    """Otherwise a holder that pauses before the claim's commit would block its successor."""
+    visible = []
+    sa.event.listen(engine, "commit", lambda _: visible.append(db.fence()))
+    with fairlock.sqlalchemy.fenced(session, lock):
+        assert visible == [{lock.key: lock.token}]
+
+
+@only_postgresql
+def test_sqlalchemy_with_a_statement_from_an_event_listener(db, session, lock):
+    @sa.event.listens_for(session, "after_begin")
+    def set_tenant(session, transaction, connection):
+        connection.exec_driver_sql("SET LOCAL app.tenant = 'a'")
+
+    with fairlock.sqlalchemy.fenced(session, lock):
+        orm_deposit(session)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+
+
+@only_postgresql
+def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
+    with orm.Session(engine.execution_options(stream_results=True)) as session:
+        with fairlock.sqlalchemy.fenced(session, lock):
+            pass
+        db.sql("UPDATE fairlock_fence SET token = token + 1")
+        with pytest.raises(fairlock.StaleToken), fairlock.sqlalchemy.fenced(session, lock):
+            pass
+
+
+@only_postgresql
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_grants_leave_no_prepared_statements(db, client, key, driver):
+    engine = create_async_engine(engine_url(db, postgresql=driver), **engine_options(False))
+    query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
+
+    async def main():
+        async with engine.connect() as connection:
+            with client.lock(key) as lock:
+                for _ in range(8):  # psycopg prepares a statement after five runs.
+                    async with fairlock.sqlalchemy.fenced(connection, lock):
+                        pass
+            # asyncpg closes unused statements after it prepares the next one.
+            gc.collect()
+            await connection.scalar(sa.text("SELECT 1"))
+            count = await connection.scalar(sa.text(query))
+        await engine.dispose()
+        return count
+
+    assert asyncio.run(main()) == 0
+
+
+def test_declared_table_is_the_cores(db, engine):
+    def differences():
+        options = {"include_name": lambda name, *_: name not in ("account", "ledger")}
+        with engine.connect() as connection:
+            context = MigrationContext.configure(connection, opts=options)
+            changes = compare_metadata(context, metadata)
+        return [change[0][0] if isinstance(change, list) else change[0] for change in changes]
+
+    metadata = sa.MetaData()
+    assert differences() == ["remove_table"]
+    runpy.run_path("examples/fencing/sqlalchemy_table.py")["declare_fence_table"](metadata)
+    # SQLite reports a primary key as nullable.
+    assert differences() == (["modify_nullable"] if db.dialect == "sqlite" else [])
 
 
 @only_postgresql

@@ -210,8 +210,13 @@ ROOT_URLCONF = "django_views"
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "ATOMIC_REQUESTS": True
-    }
+    },
+    "replica": {},  # Any read from it fails.
 }
+class Router:
+    def db_for_read(self, model, **hints):
+        return "replica"
+DATABASE_ROUTERS = [Router()]
 """
 WEB_SERVERS = {
     "django": "gunicorn -w 2 --threads 4 -b 127.0.0.1:7430 django.core.wsgi:get_wsgi_application()",
@@ -314,15 +319,12 @@ def test_commit_precedes_release_and_succeeds_after_a_loss(client, db, deposit):
     assert stored(db) == (1, 1)
 
 
-# A later holder claims the key between the handler's read and its write, that is, just before the
-# handler's second claim.
+# A higher token appears between the handler's read and its write, as a side effect of the read.
 OVERTAKE = """
-CREATE FUNCTION overtake() RETURNS trigger LANGUAGE plpgsql AS '
-    BEGIN
-        UPDATE fairlock_fence SET token = token + 1 WHERE token = NEW.token;
-        IF FOUND THEN RETURN NULL; ELSE RETURN NEW; END IF;
-    END';
-CREATE TRIGGER overtake BEFORE INSERT ON fairlock_fence FOR EACH ROW EXECUTE FUNCTION overtake();
+CREATE FUNCTION overtake() RETURNS boolean LANGUAGE sql
+    AS 'UPDATE fairlock_fence SET token = token + 1; SELECT true';
+ALTER TABLE accounts RENAME TO stored_accounts;
+CREATE VIEW accounts AS SELECT * FROM stored_accounts WHERE overtake();
 """
 
 

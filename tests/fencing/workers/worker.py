@@ -1,12 +1,13 @@
 """A worker for Python's helpers, as described in holders.py. Usage: worker.py FLAVOUR URL
 
-The flavours are dbapi, django, sqlalchemy and sqlalchemy-async.
+The flavours are dbapi, django, sqlalchemy, sqlalchemy-async, and the recipe for asyncpg.
 """
 
 import asyncio
 import contextlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import fairlock
@@ -18,7 +19,12 @@ def first_value(cursor, statement):
     return rows[0][0] if rows else None
 
 
-class Blocking:
+class Helper:
+    def is_stale(self, error):
+        return isinstance(error, fairlock.StaleToken)
+
+
+class Blocking(Helper):
     """Runs a driver in one thread, which continues if its caller is cancelled."""
 
     def __init__(self):
@@ -147,7 +153,7 @@ class SqlAlchemy(Blocking):
         self.execute = lambda statement: session_value(session, statement)
 
 
-class AsyncSqlAlchemy:
+class AsyncSqlAlchemy(Helper):
     def __init__(self, url):
         from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
@@ -170,6 +176,44 @@ class AsyncSqlAlchemy:
     async def close(self):
         await self.session.close()
         await self.engine.dispose()
+
+
+class Asyncpg:
+    def __init__(self, url):
+        import asyncpg
+
+        sys.path.append(str(Path(__file__).parents[3] / "examples/fencing"))
+        from asyncpg_fence import claim
+
+        self.claim = claim
+        self.pool = asyncpg.create_pool(url.geturl(), min_size=0, max_size=1)
+        self.lock = self.connection = None
+
+    def is_stale(self, error):
+        return "stale fencing token" in str(error)
+
+    @contextlib.asynccontextmanager
+    async def plain(self):
+        async with self.pool.acquire() as connection, connection.transaction():
+            yield connection
+
+    async def begin(self, lock):
+        await self.pool
+        if lock and lock is not self.lock:
+            self.fenced = await self.claim(self.pool, lock)
+            self.lock = lock
+        self.block = self.fenced() if lock else self.plain()
+        self.connection = await self.block.__aenter__()
+
+    async def end(self, *error):
+        self.connection = None
+        await self.block.__aexit__(*error)
+
+    async def sql(self, statement):
+        return await (self.connection or await self.pool).fetchval(statement)
+
+    async def close(self):
+        await self.pool.close()
 
 
 class Worker:
@@ -214,14 +258,14 @@ class Worker:
         command, _, arguments = line.strip().partition(" ")
         try:
             value = await getattr(self, command)(arguments)
-        except fairlock.StaleToken:
-            return "stale"
         except Exception as error:
-            return " ".join(f"error {type(error).__name__}: {error}".split())
+            status = "stale" if self.database.is_stale(error) else "error"
+            return " ".join(f"{status} {type(error).__name__}: {error}".split())
         return "ok" if value is None else f"ok {value}"
 
 
 FLAVOURS = {
+    "asyncpg": Asyncpg,
     "dbapi": DbApi,
     "django": Django,
     "sqlalchemy": SqlAlchemy,

@@ -112,7 +112,7 @@ def _report_loss(context: Context, on_lost: OnLost, end: object) -> None:
 
 
 class BaseLock(Scope):
-    __slots__ = ("_client", "_handle", "_limit", "_shared", "_warning", "_weight")
+    __slots__ = ("_client", "_fenced", "_handle", "_limit", "_shared", "_warning", "_weight")
 
     def __init__(self, client: BaseClient, handle: _native.Lock, options: Options) -> None:
         self._client = client._handle
@@ -120,6 +120,7 @@ class BaseLock(Scope):
         self._shared = options.shared
         self._limit = options.limit
         self._weight = options.weight or 1
+        self._fenced: set[object] = set()  # See `_sql.Statements.once`.
         # The process may have been forked or monkey-patched since the client was created.
         _callbacks.start_logging()
 
@@ -173,7 +174,7 @@ class BaseLock(Scope):
         docs/semantics.md.
 
         Raises:
-            ValueError: The dialect is unknown, or the lock is shared, a permit, released or detached.
+            ValueError: The lock is shared, a permit, released or detached, or `dialect` is unknown.
             ForkedClient: The lock belongs to the parent process.
         """
         table, claim, check, reset, *_ = self._handle.fence_sql(dialect)

@@ -21,7 +21,7 @@ StrPath = str | os.PathLike[str]
 
 @dataclass(frozen=True, slots=True)
 class FenceSql:
-    """The result of `Lock.fence_sql`: statements without parameters, whose results need no reading."""
+    """The statements from `Lock.fence_sql`. They have no parameters and no results to read."""
 
     table: str
     """Creates the table `fairlock_fence`. It is the same for every lock."""

@@ -1,7 +1,8 @@
 """Fenced transactions for psycopg 2 and 3, PyMySQL, mysqlclient and sqlite3."""
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _sql
@@ -13,7 +14,7 @@ __all__ = ["fenced"]
 
 _C = TypeVar("_C")
 
-_DATABASES = {
+_DIALECTS = {
     "psycopg": "postgresql",
     "psycopg2": "postgresql",
     "pymysql": "mysql",
@@ -31,51 +32,66 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_
             db.execute("UPDATE invoices SET paid = true WHERE id = 42")
 
     The transaction commits when the block ends and rolls back if it raises, also in autocommit
-    mode. Do not commit or roll back inside the block, because later statements would not be fenced.
-    PostgreSQL and MySQL close the connection if the transaction is idle for longer than the lease.
-    See docs/fencing.md, which also has the table to create.
+    mode. Only this transaction is fenced. If the block commits or rolls back, its later writes are
+    rolled back and it raises `Error`. PostgreSQL and MySQL close the connection if the transaction
+    is idle for longer than the lease. See docs/fencing.md, which also has the table to create.
 
     Raises:
-        StaleToken: A later holder has claimed a key. Nothing was committed.
-        ValueError: The lock is shared, a permit, released or detached, or the connection is in a
-            transaction. An sqlite3 connection with `autocommit=False` always is.
-        TypeError: The connection belongs to another driver, or is asynchronous.
-        Error: The table `fairlock_fence` is missing.
+        StaleToken: A later holder has claimed a key. The block did not run.
+        ValueError: The lock is shared, a permit, released or detached, an enclosing `fenced` block
+            has one of its keys, or the connection is in a transaction. An sqlite3 connection with
+            `autocommit=False` always is.
+        TypeError: The connection is asynchronous or has another driver. Use `Lock.fence_sql`.
+        Error: The table `fairlock_fence` is missing, an earlier holder's transaction stayed open
+            for too long, or the block ended the transaction early.
     """
     # `async with` would fail before a generator could check the connection.
-    return _fenced(connection, _database(connection), lock)
+    return _fenced(connection, _dialect(connection), lock)
 
 
 @contextmanager
-def _fenced(connection: _C, database: str, lock: "Lock | AsyncLock") -> Iterator[_C]:
-    statements = _sql.Statements(lock, database)
-    execute = _sql.cursor_executor(connection, "?" if database == "sqlite" else "%s")
-    if _in_transaction(connection, statements.dialect, execute):
+def _fenced(connection: _C, dialect: str, lock: "Lock | AsyncLock") -> Iterator[_C]:
+    statements = _sql.Statements(lock, dialect)
+    execute = partial(_sql.execute, connection)
+    if _in_transaction(connection, dialect):
         raise _sql.open_transaction_error()
-    with _transaction(connection, statements, execute):
-        statements.claim(execute)
-    with _transaction(connection, statements, execute):
-        statements.check(execute)
+
+    def claim() -> None:
+        with _transaction(connection, dialect, statements, autocommit=dialect != "sqlite"):
+            statements.claim(execute)
+
+    statements.once(_database(connection, dialect), claim)
+    with _transaction(connection, dialect, statements), statements.checked(execute):
         yield connection
-        statements.check(execute)
 
 
-def _database(connection: object) -> str:
-    for cls in type(connection).__mro__:
+def _dialect(connection: object) -> str:
+    # Unlike `type()`, `__class__` sees through the proxies of tracing libraries.
+    for cls in connection.__class__.__mro__:
         driver = cls.__module__.partition(".")[0]
-        if driver in _DATABASES and cls.__name__.lower() == "connection":
-            return _DATABASES[driver]
-    raise _sql.connection_error(f"a blocking connection of {', '.join(_DATABASES)}", connection)
+        if driver in _DIALECTS and cls.__name__.lower() == "connection":
+            return _DIALECTS[driver]
+    raise _sql.connection_error(f"a blocking connection of {', '.join(_DIALECTS)}", connection)
 
 
-def _in_transaction(connection: Any, dialect: _sql.Dialect, execute: _sql.Execute) -> bool:
-    if dialect is _sql.SQLITE:
+def _database(connection: Any, dialect: str) -> object:
+    """Return SQLite's file, whose connections allow no weak reference, or else the connection."""
+    if dialect != "sqlite":
+        return connection
+    with closing(connection.cursor()) as cursor:
+        cursor.row_factory = None
+        cursor.execute("PRAGMA database_list")
+        return cursor.fetchone()[2] or connection
+
+
+def _in_transaction(connection: Any, dialect: str) -> bool:
+    if dialect == "sqlite":
         return bool(connection.in_transaction)
-    if dialect is _sql.POSTGRESQL:
+    if dialect == "postgresql":
         return not connection.closed and connection.info.transaction_status != _PQTRANS_IDLE
     # Neither driver tracks a transaction that has only read, so ask the server.
     try:
-        execute("SET TRANSACTION READ WRITE", ())
+        _sql.execute(connection, "SET TRANSACTION READ WRITE")
     except connection.Error as error:
         if error.args[:1] == (_ER_CANT_CHANGE_TX_CHARACTERISTICS,):
             return True
@@ -85,44 +101,52 @@ def _in_transaction(connection: Any, dialect: _sql.Dialect, execute: _sql.Execut
 
 @contextmanager
 def _transaction(
-    connection: Any, statements: _sql.Statements, execute: _sql.Execute
+    connection: Any, dialect: str, statements: _sql.Statements, autocommit: bool = False
 ) -> Iterator[None]:
+    """Commit or roll back even with `autocommit`, which psycopg2 ignores in `with connection`."""
+    execute = partial(_sql.execute, connection)
+
     def end(statement: str) -> None:
-        if not is_sqlite:
+        if dialect != "sqlite":
             getattr(connection, statement)()
         elif connection.in_transaction:  # With `autocommit=True`, sqlite3 ignores the methods.
-            execute(statement, ())
+            execute(statement)
 
-    def set_autocommit(value: bool) -> None:
-        if is_mysql:
-            connection.autocommit(value)
-        else:
-            connection.autocommit = value
-
-    # A BEGIN statement would ignore psycopg's isolation level, and let MySQL return to autocommit
-    # after a deadlock.
-    is_sqlite, is_mysql = statements.dialect is _sql.SQLITE, statements.dialect is _sql.MYSQL
-    autocommit = not is_sqlite and (
-        connection.get_autocommit() if is_mysql else connection.autocommit
-    )
+    # A BEGIN statement alone would ignore psycopg's isolation level, and let the block's writes
+    # commit after the transaction has ended early.
+    is_switched = _get_autocommit(connection, dialect) != autocommit
     try:
-        if autocommit:
-            set_autocommit(False)
-        if is_sqlite:
-            execute("BEGIN", ())
-        statements.limit(execute)
+        if is_switched:
+            _set_autocommit(connection, dialect, autocommit)
+        if dialect == "sqlite":
+            execute("BEGIN")
         yield
         end("commit")
     except BaseException:
-        # If the rollback fails, restoring autocommit would make MySQL commit.
-        restore, autocommit = autocommit, False
+        # If the rollback fails, restoring autocommit would commit.
+        restore, is_switched = is_switched, False
         with suppress(connection.Error):
             end("rollback")
-            autocommit = restore
+            is_switched = restore
         raise
     finally:
         # A broken connection must not hide the outcome of the transaction.
         with suppress(connection.Error):
             statements.reset(execute)
-            if autocommit:
-                set_autocommit(True)
+            if is_switched:
+                _set_autocommit(connection, dialect, not autocommit)
+
+
+def _get_autocommit(connection: Any, dialect: str) -> bool:
+    if dialect == "sqlite":
+        return connection.isolation_level is None
+    return bool(connection.get_autocommit() if dialect == "mysql" else connection.autocommit)
+
+
+def _set_autocommit(connection: Any, dialect: str, value: bool) -> None:
+    if dialect == "sqlite":
+        connection.isolation_level = None if value else ""
+    elif dialect == "mysql":
+        connection.autocommit(value)
+    else:
+        connection.autocommit = value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -10,11 +10,12 @@ from contextlib import (
     ExitStack,
     asynccontextmanager,
     contextmanager,
+    suppress,
 )
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
-from sqlalchemy import Connection, event, text
+from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, scoped_session
 
 from . import _sql
@@ -42,19 +43,15 @@ def fenced(db: Any, lock: Lock | AsyncLock) -> Any:
             session.get_one(Invoice, 42).total += 10
 
     `db` is a `Session`, a `scoped_session` or a `Connection`. Use `async with` for an
-    `AsyncSession` or an `AsyncConnection`. A session's objects are expired before the block, so
-    that it reads them again. Only the session's default bind is fenced. If a task is cancelled
-    during the commit, the commit may still succeed, and the next holder waits for it.
+    `AsyncSession` or an `AsyncConnection`. A session's objects are expired before its first block
+    with this lock, so that it reads them again. Only the session's default bind is fenced. If a
+    task is cancelled during the commit, the commit may still succeed, and the next holder waits.
 
-    aiomysql 0.3 cannot bind bytes with PyMySQL 1.2, so use PyMySQL 1.1 with it, or asyncmy.
+    The block commits as it ends. Inside it, `commit()` rolls back and raises `Error`, so use
+    `flush()` there.
 
-    See `fairlock.dbapi.fenced` and docs/fencing.md.
-
-    Raises:
-        StaleToken: A later holder has claimed a key. Nothing was committed.
-        ValueError: The lock is shared, a permit, released or detached, or `db` is in a transaction.
-            Any query begins one, so call `commit()` or `rollback()` before you acquire the lock.
-        Error: The table `fairlock_fence` is missing.
+    It raises the errors of `fairlock.dbapi.fenced`, including `ValueError` if `db` is in a
+    transaction. Any query begins one, so call `commit()` or `rollback()` before you acquire.
     """
     if isinstance(db, Session | scoped_session | Connection):
         return _fenced(db, lock)
@@ -73,18 +70,11 @@ def _fenced(given: Any, lock: Lock | AsyncLock) -> Iterator[Any]:
         raise _sql.open_transaction_error(
             "commit or roll back first, also after reading an attribute that a commit has expired"
         )
-    with _transaction(db, statements) as connection:
-        statements.claim(partial(_execute, connection))
-    with _transaction(db, statements) as connection:
-        execute = partial(_execute, connection)
-        statements.check(execute)
+    statements.once(bind.engine.pool, partial(_claim, db, statements))
+    with _transaction(db, statements):
         if isinstance(db, Session):
-            db.expire_all()
+            statements.once(db, db.expire_all)
         yield given
-        if db.in_transaction():
-            if isinstance(db, Session):
-                db.connection()  # Raises if the block has swallowed a failed flush.
-            statements.check(execute)
 
 
 @asynccontextmanager
@@ -96,37 +86,74 @@ async def _fenced_async(db: Any, lock: Lock | AsyncLock) -> AsyncIterator[Any]:
         yield db
 
 
+def _claim(db: Session | Connection, statements: _sql.Statements) -> None:
+    """Switch the driver to autocommit, because SQLAlchemy would not restore a `Connection`."""
+    with db.begin(), ExitStack() as stack:
+        connection = db.connection() if isinstance(db, Session) else db
+        driver: Any = connection.connection.dbapi_connection
+        execute = partial(_execute, connection)
+
+        def set_autocommit(value: bool) -> None:
+            if connection.invalidated:
+                return
+            if connection.dialect.name == "postgresql":
+                driver.autocommit = value
+            else:
+                execute(f"SET autocommit = {value:d}")
+
+        if connection.dialect.name != "sqlite" and not _needs_begin(connection):
+            # psycopg refuses if an event listener has run a statement. The claim then joins it.
+            with suppress(connection.dialect.loaded_dbapi.Error):
+                set_autocommit(True)
+                stack.callback(set_autocommit, False)
+        statements.claim(execute)
+
+
 @contextmanager
-def _transaction(db: Session | Connection, statements: _sql.Statements) -> Iterator[Connection]:
-    with ExitStack() as listeners, db.begin():
+def _transaction(db: Session | Connection, statements: _sql.Statements) -> Iterator[None]:
+    with ExitStack() as listeners, db.begin() as transaction:
         connection = db.connection() if isinstance(db, Session) else db
         execute = partial(_execute, connection)
         is_manual = _needs_begin(connection)
-        is_mysql = statements.dialect is _sql.MYSQL
+        is_mysql = connection.dialect.name in ("mysql", "mariadb")
+        is_verified = False
 
-        def end(statement: str, _: Connection) -> None:
-            if connection.invalidated:
+        def end(statement: str) -> None:
+            if connection.invalidated or not (is_manual or statements.needs_reset):
                 return
             try:
+                execute(statement)
                 statements.reset(execute)
-                if is_manual:
-                    execute(statement, ())
-                    if is_mysql:
-                        execute("SET autocommit = 1", ())
+                if is_manual and is_mysql:
+                    execute("SET autocommit = 1")
             except BaseException:
                 connection.invalidate()  # The transaction may still be open.
                 raise
 
+        def on_commit(_: Connection) -> None:
+            if is_verified:
+                return end("COMMIT")
+            # SQLAlchemy does not roll back after a failed commit.
+            end("ROLLBACK")
+            connection.connection.rollback()
+            raise statements.ended_early()
+
         if is_manual:
             # After BEGIN, a deadlock would return MySQL to autocommit.
-            execute("SET autocommit = 0" if is_mysql else "BEGIN", ())
+            execute("SET autocommit = 0" if is_mysql else "BEGIN")
         # A session returns its connection to the pool as it commits, so this is the last chance.
-        for name in "commit", "rollback":
-            listener = partial(end, name)
+        for name, listener in ("commit", on_commit), ("rollback", lambda _: end("ROLLBACK")):
             event.listen(connection, name, listener)
             listeners.callback(event.remove, connection, name, listener)
-        statements.limit(execute)
-        yield connection
+        with statements.checked(execute):
+            try:
+                yield
+            finally:
+                if not transaction.is_active:
+                    db.rollback()  # Otherwise a session's objects keep their uncommitted changes.
+            if not transaction.is_active:
+                raise statements.ended_early()
+        is_verified = True
 
 
 def _needs_begin(connection: Connection) -> bool:
@@ -141,9 +168,12 @@ def _needs_begin(connection: Connection) -> bool:
     return connection.dialect.detect_autocommit_setting(pooled.dbapi_connection)
 
 
-def _execute(connection: Connection, statement: str, parameters: Sequence[object]) -> bool:
-    named = {f"p{index}": value for index, value in enumerate(parameters)}
-    for name in named:
-        statement = statement.replace("?", f":{name}", 1)
-    result = connection.execute(text(statement), named)
-    return result.returns_rows and bool(result.all())
+def _execute(connection: Connection, statement: str) -> None:
+    pooled = connection.connection
+    with (
+        _sql.disabled(pooled.driver_connection, "prepare_threshold"),  # psycopg
+        _sql.disabled(pooled.dbapi_connection, "_prepared_statement_cache"),  # asyncpg
+    ):
+        # A server-side cursor would not run the statement until its result is read.
+        options = {"no_parameters": True, "stream_results": False}
+        connection.exec_driver_sql(statement, execution_options=options).close()
