@@ -4,10 +4,6 @@ import (
 	"fmt"
 	"math"
 	"sync"
-	"time"
-
-	"fairlock.example/fairlock/internal/core"
-	"fairlock.example/fairlock/internal/fencehook"
 )
 
 const maxKeyBytes = 512
@@ -19,7 +15,8 @@ const maxKeyBytes = 512
 // the token before reading, so that earlier holders can no longer write. Check it again atomically
 // with the write, for example under the resource's mutex.
 //
-// A Fence protects state in memory. For a database, use [fairlock.example/fairlock/sqlfence].
+// A Fence protects state in memory. For a database, use [fairlock.example/fairlock/sqlfence] or
+// [Lock.FenceSQL].
 type Fence struct {
 	mu      sync.Mutex
 	highest map[string]marks
@@ -77,19 +74,4 @@ func (f *Fence) Forget(key string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.highest, key)
-}
-
-func init() {
-	fencehook.Rows = func(lock any) (rows []fencehook.Row, lease time.Duration, err error) {
-		g := lock.(*Lock).grant
-		err = g.session.runAsCaller(func(m *core.Module) {
-			lease = time.Duration(m.Xfence_rows(g.id))
-			rows = g.session.result.fenceRows
-		})
-		return rows, lease, err
-	}
-	fencehook.StaleToken = func(key string, token int64) error {
-		message := fmt.Sprintf("stale fencing token %d: another holder has claimed %q", token, key)
-		return &Error{Key: key, kind: ErrStaleToken, message: message}
-	}
 }

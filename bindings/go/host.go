@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
-	"fairlock.example/fairlock/internal/fencehook"
 )
 
 // host implements the functions that the core imports. adapter/src/host.rs defines them. They are
@@ -120,6 +119,7 @@ var errorKinds = map[string]error{
 	"refused":             ErrRefused,
 	"lock_lost":           ErrLockLost,
 	"release_unconfirmed": ErrReleaseUnconfirmed,
+	"stale_token":         ErrStaleToken,
 	"closed":              ErrClosed,
 	"cancelled":           errCancelled,
 	"invalid_argument":    ErrInvalidArgument,
@@ -152,10 +152,18 @@ func (h host) Xgrant(lock, key, token int64) {
 	g.keys, g.tokens = append(g.keys, h.text(key)), append(g.tokens, uint64(token))
 }
 
-func (h host) Xfence_row(name, token int64) {
-	row := fencehook.Row{Name: []byte(h.text(name)), Token: token}
-	h.s.result.fenceRows = append(h.s.result.fenceRows, row)
+func (h host) Xfence_sql(table, claim, check, reset, mark, verify int64) {
+	h.s.result.fenceSQL = FenceSQL{
+		Table:  h.text(table),
+		Claim:  h.text(claim),
+		Check:  h.text(check),
+		Reset:  h.text(reset),
+		mark:   h.text(mark),
+		verify: h.text(verify),
+	}
 }
+
+func (h host) Xexplanation(text int64) { h.s.result.explanation = h.text(text) }
 
 func (h host) Xconfirmed() { h.s.result.confirmed = true }
 

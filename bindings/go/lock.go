@@ -25,6 +25,8 @@ type Lock struct {
 	values  context.Context
 	pin     sync.Once
 	cleanup runtime.Cleanup
+	// claimed is the set of databases in which sqlfence has claimed the keys.
+	claimed sync.Map
 }
 
 // A grant is the state of a Lock. The session refers only to this, so that the Lock can be

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
-	"fairlock.example/fairlock/internal/fencehook"
 )
 
 const (
@@ -81,10 +80,12 @@ type result struct {
 	count     int
 	holders   []Holder
 	waiters   []Waiter
-	fenceRows []fencehook.Row
 	leader    *Leader
 	status    *Status
 	settings  *settings
+
+	fenceSQL    FenceSQL
+	explanation string
 }
 
 func (r result) holder() *Holder {

@@ -1,5 +1,6 @@
 // Package sqlfence runs [database/sql] transactions that a former holder of a lock cannot commit
-// once a later holder has claimed the key.
+// once a later holder has claimed the key. For another driver or an ORM, use
+// [fairlock.Lock.FenceSQL].
 //
 // Create the table fairlock_fence in a migration; docs/fencing.md has the statement. Then run every
 // read and write of the protected data through [Dialect.Do]:
@@ -10,101 +11,99 @@
 package sqlfence
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"time"
 
 	"fairlock.example/fairlock"
 	"fairlock.example/fairlock/internal/fencehook"
 )
 
-const maxIdle = 24 * time.Hour
+// A Dialect runs fenced transactions on one kind of database.
+type Dialect fairlock.Dialect
 
-// inTransaction is the key that marks the context of a fenced transaction on db.
-type inTransaction struct{ db *sql.DB }
+// The dialects are those of package fairlock.
+const (
+	PostgreSQL = Dialect(fairlock.PostgreSQL)
+	MySQL      = Dialect(fairlock.MySQL)
+	SQLite     = Dialect(fairlock.SQLite)
+)
 
-// Do claims the keys of lock, and then calls fn in a transaction. It commits if fn returns nil. It
-// rolls back if fn fails or panics, or if ctx ends first. Return the error of any failed statement
-// from fn, and neither commit nor roll back there.
+// Package database/sql has no setting for autocommit. MySQL needs it on for the claim, and off in
+// the transaction, so that statements after an ignored deadlock can be rolled back.
+const (
+	// Without the addition, MariaDB would convert the setting to "ON", and that to 0.
+	savedAutocommit   = "CAST(COALESCE(@fairlock_autocommit, @@autocommit + 0) AS UNSIGNED)"
+	setAutocommit     = "SET @fairlock_autocommit = " + savedAutocommit + ", autocommit = "
+	restoreAutocommit = "SET autocommit = " + savedAutocommit + ", @fairlock_autocommit = NULL"
+)
+
+// inUse is the key that marks the context of a fenced transaction with its database or its lock.
+type inUse struct{ resource any }
+
+type execer interface {
+	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
+}
+
+// Do calls fn in a fenced transaction. The first call with a lock and a db claims the lock's keys.
+// Do commits if fn returns nil. It rolls back if fn fails or panics, or if ctx ends first. If ctx
+// ends during the commit, Do can fail although the commit takes effect.
+//
+// Only the statements on the transaction are fenced. Return the error of any failed statement from
+// fn. Do fails if fn commits or rolls back.
 //
 // The options are those of [sql.DB.BeginTx], and may be nil. The transaction locks rows of the
 // fence table, so it cannot be read-only. Keep slow work outside: except in SQLite, the database
 // ends a transaction that is idle for the lock's lease.
 //
-// If a later holder has claimed a key, Do fails with [fairlock.ErrStaleToken] and commits nothing.
+// If a later holder has claimed a key, Do fails with [fairlock.ErrStaleToken] without calling fn.
 // It fails with [fairlock.ErrInvalidArgument] for a shared lock, a permit, a released or detached
-// lock, and the context of an enclosing Do on db. See "Fenced transactions" in docs/semantics.md.
-func (d *Dialect) Do(
+// lock, and the context of an enclosing Do with the same db or lock. See "Fenced transactions" in
+// docs/semantics.md.
+func (d Dialect) Do(
 	ctx context.Context, db *sql.DB, lock *fairlock.Lock, options *sql.TxOptions,
 	fn func(context.Context, *sql.Tx) error,
 ) error {
 	if db == nil || lock == nil || fn == nil {
 		return fmt.Errorf("%w: the database, lock or function is nil", fairlock.ErrInvalidArgument)
 	}
-	if ctx.Value(inTransaction{db}) != nil {
+	if ctx.Value(inUse{db}) != nil || ctx.Value(inUse{lock}) != nil {
 		return fmt.Errorf("%w: fenced transactions cannot be nested; use the open transaction",
 			fairlock.ErrInvalidArgument)
 	}
-	rows, lease, err := fencehook.Rows(lock)
+	fence, err := lock.FenceSQL(fairlock.Dialect(d))
 	if err != nil {
 		return err
 	}
+	mark, verify := fencehook.Statements(fence)
 
-	// The claim commits on its own, so that a rollback of fn cannot undo it.
-	err = d.transact(ctx, db, d.claimOptions, lease, func(tx *sql.Tx) error {
-		for _, row := range rows {
-			if _, err := tx.ExecContext(ctx, d.claim, row.Name, row.Token); err != nil {
-				return d.explain(err)
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	check := func(tx *sql.Tx) error {
-		for i, row := range rows {
-			err := tx.QueryRowContext(ctx, d.check, row.Name, row.Token).Scan(new(int64))
-			if errors.Is(err, sql.ErrNoRows) {
-				return fencehook.StaleToken(lock.Keys()[i], row.Token)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	return d.transact(ctx, db, options, lease, func(tx *sql.Tx) error {
-		if err := check(tx); err != nil {
-			return err
-		}
-		if err := fn(context.WithValue(ctx, inTransaction{db}, true), tx); err != nil {
-			return err
-		}
-		// If fn has ignored a deadlock, MySQL has unlocked the rows and begun another transaction.
-		return check(tx)
-	})
-}
-
-// transact runs fn in a transaction that may be idle for at most lease.
-func (d *Dialect) transact(
-	ctx context.Context, db *sql.DB, options *sql.TxOptions, lease time.Duration,
-	fn func(*sql.Tx) error,
-) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	begin := db.BeginTx
-	if d.reset != "" {
+	// Unlike a single connection, the pool retries if an idle connection has been closed.
+	session, begin := execer(db), db.BeginTx
+	var autocommitOn, autocommitOff string
+	if d == MySQL {
 		conn, err := db.Conn(ctx)
 		if err != nil {
 			return err
 		}
-		begin = conn.BeginTx
-		defer await(ctx, func() { d.resetAndClose(ctx, conn) })
+		defer await(ctx, func() { resetAndClose(ctx, conn, fence.Reset) })
+		session, begin = conn, conn.BeginTx
+		autocommitOn, autocommitOff = setAutocommit+"1", setAutocommit+"0"
 	}
+
+	// The claim commits on its own, so that a rollback of fn cannot undo it.
+	claimed := fencehook.Claimed(lock)
+	if _, ok := claimed.Load(db); !ok {
+		if err := run(ctx, session, autocommitOn, fence.Claim); err != nil {
+			return d.explain(lock, err)
+		}
+		claimed.Store(db, true)
+	}
+
 	tx, err := begin(ctx, options)
 	if err != nil {
 		return err
@@ -114,30 +113,48 @@ func (d *Dialect) transact(
 			cancel() // Prevents the reset.
 		}
 	})
-
-	if d.limit != "" {
-		seconds := int64((min(lease, maxIdle) + time.Second - 1) / time.Second)
-		if _, err := tx.ExecContext(ctx, d.limit, d.limitArgument(seconds)); err != nil {
-			return err
-		}
+	if err := run(ctx, tx, autocommitOff, fence.Check, mark); err != nil {
+		return cmp.Or(ctx.Err(), d.explain(lock, err))
 	}
-	if err := fn(tx); err != nil {
+	inner := context.WithValue(context.WithValue(ctx, inUse{db}, true), inUse{lock}, true)
+	if err := fn(inner, tx); err != nil {
 		return err
 	}
-	if err := ctx.Err(); err != nil {
-		return err
+	if err := run(ctx, tx, verify); err != nil {
+		return cmp.Or(ctx.Err(), d.explain(lock, err))
 	}
 	return tx.Commit()
 }
 
+// run executes the statements that are not empty. Without arguments, drivers do not prepare them.
+func run(ctx context.Context, session execer, statements ...string) error {
+	for _, statement := range statements {
+		if statement == "" {
+			continue
+		}
+		if _, err := session.ExecContext(ctx, statement); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// explain interprets the failure of one of the fence's statements, without importing a driver.
+func (d Dialect) explain(lock *fairlock.Lock, err error) error {
+	message := err.Error()
+	var coded interface{ SQLState() string }
+	if errors.As(err, &coded) {
+		message = coded.SQLState() + " " + message
+	} else if errors.Is(err, sql.ErrTxDone) {
+		message = "fairlock_transaction" // The database would name this if the transaction had ended.
+	}
+	return fencehook.Explain(lock, string(d), message, err)
+}
+
 // resetAndClose returns conn to its pool with the original settings, or else discards it. Once ctx
 // has ended, the transaction may still be open, and restoring autocommit would commit it.
-func (d *Dialect) resetAndClose(ctx context.Context, conn *sql.Conn) {
-	err := ctx.Err()
-	if err == nil {
-		_, err = conn.ExecContext(ctx, d.reset)
-	}
-	if err != nil {
+func resetAndClose(ctx context.Context, conn *sql.Conn, reset string) {
+	if ctx.Err() != nil || run(ctx, conn, reset, restoreAutocommit) != nil {
 		conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
 	conn.Close()

@@ -62,6 +62,7 @@ pub(crate) fn error(error: &Error) {
         ErrorKind::Refused { .. } => "refused",
         ErrorKind::LockLost { .. } => "lock_lost",
         ErrorKind::ReleaseUnconfirmed => "release_unconfirmed",
+        ErrorKind::StaleToken => "stale_token",
         ErrorKind::Closed => "closed",
         ErrorKind::Cancelled => "cancelled",
         _ => "invalid_argument",

@@ -1,17 +1,15 @@
 // Package fencehook gives sqlfence access to the unexported parts of package fairlock.
 package fencehook
 
-import "time"
-
-// A Row is a key with its namespace, and its token.
-type Row struct {
-	Name  []byte
-	Token int64
-}
+import "sync"
 
 var (
-	// Rows returns the rows of a *fairlock.Lock in the order of its keys, and its lease.
-	Rows func(lock any) ([]Row, time.Duration, error)
-	// StaleToken returns a *fairlock.Error that matches fairlock.ErrStaleToken.
-	StaleToken func(key string, token int64) error
+	// Statements returns the statements of a fairlock.FenceSQL that detect the end of a transaction.
+	// mark may be empty.
+	Statements func(fence any) (mark, verify string)
+	// Claimed returns the set of databases in which a *fairlock.Lock has claimed its keys.
+	Claimed func(lock any) *sync.Map
+	// Explain returns the error to report for cause, the failure of a statement of a *fairlock.Lock.
+	// message has the database's SQLSTATE and message.
+	Explain func(lock any, dialect, message string, cause error) error
 )
