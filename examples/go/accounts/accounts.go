@@ -16,8 +16,9 @@ func Update(
 	ctx context.Context, client *fairlock.Client, db *sql.DB, id int64,
 	calculate func(balance int64) int64,
 ) error {
+	committed := false
 	key := fmt.Sprintf("account:%d", id)
-	return client.Do(ctx, key, func(ctx context.Context, lock *fairlock.Lock) error {
+	err := client.Do(ctx, key, func(ctx context.Context, lock *fairlock.Lock) error {
 		var balance int64
 		err := sqlfence.PostgreSQL.Do(ctx, db, lock, nil, func(ctx context.Context, tx *sql.Tx) error {
 			row := tx.QueryRowContext(ctx, "SELECT balance FROM accounts WHERE id = $1", id)
@@ -28,10 +29,18 @@ func Update(
 		}
 		balance = calculate(balance) // Slow work holds no database connection.
 
+		// A lost lock ends ctx, which could interrupt the commit and leave its outcome unknown.
+		ctx = context.WithoutCancel(ctx)
 		// Fails with fairlock.ErrStaleToken if a later holder has claimed the key.
-		return sqlfence.PostgreSQL.Do(ctx, db, lock, nil, func(ctx context.Context, tx *sql.Tx) error {
+		err = sqlfence.PostgreSQL.Do(ctx, db, lock, nil, func(ctx context.Context, tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = $1 WHERE id = $2", balance, id)
 			return err
 		})
+		committed = err == nil
+		return err
 	})
+	if committed {
+		return nil // A fenced write is valid even if the lock was lost.
+	}
+	return err
 }
