@@ -1,60 +1,60 @@
-// The worker for sqlfence. ../../holders.py describes the commands.
+// The worker for sqlfence and the Go recipes. Its arguments are a key of stacks and the database's
+// URL. ../../holders.py describes the commands.
 package main
 
 import (
 	"bufio"
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"log"
-	"net/url"
 	"os"
 	"strings"
 	"time"
 
 	"fairlock.example/fairlock"
-	"fairlock.example/fairlock/sqlfence"
-	_ "github.com/go-sql-driver/mysql"
-	_ "github.com/lib/pq"
 )
 
 var errRollback = errors.New("rollback")
 
-type worker struct {
-	client  fairlock.Client
-	db      *sql.DB
-	dialect *sqlfence.Dialect
-	lock    *fairlock.Lock
-	open    *transaction
+var stacks = map[string]func(address string) stack{
+	"go":      func(address string) stack { return openSQL(address) },
+	"go-pgx":  openPgx,
+	"go-gorm": openGORM,
 }
 
-// A transaction is a call of the helper whose function waits for a value from leave.
+// A stack is a driver or an ORM, with one connection.
+type stack interface {
+	// query runs a statement in autocommit mode.
+	query(statement string) (string, error)
+	// transact calls fn in a fenced transaction, or in an ordinary one if lock is nil.
+	transact(ctx context.Context, lock *fairlock.Lock, fn func(queryFunc) error) error
+	isStale(err error) bool
+}
+
+// A queryFunc returns the first column of the first row, if there is one.
+type queryFunc func(statement string) (string, error)
+
+type worker struct {
+	stack
+	client fairlock.Client
+	lock   *fairlock.Lock
+	open   *transaction
+}
+
+// A transaction is a call of transact whose function waits for a value from leave.
 type transaction struct {
-	tx       *sql.Tx
+	query    queryFunc
 	cancel   context.CancelFunc
 	leave    chan error
 	finished chan error
 }
 
-func openDatabase(address string) (db *sql.DB, dialect *sqlfence.Dialect) {
-	u, err := url.Parse(address)
+func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
 	}
-	driver, source, dialect := "postgres", address+"?sslmode=disable", sqlfence.PostgreSQL
-	switch u.Scheme {
-	case "mysql":
-		driver, dialect = "mysql", sqlfence.MySQL
-		source = fmt.Sprintf("%s@tcp(%s)%s", u.User, u.Host, u.Path)
-	case "sqlite":
-		driver, source, dialect = "sqlite3", u.Path+"?_busy_timeout=60000", sqlfence.SQLite
-	}
-	if db, err = sql.Open(driver, source); err != nil {
-		log.Fatal(err)
-	}
-	db.SetMaxOpenConns(1)
-	return db, dialect
+	return value
 }
 
 func (w *worker) acquire(words []string) (token string, err error) {
@@ -80,36 +80,23 @@ func (w *worker) release() error {
 	return nil
 }
 
-func (w *worker) plain(ctx context.Context, fn func(context.Context, *sql.Tx) error) error {
-	tx, err := w.db.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
-	if err := fn(ctx, tx); err != nil {
-		return err
-	}
-	return tx.Commit()
-}
-
 func (w *worker) begin(isPlain bool) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	t := &transaction{cancel: cancel, leave: make(chan error), finished: make(chan error, 1)}
-	entered := make(chan *sql.Tx)
-	fn := func(_ context.Context, tx *sql.Tx) error {
-		entered <- tx
-		return <-t.leave
+	lock := w.lock
+	if isPlain {
+		lock = nil
 	}
+	entered := make(chan queryFunc)
 	go func() {
 		defer cancel()
-		if isPlain {
-			t.finished <- w.plain(ctx, fn)
-		} else {
-			t.finished <- w.dialect.Do(ctx, w.db, w.lock, nil, fn)
-		}
+		t.finished <- w.transact(ctx, lock, func(query queryFunc) error {
+			entered <- query
+			return <-t.leave
+		})
 	}()
 	select {
-	case t.tx = <-entered:
+	case t.query = <-entered:
 		w.open = t
 		return nil
 	case err := <-t.finished:
@@ -124,17 +111,6 @@ func (w *worker) leave(err error) *transaction {
 	return t
 }
 
-func (w *worker) query(statement string) (value string, err error) {
-	queryRow := w.db.QueryRow
-	if w.open != nil {
-		queryRow = w.open.tx.QueryRow
-	}
-	if err := queryRow(statement).Scan(&value); err != sql.ErrNoRows {
-		return value, err
-	}
-	return "", nil
-}
-
 func (w *worker) execute(command, argument string) (string, error) {
 	switch command {
 	case "lock":
@@ -144,6 +120,9 @@ func (w *worker) execute(command, argument string) (string, error) {
 	case "begin":
 		return "", w.begin(argument == "plain")
 	case "sql":
+		if w.open != nil {
+			return w.open.query(argument)
+		}
 		return w.query(argument)
 	case "commit":
 		return "", <-w.leave(nil).finished
@@ -162,18 +141,17 @@ func (w *worker) execute(command, argument string) (string, error) {
 }
 
 func main() {
-	var w worker
-	w.db, w.dialect = openDatabase(os.Args[len(os.Args)-1])
+	w := worker{stack: stacks[os.Args[1]](os.Args[2])}
 	fmt.Println("ready")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		command, argument, _ := strings.Cut(lines.Text(), " ")
 		switch value, err := w.execute(command, argument); {
-		case errors.Is(err, fairlock.ErrStaleToken):
-			fmt.Println("stale")
-		case err != nil:
-			fmt.Println("error", strings.ReplaceAll(err.Error(), "\n", " "))
-		default:
+		case err == nil:
 			fmt.Println(strings.TrimSpace("ok " + value))
+		case w.isStale(err):
+			fmt.Println("stale", err)
+		default:
+			fmt.Println("error", strings.ReplaceAll(err.Error(), "\n", " "))
 		}
 	}
 }

@@ -14,20 +14,26 @@ import (
 	"time"
 
 	"fairlock.example/examples/accounts"
+	"fairlock.example/examples/fencing/gormfence"
 	"fairlock.example/fairlock"
 	"fairlock.example/fairlock/sqlfence"
 	"github.com/go-sql-driver/mysql"
+	_ "github.com/jackc/pgx/v5/stdlib"
+	"gorm.io/driver/postgres"
+	"gorm.io/gorm"
 )
 
 type fixture struct {
 	worker
-	t *testing.T
+	db      *sql.DB
+	dialect sqlfence.Dialect
+	t       *testing.T
 }
 
 // setUp acquires the keys "a" and "b" in a namespace of the test's own.
 func setUp(t *testing.T) *fixture {
-	f := &fixture{t: t}
-	f.db, f.dialect = openDatabase(os.Getenv("DATABASE_URL"))
+	s := openSQL(os.Getenv("DATABASE_URL"))
+	f := &fixture{worker: worker{stack: s}, db: s.db, dialect: s.dialect, t: t}
 	t.Setenv("FAIRLOCK_NAMESPACE", t.Name()+"/")
 	if _, err := f.acquire([]string{"b,a", "600000"}); err != nil {
 		t.Fatal(err)
@@ -40,10 +46,10 @@ func setUp(t *testing.T) *fixture {
 	return f
 }
 
-func setUpPostgreSQL(t *testing.T) *fixture {
+func setUpOnly(t *testing.T, dialect sqlfence.Dialect) *fixture {
 	f := setUp(t)
-	if f.dialect != sqlfence.PostgreSQL {
-		t.Skip("needs PostgreSQL")
+	if f.dialect != dialect {
+		t.Skip("needs", dialect)
 	}
 	return f
 }
@@ -95,17 +101,24 @@ func TestCancellationAndPanicRollBackAndRestoreTheLimit(t *testing.T) {
 }
 
 func TestFailedResetDiscardsTheConnection(t *testing.T) {
-	f := setUp(t)
-	if f.dialect != sqlfence.MySQL {
-		t.Skip("needs MySQL")
-	}
-	before := f.sql("SELECT @@SESSION.wait_timeout")
+	f := setUpOnly(t, sqlfence.MySQL)
 	err := f.do(func(ctx context.Context, tx *sql.Tx) error {
-		_, err := tx.ExecContext(ctx, "SET @fairlock_wait_timeout = 'invalid'")
+		_, err := tx.ExecContext(ctx, "SET @fairlock_autocommit = 7")
 		return err
 	})
-	if after := f.sql("SELECT @@SESSION.wait_timeout"); err != nil || after != before {
-		t.Errorf("got %v and a limit of %s, want %s", err, after, before)
+	if autocommit := f.sql("SELECT @@autocommit"); err != nil || autocommit != "1" {
+		t.Errorf("got %v, and autocommit is %s", err, autocommit)
+	}
+}
+
+func TestConnectionWithoutAutocommit(t *testing.T) {
+	f := setUpOnly(t, sqlfence.MySQL)
+	f.sql("SET autocommit = 0")
+	// MySQL refuses to set the level while a claim is uncommitted.
+	options := &sql.TxOptions{Isolation: sql.LevelReadCommitted}
+	err := f.dialect.Do(t.Context(), f.db, f.lock, options, nothing)
+	if autocommit := f.sql("SELECT @@autocommit"); err != nil || autocommit != "0" {
+		t.Errorf("got %v, and autocommit is %s", err, autocommit)
 	}
 }
 
@@ -179,19 +192,83 @@ func TestStaleTokenNamesTheKey(t *testing.T) {
 
 func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 	f := setUp(t)
-	nested := f.do(func(ctx context.Context, _ *sql.Tx) error {
-		return f.dialect.Do(ctx, f.db, f.lock, nil, nothing)
-	})
+	otherDB := openSQL(os.Getenv("DATABASE_URL")).db
+	defer otherDB.Close()
+	otherLock := must(f.client.Acquire(t.Context(), "c"))
+	defer otherLock.Release(t.Context())
+	nest := func(db *sql.DB, lock *fairlock.Lock) error {
+		return f.do(func(ctx context.Context, _ *sql.Tx) error {
+			return f.dialect.Do(ctx, db, lock, nil, nothing)
+		})
+	}
+	sameDB, sameLock := nest(f.db, otherLock), nest(otherDB, f.lock)
 	f.release()
-	for _, err := range []error{nested, f.do(nothing)} {
+	for _, err := range []error{sameDB, sameLock, f.do(nothing)} {
 		if !errors.Is(err, fairlock.ErrInvalidArgument) {
 			t.Errorf("got %v", err)
 		}
 	}
 }
 
+func TestCommitOrRollbackInTheFunctionIsAnError(t *testing.T) {
+	f := setUp(t)
+	for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
+		err := f.do(func(_ context.Context, tx *sql.Tx) error { return end(tx) })
+		if !errors.Is(err, sql.ErrTxDone) || !strings.Contains(err.Error(), "ended early") {
+			t.Errorf("got %v", err)
+		}
+	}
+}
+
+// newSchema creates a schema, and returns the URL for connections that use it.
+func (f *fixture) newSchema(name string) (address string) {
+	f.sql("CREATE SCHEMA " + name)
+	f.t.Cleanup(func() { f.sql("DROP SCHEMA " + name + " CASCADE") })
+	return os.Getenv("DATABASE_URL") + "?search_path=" + name
+}
+
+func TestEachDatabaseIsClaimedWithoutPreparing(t *testing.T) {
+	f := setUpOnly(t, sqlfence.PostgreSQL)
+	other := must(sql.Open("pgx", f.newSchema("other")))
+	defer other.Close()
+	other.SetMaxOpenConns(1)
+	must(other.Exec(must(f.lock.FenceSQL(fairlock.PostgreSQL)).Table))
+	for _, db := range []*sql.DB{f.db, other} {
+		if err := f.dialect.Do(t.Context(), db, f.lock, nil, nothing); err != nil {
+			t.Fatal(err)
+		}
+	}
+	query := "SELECT statement FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
+	if statement := must(scan(other.QueryRow(query))); statement != "" {
+		t.Errorf("pgx has prepared %s", statement)
+	}
+}
+
+func TestGORMModelMatchesTheTable(t *testing.T) {
+	f := setUpOnly(t, sqlfence.PostgreSQL)
+	db := must(gorm.Open(postgres.Open(f.newSchema("models"))))
+	defer must(db.DB()).Close()
+	if err := db.AutoMigrate(&gormfence.FairlockFence{}); err != nil {
+		t.Fatal(err)
+	}
+	columns := `SELECT string_agg(concat_ws(' ', column_name, data_type, is_nullable, column_default),
+		', ' ORDER BY column_name) FROM information_schema.columns
+		WHERE table_name = 'fairlock_fence' AND table_schema = `
+	if got, want := f.sql(columns+"'models'"), f.sql(columns+"'public'"); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	// The claim needs the primary key. Unlike the worker, this test runs without PrepareStmt.
+	fenced, err := gormfence.Claim(t.Context(), db, f.lock)
+	if err == nil {
+		err = fenced(t.Context(), func(*gorm.DB) error { return nil })
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func TestOptionsSetTheIsolationLevel(t *testing.T) {
-	f := setUpPostgreSQL(t)
+	f := setUpOnly(t, sqlfence.PostgreSQL)
 	var level string
 	options := &sql.TxOptions{Isolation: sql.LevelSerializable}
 	err := f.dialect.Do(t.Context(), f.db, f.lock, options, func(_ context.Context, tx *sql.Tx) error {
@@ -203,7 +280,7 @@ func TestOptionsSetTheIsolationLevel(t *testing.T) {
 }
 
 func TestIgnoredErrorFailsTheCommit(t *testing.T) {
-	err := setUpPostgreSQL(t).do(func(_ context.Context, tx *sql.Tx) error {
+	err := setUpOnly(t, sqlfence.PostgreSQL).do(func(_ context.Context, tx *sql.Tx) error {
 		tx.Exec("SELECT 1 / 0")
 		return nil
 	})
@@ -212,12 +289,23 @@ func TestIgnoredErrorFailsTheCommit(t *testing.T) {
 	}
 }
 
-func TestAccountsExample(t *testing.T) {
-	f := setUpPostgreSQL(t)
+func TestAccountsExampleReportsWhetherItCommitted(t *testing.T) {
+	f := setUpOnly(t, sqlfence.PostgreSQL)
 	f.sql("CREATE TEMPORARY TABLE accounts AS SELECT 1 AS id, 100 AS balance")
-	double := func(balance int64) int64 { return 2 * balance }
-	err := accounts.Update(t.Context(), &f.client, f.db, 1, double)
-	if balance := f.sql("SELECT balance FROM accounts"); err != nil || balance != "200" {
-		t.Errorf("got %v and a balance of %s", err, balance)
+	loseLock := func() { must(f.client.ForceRelease(t.Context(), "account:1")) }
+	overtake := func() { f.sql("UPDATE fairlock_fence SET token = token + 1") }
+	for _, step := range []struct {
+		meanwhile func()
+		err       error
+		balance   string
+	}{{func() {}, nil, "200"}, {loseLock, nil, "400"}, {overtake, fairlock.ErrStaleToken, "400"}} {
+		err := accounts.Update(t.Context(), &f.client, f.db, 1, func(balance int64) int64 {
+			step.meanwhile()
+			return 2 * balance
+		})
+		balance := f.sql("SELECT balance FROM accounts")
+		if !errors.Is(err, step.err) || balance != step.balance {
+			t.Errorf("got %v and %s, want %v and %s", err, balance, step.err, step.balance)
+		}
 	}
 }
