@@ -22,9 +22,9 @@ const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum SqlDialect {
-    /// PostgreSQL 12 or later.
+    /// PostgreSQL.
     PostgreSql,
-    /// MySQL 8 or later, and MariaDB.
+    /// MySQL and MariaDB.
     MySql,
     /// SQLite 3.38 or later.
     Sqlite,
@@ -193,7 +193,7 @@ impl FenceSql {
                  THEN 'the fence must be checked inside a transaction' */ {} \
                  WHEN @@SESSION.sql_notes THEN 'ON' ELSE 'OFF' END, \
                  @fairlock_wait_timeout = {original}, \
-                 SESSION wait_timeout = LEAST(@@SESSION.wait_timeout, {idle_seconds})",
+                 SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, {idle_seconds}) AS UNSIGNED)",
                 dialect.when_stale(rows),
             ),
             reset: Some(format!(

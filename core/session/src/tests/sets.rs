@@ -40,6 +40,24 @@ impl Harness {
 }
 
 #[test]
+fn stale_token_names_its_key_and_blames_a_successor_only_after_a_loss() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+    let message = "22P02 invalid input syntax for type integer: \"stale fencing token 2\"";
+    for (elapsed, cause) in [(0, "another server"), (4_000 * MS, "a later holder")] {
+        let now = h.now + elapsed;
+        let dialect = crate::SqlDialect::PostgreSql;
+        let error = h
+            .session
+            .explain_fence_error(lock, dialect, message, now)
+            .unwrap_err();
+        assert_eq!(error.kind(), &ErrorKind::StaleToken);
+        assert_eq!(error.key_bytes(), Some(&b"b"[..]));
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
 fn renews_earlier_keys_and_rolls_back() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire_set();
