@@ -282,8 +282,8 @@ typedef struct fairlock_client fairlock_client;
  * 1. Check the token before reading. From then on, earlier holders cannot write.
  * 2. Check it again atomically with the write, for example under the resource's mutex.
  *
- * Checking only at the write loses updates. A fence is kept in memory; a persistent resource must
- * store the token itself. See docs/fencing.md and examples/c/protected_resource.c.
+ * Checking only at the write loses updates. A fence is kept in memory; for a database, use
+ * fairlock_lock_fence_sql(). See docs/fencing.md and examples/c/protected_resource.c.
  */
 typedef struct fairlock_fence fairlock_fence;
 
@@ -718,6 +718,30 @@ typedef struct fairlock_node_status {
    */
   const char *version;
 } fairlock_node_status;
+
+/**
+ * The statements that fence the transactions of one grant. They have no parameters, and their
+ * results need not be read. Free them with fairlock_fence_sql_free().
+ */
+typedef struct fairlock_fence_sql {
+  /**
+   * Creates the table fairlock_fence. It is the same for every lock.
+   */
+  const char *table;
+  /**
+   * Records the grant's tokens. Run it once after the acquire, in autocommit mode.
+   */
+  const char *claim;
+  /**
+   * Run it first in every transaction. It raises an error that contains "stale fencing token"
+   * unless the table has the grant's tokens.
+   */
+  const char *check;
+  /**
+   * For MySQL, restores the connection's idle limit after the commit or rollback. Otherwise NULL.
+   */
+  const char *reset;
+} fairlock_fence_sql;
 
 #ifdef __cplusplus
 extern "C" {
@@ -1297,6 +1321,24 @@ enum fairlock_status fairlock_renew_token(const struct fairlock_client *client,
                                           size_t key_length,
                                           uint64_t token,
                                           uint64_t lease_ms);
+
+/**
+ * Stores in `*sql` the statements that make a database reject this grant's transactions once a
+ * later holder has claimed one of its keys. `dialect` is "postgresql", "mysql", "mariadb" or
+ * "sqlite". Does not contact the server. See docs/fencing.md, and "Fenced transactions" in
+ * docs/semantics.md.
+ *
+ * Errors: FAIRLOCK_FORKED, or FAIRLOCK_INVALID_ARGUMENT if the dialect is unknown or the lock is
+ * shared, a permit, released or detached.
+ */
+enum fairlock_status fairlock_lock_fence_sql(const struct fairlock_lock *lock,
+                                             const char *dialect,
+                                             struct fairlock_fence_sql **sql);
+
+/**
+ * Frees the statements. NULL is ignored.
+ */
+void fairlock_fence_sql_free(struct fairlock_fence_sql *sql);
 
 /**
  * Creates an empty fence. Free it with fairlock_fence_free().

@@ -598,6 +598,29 @@ static void fence_rejects_stale_tokens(void)
     fairlock_fence_free(fence);
 }
 
+static void fence_sql_outlives_its_lock(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_lock *lock;
+    fairlock_fence_sql *unknown, *mysql, *sqlite;
+    OK(fairlock_acquire(client, KEY("k"), NULL, &lock));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, "oracle", &unknown));
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_fence_sql(lock, NULL, &unknown));
+    CHECK(unknown == NULL);
+    OK(fairlock_lock_fence_sql(lock, "mysql", &mysql));
+    OK(fairlock_lock_fence_sql(lock, "sqlite", &sqlite));
+    OK(fairlock_release(lock));
+
+    CHECK(strstr(mysql->table, "CREATE TABLE") && strstr(mysql->claim, "x'6b'"));
+    CHECK(strstr(mysql->check, "FOR UPDATE") && mysql->reset != NULL && sqlite->reset == NULL);
+    fairlock_fence_sql_free(mysql);
+    fairlock_fence_sql_free(sqlite);
+    fairlock_fence_sql_free(NULL);
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
@@ -619,6 +642,7 @@ int main(int argc, char **argv)
         TEST(election),
         TEST(queries),
         TEST(fence_rejects_stale_tokens),
+        TEST(fence_sql_outlives_its_lock),
         TEST(last_free_releases_after_close),
         {NULL, NULL},
     };
