@@ -35,11 +35,12 @@ export interface FencedOptions {
  * keys in the table `fairlock_fence`. Read and write inside `fenced`, and await it before you
  * release the lock. For an ORM or another driver, use {@link Lock.fenceSql}. See docs/fencing.md.
  *
- * Only the client that `body` receives is fenced. If `body` runs `BEGIN`, `COMMIT` or `ROLLBACK`,
- * `fenced` closes the connection, so that later statements cannot write, and rejects; use
- * savepoints instead. If it leaves the transaction idle for the lock's lease, rounded up to
- * seconds, PostgreSQL closes the connection and `fenced` rejects with that error. A broken
- * connection does not return to its pool.
+ * Only the client that `body` receives is fenced, and it throws if it is queried after `body` has
+ * ended. If `body` runs `BEGIN`, `COMMIT` or `ROLLBACK`, `fenced` rejects; use savepoints instead.
+ * Except with pg-native, it also closes the connection, so that later queries cannot write. If
+ * `body` leaves the transaction idle for the lock's lease, rounded up to seconds, PostgreSQL closes
+ * the connection and `fenced` rejects with that error. A broken connection does not return to its
+ * pool.
  *
  * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
  * @throws `RangeError` if the lock is shared, a permit, released or detached, if the client is

@@ -42,7 +42,7 @@ async function fenced(db, lock, options, body) {
     const unwatch = watchTransaction(client, abort)
     let result
     try {
-      result = await enclosing.run([...outer, call], body, client)
+      result = await enclosing.run([...outer, call], body, limitToCall(client, call))
     } finally {
       call.isRunning = false
       unwatch()
@@ -83,6 +83,15 @@ async function withClient(db, use) {
     if (connectionError === undefined) client.off('error', onError)
     if (isPool(db)) client.release(!isIdle)
   }
+}
+
+/** A branch of `Promise.all` outlives a body that has failed, and its writes would not be fenced. */
+function limitToCall(client, call) {
+  const query = (...parameters) => {
+    if (!call.isRunning) throw new Error('the fenced transaction has ended; await all its queries')
+    return client.query(...parameters)
+  }
+  return new Proxy(client, { get: (_, name) => (name === 'query' ? query : client[name]) })
 }
 
 /** Asks the server only if necessary: older versions of pg do not report the status. */

@@ -27,13 +27,25 @@ async function connect(t) {
 
 test('a client is passed to the body and stays usable', async (t) => {
   const db = await connect(t)
-  assert.equal(await fenced(db, lock, (inner) => insert(inner).then(() => inner)), db)
+  assert.ok((await fenced(db, lock, (inner) => insert(inner).then(() => inner))) instanceof pg.Client)
   const failure = new Error('failure')
   const fail = () => insert(db).then(() => Promise.reject(failure))
   await assert.rejects(fenced(db, lock, fail), failure)
   await fenced(db, lock, insert)
   assert.equal(await count(), 2)
   assert.equal(db.listenerCount('error'), 0)
+})
+
+test('a branch that outlives the body cannot write', async () => {
+  let branch
+  const body = (db) => {
+    branch = db.query('SELECT 1').then(() => insert(db))
+    branch.catch(() => {})
+    throw new Error('failure')
+  }
+  await assert.rejects(fenced(pool, lock, body), /failure/)
+  await assert.rejects(branch, /has ended/)
+  assert.equal(await count(), 0)
 })
 
 test('an open transaction is refused and left as it is', async (t) => {
