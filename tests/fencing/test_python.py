@@ -431,6 +431,29 @@ def test_async_sqlalchemy_owns_the_transaction(db, lock, kind, autocommit):
     assert db.totals()["deposits"] == 1
 
 
+@only_postgresql
+def test_change_between_blocks_is_refused_without_advising_a_commit(session, lock):
+    with fairlock.sqlalchemy.fenced(session, lock):
+        account = session.get_one(Account, 1)
+    account.balance += 1
+    with pytest.raises(ValueError, match="a commit would not be fenced"):
+        with fairlock.sqlalchemy.fenced(session, lock):
+            pass
+
+
+@pytest.mark.parametrize("dialect", ["mariadb"])
+def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, session, lock):
+    @sa.event.listens_for(engine, "before_cursor_execute")
+    def fail_reset(_connection, _cursor, statement, *_):
+        if statement == lock.fence_sql("mysql").reset:
+            raise pymysql.OperationalError("connection lost")
+
+    with fairlock.sqlalchemy.fenced(session, lock):
+        orm_deposit(session)
+    assert db.totals() == {"deposits": 1, "lost": 0}
+    assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
+
+
 def test_session_on_a_connection_in_a_transaction_is_refused(engine, lock):
     with engine.begin() as connection, orm.Session(connection) as session:
         with refused(), fairlock.sqlalchemy.fenced(session, lock):

@@ -32,9 +32,10 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_
             db.execute("UPDATE invoices SET paid = true WHERE id = 42")
 
     The transaction commits when the block ends and rolls back if it raises, also in autocommit
-    mode. Only this transaction is fenced. If the block commits or rolls back, its later writes are
-    rolled back and it raises `Error`. PostgreSQL and MySQL close the connection if the transaction
-    is idle for longer than the lease. See docs/fencing.md, which also has the table to create.
+    mode. Only this transaction is fenced. Do not commit or roll back inside the block: it then
+    raises `Error` as it ends, but cannot undo what was committed. PostgreSQL and MySQL close the
+    connection if the transaction is idle for longer than the lease. See docs/fencing.md, which also
+    has the table to create.
 
     Raises:
         StaleToken: A later holder has claimed a key. The block did not run.

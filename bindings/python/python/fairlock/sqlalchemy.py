@@ -65,6 +65,10 @@ def _fenced(given: Any, lock: Lock | AsyncLock) -> Iterator[Any]:
     db: Session | Connection = given() if isinstance(given, scoped_session) else given
     bind = db.get_bind() if isinstance(db, Session) else db
     statements = _sql.Statements(lock, bind.dialect.name)
+    if isinstance(db, Session) and (db.new or db.dirty or db.deleted):
+        raise _sql.open_transaction_error(
+            "roll back, and change objects only inside the block; a commit would not be fenced"
+        )
     # A session would join the transaction of its connection, and not commit it.
     if db.in_transaction() or (isinstance(bind, Connection) and bind.in_transaction()):
         raise _sql.open_transaction_error(
@@ -111,7 +115,14 @@ def _claim(db: Session | Connection, statements: _sql.Statements) -> None:
 
 @contextmanager
 def _transaction(db: Session | Connection, statements: _sql.Statements) -> Iterator[None]:
+    is_committed = False
+
+    def hide_errors_after_commit(_: object, error: BaseException | None, __: object) -> bool:
+        """An error would make the caller repeat the write."""
+        return is_committed and isinstance(error, Exception)
+
     with ExitStack() as listeners, db.begin() as transaction:
+        listeners.push(hide_errors_after_commit)
         connection = db.connection() if isinstance(db, Session) else db
         execute = partial(_execute, connection)
         is_manual = _needs_begin(connection)
@@ -119,10 +130,12 @@ def _transaction(db: Session | Connection, statements: _sql.Statements) -> Itera
         is_verified = False
 
         def end(statement: str) -> None:
+            nonlocal is_committed
             if connection.invalidated or not (is_manual or statements.needs_reset):
                 return
             try:
                 execute(statement)
+                is_committed = statement == "COMMIT"
                 statements.reset(execute)
                 if is_manual and is_mysql:
                     execute("SET autocommit = 1")
