@@ -247,6 +247,7 @@ public final class FencedTransaction {
           (proxy, method, arguments) -> {
             String name = method.getName();
             if (name.equals("commit")
+                || name.equals("close")
                 || (name.equals("rollback") && arguments == null)
                 || (name.equals("setAutoCommit") && (boolean) arguments[0])) {
               connection.rollback();

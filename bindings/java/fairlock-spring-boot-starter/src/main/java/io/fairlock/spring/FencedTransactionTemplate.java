@@ -23,8 +23,9 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /**
  * Runs a {@link FencedTransaction} through Spring's transaction manager for JDBC or JPA, so that
- * repositories and {@code @Transactional} methods take part in it. The starter creates one from the
- * application's {@link TransactionTemplate}.
+ * repositories and {@code @Transactional} methods take part in it. Those that suspend it, as with
+ * {@code REQUIRES_NEW}, are not fenced. The starter creates a template from the application's
+ * {@link TransactionTemplate}.
  *
  * <pre>{@code
  * try (var lock = client.lock("invoice:42")) {
