@@ -4,6 +4,7 @@ updates:
   - package-ecosystem: cargo
     directories:
       - /
+      - /tests/fencing/workers/rust
       - /tests/fuzz
     schedule:
       interval: monthly
@@ -41,6 +42,7 @@ updates:
     directories:
       - /bindings/go
       - /bindings/go/tests
+      - /examples/fencing/go
       - /examples/go
       - /tests/bench/clients/go
       - /tests/fencing/workers/go
