@@ -6,7 +6,6 @@ the line before a block adds a directive:
     <!-- test: expect REGEX -->   the block's standard output must match
     <!-- test: until REGEX -->    repeat the block until its standard output matches
     <!-- test: skip -->           only for commands that build or test the project
-    <!-- test: source DIALECT --> the SQL that test_fence_sql.py and tests/fencing read
 
 test_protocol.py replays `transcript` blocks. Any other block must be an excerpt of a file in
 examples/. The test suite of each binding runs the examples in its language.
@@ -50,11 +49,10 @@ EXAMPLES = {
     "js": "examples/*/*.mjs",
     "python": "examples/*/*.py",
     "rust": "examples/**/*.rs",
-    "sql": "examples/recipes/*.sql",
+    "sql": "examples/*/*.sql",
     "text": "examples/expected/*.txt",
 }
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
-EXCERPTS = [b for b in EXCERPTS if b.directive != "source"]
 EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
 
 
