@@ -5,4 +5,4 @@ CREATE TABLE fairlock_fence (name bytea PRIMARY KEY, token bigint NOT NULL);
 -- MySQL and MariaDB
 CREATE TABLE fairlock_fence (name varbinary(512) PRIMARY KEY, token bigint NOT NULL) ENGINE = InnoDB;
 -- SQLite
-CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL);
+CREATE TABLE fairlock_fence (name blob NOT NULL PRIMARY KEY, token integer NOT NULL);

@@ -27,7 +27,7 @@ def write(db: sqlite3.Connection, lock: fairlock.Lock, value: int) -> bool:
 
 db = sqlite3.connect(":memory:")
 db.executescript("""
-    CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL);
+    CREATE TABLE fairlock_fence (name blob NOT NULL PRIMARY KEY, token integer NOT NULL);
     CREATE TABLE counter (value integer NOT NULL);
     INSERT INTO counter VALUES (0);
 """)

@@ -570,8 +570,7 @@ def test_declared_table_is_the_cores(db, engine):
     metadata = sa.MetaData()
     assert differences() == ["remove_table"]
     runpy.run_path("examples/fencing/sqlalchemy_table.py")["declare_fence_table"](metadata)
-    # SQLite reports a primary key as nullable.
-    assert differences() == (["modify_nullable"] if db.dialect == "sqlite" else [])
+    assert differences() == []
 
 
 @only_postgresql

@@ -11,9 +11,9 @@ from fairlock.dbapi import fenced
 
 def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Client) -> None:
     with closing(sqlite3.connect(":memory:")) as db:
-        db.execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)")
         db.execute("CREATE TABLE writers (name text)")
         expired = client.acquire("key", lease=0.1)
+        db.execute(expired.fence_sql("sqlite").table)
         with other.lock("key") as successor, fenced(db, successor):
             db.execute("INSERT INTO writers VALUES ('successor')")
         with pytest.raises(fairlock.StaleToken), fenced(db, expired):

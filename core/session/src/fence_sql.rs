@@ -35,7 +35,8 @@ impl SqlDialect {
         let (name, token, options) = match self {
             Self::PostgreSql => ("bytea", "bigint", ""),
             Self::MySql => ("varbinary(512)", "bigint", " ENGINE = InnoDB"),
-            Self::Sqlite => ("blob", "integer", ""),
+            // Only SQLite allows NULL in a primary key.
+            Self::Sqlite => ("blob NOT NULL", "integer", ""),
         };
         format!(
             "CREATE TABLE fairlock_fence (name {name} PRIMARY KEY, token {token} NOT NULL){options}"

@@ -44,7 +44,7 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_
             `autocommit=False` always is.
         TypeError: The connection is asynchronous or has another driver. Use `Lock.fence_sql`.
         Error: The table `fairlock_fence` is missing, an earlier holder's transaction stayed open
-            for too long, or the block ended the transaction early.
+            for too long (SQLite raises its own error), or the block ended the transaction early.
     """
     # `async with` would fail before a generator could check the connection.
     return _fenced(connection, _dialect(connection), lock)
