@@ -42,7 +42,13 @@ const (
 )
 
 // inUse is the key that marks the context of a fenced transaction with its database or its lock.
+// Its value is a context that ends with the transaction.
 type inUse struct{ resource any }
+
+func isInUse(ctx context.Context, resource any) bool {
+	transaction, ok := ctx.Value(inUse{resource}).(context.Context)
+	return ok && transaction.Err() == nil
+}
 
 type execer interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
@@ -70,7 +76,7 @@ func (d Dialect) Do(
 	if db == nil || lock == nil || fn == nil {
 		return fmt.Errorf("%w: the database, lock or function is nil", fairlock.ErrInvalidArgument)
 	}
-	if ctx.Value(inUse{db}) != nil || ctx.Value(inUse{lock}) != nil {
+	if isInUse(ctx, db) || isInUse(ctx, lock) {
 		return fmt.Errorf("%w: fenced transactions cannot be nested; use the open transaction",
 			fairlock.ErrInvalidArgument)
 	}
@@ -116,7 +122,7 @@ func (d Dialect) Do(
 	if err := run(ctx, tx, autocommitOff, fence.Check, mark); err != nil {
 		return cmp.Or(ctx.Err(), d.explain(lock, err))
 	}
-	inner := context.WithValue(context.WithValue(ctx, inUse{db}, true), inUse{lock}, true)
+	inner := context.WithValue(context.WithValue(ctx, inUse{db}, ctx), inUse{lock}, ctx)
 	if err := fn(inner, tx); err != nil {
 		return err
 	}

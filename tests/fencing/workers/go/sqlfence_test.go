@@ -210,6 +210,18 @@ func TestNestedCallAndReleasedLockAreRefused(t *testing.T) {
 	}
 }
 
+func TestContextThatOutlivesItsTransactionIsNotNested(t *testing.T) {
+	f := setUp(t)
+	var later context.Context
+	err := f.do(func(ctx context.Context, _ *sql.Tx) error {
+		later = context.WithoutCancel(ctx)
+		return nil
+	})
+	if err := errors.Join(err, f.dialect.Do(later, f.db, f.lock, nil, nothing)); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestCommitOrRollbackInTheFunctionIsAnError(t *testing.T) {
 	f := setUp(t)
 	for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
