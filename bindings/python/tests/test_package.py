@@ -15,9 +15,16 @@ from conftest import run
 from fairlock import _native
 
 PACKAGE = pathlib.Path(__file__).parent.parent
-EXAMPLES = PACKAGE.parent.parent / "examples" / "python"
+ROOT = PACKAGE.parent.parent
+EXAMPLES = ROOT / "examples" / "python"
 ALLOWLIST = PACKAGE / "tests" / "stubtest_allowlist.txt"
-SNIPPETS = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), re.S)
+
+
+def snippets(page: pathlib.Path) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", page.read_text(), re.S)
+
+
+SNIPPETS = snippets(PACKAGE / "README.md")
 
 
 def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
@@ -142,14 +149,24 @@ def test_all_examples_are_tested() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.py")} == set(OUTPUTS)
 
 
+def output_of(program: str, address: str) -> str:
+    result = run(program, address)
+    assert (result.returncode, result.stderr) == (0, "")
+    return re.sub(r"token \d+", "token N", result.stdout)
+
+
+def test_first_programs_run_as_printed(address: str) -> None:
+    first_lock, first_fence = snippets(ROOT / "README.md")
+    for program in first_lock, *snippets(ROOT / "docs/getting-started.md"), *SNIPPETS[:2]:
+        assert output_of(program, address) == "acquired order:42 with token N\n"
+    assert output_of(first_fence, address) == "new balance: 110\n"
+
+
 def test_readme_snippets(address: str) -> None:
-    blocking, asynchronous, decorator, run_or_skip, modes, election, fencing, _ = SNIPPETS
-    blocking = blocking.replace("127.0.0.1:7420", address)
-    asynchronous = asynchronous.replace("127.0.0.1:7420", address)
+    _, _, decorator, run_or_skip, modes, election, fencing, _ = SNIPPETS
     script = f"""
-import asyncio
-def write_order(token): print("written")
-{blocking}
+import fairlock
+client = fairlock.Client()
 {decorator}
 ship(42)
 {run_or_skip}
@@ -162,13 +179,13 @@ db.execute("CREATE TABLE invoices AS SELECT 42 AS id, 7 AS total, NULL AS pdf")
 {fencing}
 assert db.execute("SELECT pdf FROM invoices").fetchone() == ("7",)
 db.close()
-async def write_order(token): print("written")
-async def main():
-{"".join(f"    {line}" + chr(10) for line in asynchronous.splitlines())}
-asyncio.run(main())
 """
-    result = run(script, address)
-    assert (result.returncode, result.stdout, result.stderr) == (0, "written\n" * 6, "")
+    assert output_of(script, address).splitlines() == [
+        "shipping 42 with token N",
+        "running the report",
+        "order:1 has token N",
+        "leading with token N",
+    ]
 
 
 @pytest.mark.parametrize("while_blocking", [False, True])
