@@ -32,7 +32,9 @@ KEYS = (f"account:{number}" for number in itertools.count())
 
 
 def pytest_configure(config):
-    config.addinivalue_line("markers", "nightly: takes minutes to build, so only `-m nightly` runs it")
+    config.addinivalue_line(
+        "markers", "nightly: takes minutes to build, so only `-m nightly` runs it"
+    )
     config.addinivalue_line("markers", "dialects(*names): run only on databases of these dialects")
 
 

@@ -2,7 +2,8 @@
 
 A worker is a program in workers/. It has one fairlock client, configured by FAIRLOCK_SERVERS and
 FAIRLOCK_NAMESPACE, and at most one connection to the database whose URL is its last argument. It
-prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE` or `error MESSAGE`.
+prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE` or
+`error MESSAGE`.
 
     lock KEY[,KEY] LEASE_MS [shared]   acquire without renewal, and answer with the token
     release                            succeeds even if the lock was lost

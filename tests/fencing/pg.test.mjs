@@ -27,7 +27,9 @@ async function connect(t) {
 
 test('a client is passed to the body and stays usable', async (t) => {
   const db = await connect(t)
-  assert.ok((await fenced(db, lock, (inner) => insert(inner).then(() => inner))) instanceof pg.Client)
+  assert.ok(
+    (await fenced(db, lock, (inner) => insert(inner).then(() => inner))) instanceof pg.Client,
+  )
   const failure = new Error('failure')
   const fail = () => insert(db).then(() => Promise.reject(failure))
   await assert.rejects(fenced(db, lock, fail), failure)

@@ -162,7 +162,9 @@ def test_rollback_keeps_the_claim_and_allows_a_retry(db, worker, reference, key,
 
 
 @pytest.mark.dialects("mysql")
-def test_writes_after_a_swallowed_deadlock_are_rolled_back(db, worker, reference, key, force_release, deadlock):
+def test_writes_after_a_swallowed_deadlock_are_rolled_back(
+    db, worker, reference, key, force_release, deadlock
+):
     worker.lock(key)
     worker.begin()
     balance = worker.read()

@@ -158,7 +158,9 @@ def test_claim_gives_up_behind_a_holder_in_copy(db, reference, key):
     paused.lock(key, lease=1)
     paused.begin()
     # These make the kernel end the connection if the holder's host is gone.
-    assert paused.sql("SHOW tcp_keepalives_idle") == paused.sql("SHOW tcp_keepalives_interval") == "1"
+    assert (
+        paused.sql("SHOW tcp_keepalives_idle") == paused.sql("SHOW tcp_keepalives_interval") == "1"
+    )
     with paused.connection.raw.cursor().copy("COPY ledger FROM STDIN"):
         successor.lock(key, lease=1)
         with pytest.raises(psycopg.errors.LockNotAvailable, match="fairlock_fence"):
