@@ -66,6 +66,9 @@ pub enum Input<'a> {
     SecretsReloaded(Vec<Secret>),
     /// The new secrets of the peer handshake.
     ClusterSecretsReloaded(Vec<Secret>),
+    /// The driver started or stopped falling behind with TLS handshakes. Meanwhile, the node leaves
+    /// the active role to others (Limits 10).
+    Overloaded(bool),
     /// The node's timeout has passed. The driver must poll its sockets between two of these.
     Timeout,
     /// Starts a graceful shutdown, which ends with [`Output::Stopped`].

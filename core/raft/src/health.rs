@@ -22,7 +22,7 @@ pub(crate) struct ProbeReport {
     /// Whether its own probes reach a majority.
     pub(crate) connected: bool,
     /// Whether it must not be chosen as a successor, because it failed as one or as the leader, or
-    /// because its disk is slow.
+    /// because its disk is slow or it is overloaded.
     pub(crate) backing_off: bool,
     /// Its committed membership, if that lacks the receiver.
     pub(crate) excludes_receiver: Option<Version>,

@@ -18,6 +18,7 @@ use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{io, mem};
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot};
@@ -55,6 +56,8 @@ pub(crate) struct Abstention {
     pub(crate) resigning: bool,
     /// Its application does not respond.
     pub(crate) stalled: bool,
+    /// It is overloaded, and the others have not yet had their chance to win an election.
+    pub(crate) yielding: bool,
 }
 
 pub(crate) struct RaftNode {
@@ -65,6 +68,8 @@ pub(crate) struct RaftNode {
     pub(crate) leader_changed: Notify,
     pub(crate) probes: Mutex<Probes>,
     pub(crate) backoff: Mutex<Backoff>,
+    /// Whether the application is behind with TLS handshakes.
+    pub(crate) overloaded: AtomicBool,
     pub(crate) updates: mpsc::Sender<Update>,
     /// The latest time at which the log was synced and whose commits have been sent to `updates`.
     pub(crate) delivered_at: Mutex<Option<Instant>>,
@@ -122,6 +127,7 @@ impl RaftNode {
             machine,
             probes: Mutex::new(Probes::new(network.id, network.config.failure_timeout)),
             backoff: Mutex::new(Backoff::new(network.config.failure_timeout)),
+            overloaded: AtomicBool::new(false),
             updates,
             delivered_at: Mutex::default(),
             applied_at: Mutex::default(),
@@ -155,7 +161,7 @@ impl RaftNode {
         let (mut reasons, config) = (lock(&self.abstention), self.raft.runtime_config());
         change(&mut reasons);
         config.heartbeat(!reasons.resigning && !reasons.stalled);
-        config.elect(!reasons.leaving && !reasons.stalled);
+        config.elect(!reasons.leaving && !reasons.stalled && !reasons.yielding);
     }
 
     /// Waits until the application has handled every update that has been sent.
@@ -167,6 +173,10 @@ impl RaftNode {
 
     pub(crate) fn is_leaving(&self) -> bool {
         lock(&self.abstention).leaving
+    }
+
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.overloaded.load(Ordering::Relaxed)
     }
 
     pub(crate) fn identity(&self) -> NodeIdentity {
@@ -350,7 +360,9 @@ impl RaftNode {
             id: self.network.id,
             advertise: self.config().advertise.clone(),
             connected,
-            backing_off: lock(&self.backoff).is_active() || self.log.is_slow(),
+            backing_off: lock(&self.backoff).is_active()
+                || self.log.is_slow()
+                || self.is_overloaded(),
             excludes_receiver: version(committed)
                 .filter(|_| committed.get_node(&receiver).is_none()),
             applied: lock(&self.applied_at)

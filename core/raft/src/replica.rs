@@ -26,6 +26,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, mem};
 use tokio::sync::mpsc;
@@ -41,6 +42,9 @@ const COMMIT_TIMEOUT_FACTOR: u32 = 10;
 const FAULT_TIMEOUT_FACTOR: u32 = 2;
 /// A resigning leader is silent for this many failure timeouts, enough for a few elections.
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
+/// An overloaded node starts no election for this many failure timeouts after it has lost its
+/// leader. It must start one eventually, because it may be the only node that can win.
+const YIELD_TIMEOUT_FACTOR: u32 = 2;
 
 /// The replica's ends of the channels to the application.
 pub struct ReplicaChannels {
@@ -80,6 +84,7 @@ pub fn spawn(
             change: JoinSet::new(),
             synced_since: BTreeMap::new(),
             faulty_since: None,
+            had_quorum_at: Instant::now(),
             commit_timed_out: false,
             pinned: false,
         };
@@ -110,6 +115,8 @@ struct Replica {
     synced_since: BTreeMap<u64, Instant>,
     /// Since when this node has been the leader although it has a fault.
     faulty_since: Option<Instant>,
+    /// When this node last led a majority or was in contact with a leader.
+    had_quorum_at: Instant,
     /// Set when a commit has timed out, until this node has resigned.
     commit_timed_out: bool,
     /// Whether an administrator has chosen this leader, which suspends preemption.
@@ -357,6 +364,9 @@ impl Replica {
         tokio::select! {
             Some(request) = self.requests.recv() => match request {
                 RaftRequest::Change(change) => self.queued_change = Some(change),
+                RaftRequest::Overloaded(overloaded) => {
+                    self.node.overloaded.store(overloaded, Ordering::Relaxed);
+                }
                 RaftRequest::Leave => self.node.abstain(|reasons| reasons.leaving = true),
                 RaftRequest::Propose { .. } | RaftRequest::Frozen { .. } | RaftRequest::Handoff { .. } => {
                     return Ok(Some(request));
@@ -410,6 +420,12 @@ impl Replica {
             self.send(RaftEvent::Status(status)).await;
         }
         lock(&node.backoff).update(self.leads_quorum());
+        if self.status.has_quorum {
+            self.had_quorum_at = Instant::now();
+        }
+        let limit = node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
+        let yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
+        node.abstain(|reasons| reasons.yielding = yielding);
         // A slow leader still commits, but a slow follower acknowledges too late to count.
         let tolerated = node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)

@@ -1,5 +1,6 @@
 //! Non-blocking reads and writes on a client or peer connection.
 
+use super::handshakes::Turn;
 use super::ready::ReadyHandle;
 use crate::net::Transport;
 use crate::sys::socket::Socket;
@@ -38,6 +39,12 @@ pub(super) type PendingConnection = Pin<Box<dyn Future<Output = ConnectOutcome> 
 /// The result of [`PendingConnection`].
 pub(super) enum ConnectOutcome {
     Connected(Pin<Box<dyn ServerStream>>),
+    /// An incoming ClientHello has arrived. `rest` answers it once `turn` is dropped.
+    ClientHello {
+        is_peer: bool,
+        turn: Turn,
+        rest: PendingConnection,
+    },
     DialFailed(DialError),
     /// An incoming handshake failed. The future delivers the error to the client.
     TlsFailed(PendingConnection),

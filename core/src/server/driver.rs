@@ -9,6 +9,7 @@ use super::command::DriverCommand;
 use super::connection::{ConnectOutcome, OpenConnection, PendingConnection, ReadStatus};
 use super::disk::JournalDisk;
 use super::error::ServerError;
+use super::handshakes::Handshakes;
 use super::listener::Listener;
 use super::password::PasswordWorkers;
 use super::raft::RaftThread;
@@ -26,7 +27,7 @@ use fairlock_engine::metrics::Limit;
 use fairlock_engine::time::{Now, Time};
 use fairlock_engine::{Input, Node, Output, SocketId, log_rate_limited, raft};
 use fairlock_protocol::{Millis, Role};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -39,7 +40,9 @@ use tokio::sync::mpsc;
 const BATCH_SOCKETS: usize = 32;
 const BATCH_BYTES: usize = 4096;
 const ACCEPTS_PER_ROUND: usize = 64;
-const HANDSHAKE_TIME_PER_ROUND: Millis = Millis(1);
+/// The bounds of the time that a round spends on queued TLS handshakes.
+const MIN_HANDSHAKE_TIME: Millis = Millis(1);
+const MAX_HANDSHAKE_TIME: Millis = Millis(25);
 
 /// Breaks with the server's result when it stops.
 type Flow<T = ()> = ControlFlow<Result<(), ServerError>, T>;
@@ -60,9 +63,9 @@ pub(super) struct Driver {
     resources: Resources,
     connections: BTreeMap<SocketId, OpenConnection>,
     connecting: BTreeMap<SocketId, (PendingConnection, ReadyHandle)>,
-    /// The incoming TLS handshakes in `connecting`. The lowest ID is the oldest.
-    handshakes: BTreeSet<SocketId>,
-    ready_handshakes: VecDeque<SocketId>,
+    /// The incoming TLS handshakes in `connecting`.
+    handshakes: Handshakes,
+    overloaded: bool,
     /// The number of dials to each peer, which selects the IP address to try first.
     dials: BTreeMap<String, usize>,
     disk: JournalDisk,
@@ -93,8 +96,8 @@ impl Driver {
             resources,
             connections: BTreeMap::new(),
             connecting: BTreeMap::new(),
-            handshakes: BTreeSet::new(),
-            ready_handshakes: VecDeque::new(),
+            handshakes: Handshakes::default(),
+            overloaded: false,
             dials: BTreeMap::new(),
             disk,
             raft,
@@ -137,8 +140,7 @@ impl Driver {
             // Decided before the sockets are polled, so that a timer never fires without a poll
             // after its deadline.
             let timeout_due = deadline <= start;
-            let has_work =
-                timeout_due || !self.ready.is_empty() || !self.ready_handshakes.is_empty();
+            let has_work = timeout_due || !self.ready.is_empty() || self.handshakes.has_work();
             if busy_poller.should_poll(start, received > 0) || has_work {
                 // The runtime polls the sockets before it resumes this task.
                 tokio::task::yield_now().await;
@@ -149,10 +151,11 @@ impl Driver {
                 self.ready.wait().await;
             }
 
+            let woken_at = clock::time();
             self.ready.drain_into(&mut sources);
             received = self.poll_sources(&sources)?;
             sources.clear();
-            self.poll_handshakes()?;
+            self.poll_handshakes(woken_at)?;
             // Timers come last, so that input that arrived before their deadline still counts.
             if timeout_due {
                 self.input(Input::Timeout);
@@ -171,8 +174,8 @@ impl Driver {
             for source in sources.by_ref().take(BATCH_SOCKETS) {
                 match *source {
                     ReadySource::Control => self.poll_control()?,
-                    ReadySource::Socket(id) if self.handshakes.contains(&id) => {
-                        self.ready_handshakes.push_back(id)
+                    ReadySource::Socket(id) if self.handshakes.is_answered(id) => {
+                        self.handshakes.resume(id)
                     }
                     ReadySource::Socket(id) if self.connecting.contains_key(&id) => {
                         self.poll_connecting(id)
@@ -257,11 +260,9 @@ impl Driver {
             let connection = OpenConnection::new(Box::pin(stream), registration, false);
             return self.establish(socket, connection);
         };
-        let limit = self.settings.max_handshakes;
+        let limit = self.settings.max_handshakes as usize;
         // Dropping the oldest keeps stalled handshakes from locking out new clients and peers.
-        if self.handshakes.len() >= limit as usize
-            && let Some(&oldest) = self.handshakes.first()
-        {
+        if let Some(oldest) = self.handshakes.oldest_at_limit(limit) {
             self.node.record_limit(now, Limit::Handshakes, remote);
             self.close(oldest, Input::Closed(oldest));
         }
@@ -270,16 +271,30 @@ impl Driver {
         self.handshakes.insert(socket);
     }
 
-    /// Handshakes are expensive, so a burst of them gets only a slice of each round.
-    fn poll_handshakes(&mut self) -> Flow {
-        let mut deadline = None;
-        while let Some(socket) = self.ready_handshakes.pop_front() {
-            let deadline = *deadline.get_or_insert(clock::time().after(HANDSHAKE_TIME_PER_ROUND));
+    /// Gives the handshakes as much time as the rest of the round has taken, so that they neither
+    /// starve the open connections nor are starved by the work of accepting dials.
+    fn poll_handshakes(&mut self, woken_at: Time) -> Flow {
+        if self.resources.acceptor.is_none() {
+            return Continue(());
+        }
+        let start = clock::time();
+        let elapsed = start.since(woken_at);
+        let deadline = start.after(elapsed.clamp(MIN_HANDSHAKE_TIME, MAX_HANDSHAKE_TIME));
+        while let Some(socket) = self.handshakes.pop() {
             self.poll_connecting(socket);
             self.drain_outputs()?;
             if clock::time() >= deadline {
                 break;
             }
+        }
+        let overloaded = self.handshakes.end_round(start);
+        if mem::replace(&mut self.overloaded, overloaded) != overloaded {
+            match overloaded {
+                true => tracing::warn!("overloaded with TLS handshakes"),
+                false => tracing::info!("no longer overloaded with TLS handshakes"),
+            }
+            self.input(Input::Overloaded(overloaded));
+            self.drain_outputs()?;
         }
         Continue(())
     }
@@ -292,9 +307,18 @@ impl Driver {
         let Poll::Ready(outcome) = future.as_mut().poll(&mut registration.context()) else {
             return;
         };
-        let dialed = !self.handshakes.contains(&socket);
         match outcome {
+            ConnectOutcome::ClientHello {
+                is_peer,
+                turn,
+                rest,
+            } => {
+                *future = rest;
+                registration.wake();
+                self.handshakes.enqueue(socket, is_peer, turn);
+            }
             ConnectOutcome::Connected(stream) => {
+                let dialed = !self.handshakes.remove(socket);
                 let connection = OpenConnection::new(stream, registration.clone(), dialed);
                 self.establish(socket, connection);
             }
@@ -312,7 +336,6 @@ impl Driver {
 
     fn establish(&mut self, socket: SocketId, connection: OpenConnection) {
         self.connecting.remove(&socket);
-        self.handshakes.remove(&socket);
         self.connections.insert(socket, connection);
         self.input(Input::Connected(socket));
     }
@@ -436,7 +459,7 @@ impl Driver {
 
     /// Drops a socket in any state and reports that to the node, unless it is already closed.
     fn close(&mut self, socket: SocketId, report: Input<'_>) {
-        self.handshakes.remove(&socket);
+        self.handshakes.remove(socket);
         match self.connections.remove(&socket).map(OpenConnection::close) {
             // The client may have these bytes, so their grants must not be revoked (Locks 9).
             Some(len @ 1..) => self.input(Input::Sent { socket, len }),

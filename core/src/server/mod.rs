@@ -16,6 +16,7 @@ mod disk;
 mod driver;
 mod error;
 pub(crate) mod handle;
+mod handshakes;
 mod listener;
 mod log;
 pub(crate) mod password;

@@ -14,10 +14,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for each of the client's two steps. The wait for the server's answer does not count.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Peers offer this with ALPN, so that their dials do not queue behind those of clients. The server
+/// never selects it, and it proves nothing.
+const PEER_PROTOCOL: &[u8] = b"fairlock-peer";
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 1 << 20;
 /// The first byte of every TLS connection.
@@ -73,26 +78,35 @@ pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, Config
     let files = ClientFiles {
         root_certs: peer_roots(settings).map(Path::to_owned),
         identity,
+        protocol: Some(PEER_PROTOCOL),
     };
     Ok(Some(Connector::new(ClientTls::load(files, None)?)))
 }
 
-/// Performs the handshake on an accepted socket.
+/// Starts the handshake on an accepted socket, which leads to [`ConnectOutcome::ClientHello`].
 pub(super) fn accept(
     acceptor: Arc<Acceptor>,
     socket: Socket,
     address: SocketAddr,
 ) -> PendingConnection {
-    Box::pin(async move {
-        let result = timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, socket, address)).await;
-        result.unwrap_or_else(|_| {
-            let reason = format!("timed out after {}s", HANDSHAKE_TIMEOUT.as_secs());
-            failed(address, &reason, Box::pin(async { ConnectOutcome::Closed }))
-        })
+    Box::pin(with_timeout(address, read_hello(acceptor, socket, address)))
+}
+
+async fn with_timeout(
+    address: SocketAddr,
+    step: impl Future<Output = ConnectOutcome>,
+) -> ConnectOutcome {
+    timeout(STEP_TIMEOUT, step).await.unwrap_or_else(|_| {
+        let reason = format!("timed out after {}s", STEP_TIMEOUT.as_secs());
+        failed(address, &reason, close())
     })
 }
 
-async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> ConnectOutcome {
+async fn read_hello(
+    acceptor: Arc<Acceptor>,
+    socket: Socket,
+    address: SocketAddr,
+) -> ConnectOutcome {
     let mut first = [0];
     let Ok(1) = socket.stream().peek(&mut first).await else {
         // Health checks connect and close, which is not an error.
@@ -102,15 +116,62 @@ async fn handshake(acceptor: &Acceptor, socket: Socket, address: SocketAddr) -> 
         let reason = "plaintext connection to a TLS port";
         return failed(address, reason, linger(socket, PLAINTEXT_REPLY));
     }
-    let acceptor = TlsAcceptor::from(acceptor.config());
-    match acceptor.accept(socket).into_fallible().await {
-        Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
-        Err((error, socket)) => {
-            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-            let reason = cause.map_or_else(|| error.to_string(), describe_server_error);
-            failed(address, &reason, linger(socket, b""))
+    let mut reader = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket);
+    let hello = match (&mut reader).await {
+        Ok(hello) => hello,
+        Err(error) => return rejected(address, &error, reader.take_io()),
+    };
+    let protocols = hello.client_hello().alpn();
+    let is_peer = protocols.is_some_and(|mut names| names.any(|name| name == PEER_PROTOCOL));
+    let (turn, started) = oneshot::channel();
+    let rest = Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = closed(&hello.io) => {
+                let reason = "the client closed the connection before the server could answer";
+                return failed(address, reason, close());
+            }
+            _ = started => {}
         }
+        with_timeout(address, answer(&acceptor, hello, address)).await
+    });
+    ConnectOutcome::ClientHello {
+        is_peer,
+        turn,
+        rest,
     }
+}
+
+/// Completes if the other side closes the socket without sending any more.
+async fn closed(socket: &Socket) {
+    if let Ok(1) = socket.stream().peek(&mut [0]).await {
+        std::future::pending().await
+    }
+}
+
+async fn answer(
+    acceptor: &Acceptor,
+    hello: StartHandshake<Socket>,
+    address: SocketAddr,
+) -> ConnectOutcome {
+    match hello.into_stream(acceptor.config()).into_fallible().await {
+        Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
+        Err((error, socket)) => rejected(address, &error, Some(socket)),
+    }
+}
+
+fn rejected(address: SocketAddr, error: &io::Error, socket: Option<Socket>) -> ConnectOutcome {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let reason = cause.map_or_else(|| error.to_string(), describe_server_error);
+    failed(
+        address,
+        &reason,
+        socket.map_or_else(close, |socket| linger(socket, b"")),
+    )
+}
+
+fn close() -> PendingConnection {
+    Box::pin(async { ConnectOutcome::Closed })
 }
 
 fn failed(address: SocketAddr, reason: &str, close: PendingConnection) -> ConnectOutcome {
@@ -130,4 +191,59 @@ fn linger(mut socket: Socket, reply: &'static [u8]) -> PendingConnection {
         let _ = timeout(LINGER, close).await;
         ConnectOutcome::Closed
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::{Address, Dialer};
+    use fairlock_test_support::{TempDir, certificates};
+    use tokio::net::TcpListener;
+    use tokio::task::JoinHandle;
+
+    /// Dials with a peer's configuration, and reads the ClientHello on the other side.
+    async fn dial() -> (JoinHandle<()>, ConnectOutcome) {
+        let dir = TempDir::new("hello");
+        certificates::write_all(dir.path());
+        let settings = Settings {
+            tls_cert: Some(dir.join("server.pem")),
+            tls_key: Some(dir.join("server.key")),
+            tls_ca: Some(dir.join("ca.pem")),
+            ..Settings::default()
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+        let dialer = Dialer::new(Duration::from_secs(60));
+        let dialer = dialer.with_tls(connector(&settings).unwrap().unwrap());
+        let dial = tokio::spawn(async move { drop(dialer.dial(&address, 0).await) });
+        let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
+        let (socket, remote) = accepted.await.unwrap();
+        let acceptor = acceptor(&settings).unwrap().unwrap();
+        (dial, accept(acceptor, socket, remote).await)
+    }
+
+    #[tokio::test]
+    async fn recognizes_peers() {
+        let (_, outcome) = dial().await;
+        assert!(matches!(
+            outcome,
+            ConnectOutcome::ClientHello { is_peer: true, .. }
+        ));
+    }
+
+    #[tokio::test]
+    async fn abandoned_dial_ends_without_a_turn() {
+        let (
+            dial,
+            ConnectOutcome::ClientHello {
+                turn: _turn, rest, ..
+            },
+        ) = dial().await
+        else {
+            panic!("no ClientHello");
+        };
+        dial.abort();
+        let outcome = timeout(fairlock_test_support::TIMEOUT, rest).await;
+        assert!(matches!(outcome, Ok(ConnectOutcome::TlsFailed(_))));
+    }
 }

@@ -6,7 +6,7 @@ use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
 use fairlock::server::ClientAuth;
 use fairlock::{Client, ErrorKind, Server};
-use fairlock_test_support::TIMEOUT;
+use fairlock_test_support::{RawClient, TIMEOUT};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -44,6 +44,20 @@ fn handshake_limit_evicts_oldest() {
     let _flood: Vec<TcpStream> = (0..200).map(stalled).collect();
     let mut peer = fixture.peer(&server, "ca.pem").unwrap();
     assert!(peer.request("A k 30 5").starts_with("A k "));
+}
+
+#[test]
+fn answered_handshakes_are_not_evicted_and_block_no_others() {
+    let fixture = Fixture::new();
+    let mut settings = fairlock::server::Settings::default();
+    settings.listen = Some("127.0.0.1:0".to_owned());
+    settings.max_handshakes = 2;
+    let [certificate, key] = fixture.identity("server");
+    let server = start(Server::builder().settings(settings).tls(certificate, key)).unwrap();
+    let slow: Vec<_> = (0..5).map(|_| fixture.answered(&server)).collect();
+    for stream in slow {
+        assert_eq!(RawClient::over(stream).request("P"), "P");
+    }
 }
 
 fn assert_message(error: &fairlock::Error, expected: &str) {
@@ -227,10 +241,12 @@ fn stalled_handshake_times_out() {
             time_until_closed(socket)
         })
     });
-    for thread in stalled {
+    let answered = fixture.answered(&server).sock;
+    let answered = std::thread::spawn(move || time_until_closed(answered));
+    for thread in stalled.into_iter().chain([answered]) {
         let after = thread.join().unwrap();
-        assert!(after >= Duration::from_millis(2800), "{after:?}");
-        assert!(after < Duration::from_secs(6), "{after:?}");
+        assert!(after >= Duration::from_millis(4500), "{after:?}");
+        assert!(after < Duration::from_secs(8), "{after:?}");
     }
     fixture.client(&server).connected().block().unwrap();
 }

@@ -50,6 +50,22 @@ impl Fixture {
     }
 
     pub(crate) fn peer(&self, server: &Server, ca: &str) -> std::io::Result<RawClient<TlsStream>> {
+        let mut stream = self.dial(server, ca)?;
+        while stream.conn.is_handshaking() {
+            stream.conn.complete_io(&mut stream.sock)?;
+        }
+        Ok(RawClient::over(stream))
+    }
+
+    /// Sends a ClientHello, and waits for the answer without reading it.
+    pub(crate) fn answered(&self, server: &Server) -> TlsStream {
+        let mut stream = self.dial(server, "ca.pem").unwrap();
+        stream.conn.write_tls(&mut stream.sock).unwrap();
+        assert_eq!(stream.sock.peek(&mut [0]).unwrap(), 1);
+        stream
+    }
+
+    fn dial(&self, server: &Server, ca: &str) -> std::io::Result<TlsStream> {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(self.dir.join(ca)).unwrap();
@@ -64,11 +80,7 @@ impl Fixture {
         let connection = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
         let socket = TcpStream::connect(server.address())?;
         socket.set_read_timeout(Some(TIMEOUT))?;
-        let mut stream = rustls::StreamOwned::new(connection, socket);
-        while stream.conn.is_handshaking() {
-            stream.conn.complete_io(&mut stream.sock)?;
-        }
-        Ok(RawClient::over(stream))
+        Ok(rustls::StreamOwned::new(connection, socket))
     }
 }
 

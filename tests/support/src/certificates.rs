@@ -6,6 +6,7 @@ pub use rcgen::ExtendedKeyUsagePurpose;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 /// A certificate authority.
@@ -76,6 +77,19 @@ impl Authority {
         fs::write(certificate, signed.pem()).unwrap();
         fs::write(key, own.serialize_pem()).unwrap();
     }
+}
+
+/// Writes an RSA key and a self-signed certificate for 127.0.0.1, which also serves as its CA file.
+/// It needs `openssl`, because `ring` cannot generate such keys.
+pub fn write_rsa(bits: u32, certificate: &Path, key: &Path) {
+    let mut command = Command::new("openssl");
+    command.args(["req", "-x509", "-nodes", "-subj", "/CN=node"]);
+    command.args(["-newkey", &format!("rsa:{bits}")]);
+    command.args(["-addext", "basicConstraints=CA:FALSE"]);
+    command.args(["-addext", "subjectAltName=IP:127.0.0.1"]);
+    command.arg("-out").arg(certificate).arg("-keyout").arg(key);
+    let output = command.output().expect("run openssl");
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// Writes a `.pem` and a `.key` for `server`, `client`, `expired` and `elsewhere` (another host

@@ -143,6 +143,8 @@ pub enum ClusterInput<'a> {
     TokenSeen(Token),
     /// An administrator has asked this active node to hand off to a node, which may be itself.
     Handoff(NodeId),
+    /// The node started or stopped falling behind with TLS handshakes.
+    Overloaded(bool),
     /// A graceful shutdown was requested.
     Shutdown,
     /// The node is leaving and its last client has disconnected.

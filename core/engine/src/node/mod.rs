@@ -189,6 +189,9 @@ impl Node {
                 sweeper.credentials_reloaded(cx, sessions);
             }
             Input::ClusterSecretsReloaded(secrets) => self.set_cluster_secrets(now, secrets),
+            Input::Overloaded(overloaded) => cx
+                .store
+                .notify_cluster(now, ClusterInput::Overloaded(overloaded)),
             Input::Timeout => self.handle_timeout(now),
             Input::Shutdown => {
                 // A cluster node keeps listening, because the handoff may need a new peer link.

@@ -69,6 +69,8 @@ pub struct Heartbeat {
     pub recovered: bool,
     /// Whether the sender can be promoted: it can persist a term and is not excluded or leaving.
     pub eligible: bool,
+    /// Whether the sender is behind with TLS handshakes, so that clients may be unable to reach it.
+    pub overloaded: bool,
 }
 
 impl Heartbeat {

@@ -192,6 +192,9 @@ impl Priority {
                     .report(cx.now, term_of(token), cx.engine.term())
             }
             ClusterInput::Handoff(to) => self.dispatch(cx, ElectionEvent::HandoffRequested(to)),
+            ClusterInput::Overloaded(overloaded) => {
+                self.dispatch(cx, ElectionEvent::Overloaded(overloaded))
+            }
             ClusterInput::Shutdown => self.dispatch(cx, ElectionEvent::Shutdown),
             ClusterInput::Drained => self.dispatch(cx, ElectionEvent::Drained),
         }

@@ -58,6 +58,8 @@ pub enum RaftRequest {
         /// The voter's ID.
         target: u64,
     },
+    /// Whether the node is behind with TLS handshakes, and should leave the leadership to others.
+    Overloaded(bool),
     /// The node is shutting down. Transfer the leadership, now and whenever it is gained again.
     Leave,
 }

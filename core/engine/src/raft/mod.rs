@@ -128,6 +128,9 @@ impl Raft {
                 self.requests.push_back(RaftRequest::Leave);
                 self.outputs.push_back(ClusterOutput::ServingChanged);
             }
+            ClusterInput::Overloaded(overloaded) => {
+                self.requests.push_back(RaftRequest::Overloaded(overloaded))
+            }
             ClusterInput::Drained => self.exit_at = Some(Time::IMMEDIATELY),
             // Peer connection and term inputs apply only to priority mode.
             _ => {}

@@ -337,6 +337,28 @@ async fn handoff_skips_leaving_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn overloaded_node_leads_only_if_no_other_can() {
+    let mut world = World::running(3, 0).await;
+    world.request(1, RaftRequest::Overloaded(true));
+    world.kill(0).await;
+    world.until(|world| world.leader().is_some()).await;
+    world.run_for(3000).await;
+    assert_eq!(world.leader(), Some(2));
+    world.request(1, RaftRequest::Overloaded(false));
+    world.settle(1, 2).await;
+
+    world.start(0);
+    world.settle(0, 3).await;
+    world.request(1, RaftRequest::Overloaded(true));
+    world.request(2, RaftRequest::Overloaded(true));
+    world.kill(0).await;
+    let start = Instant::now();
+    world.until(|world| world.leader().is_some()).await;
+    // Later than an ordinary election.
+    assert!(start.elapsed().as_millis() > 1800, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn handoff_skips_node_that_has_just_stopped() {
     let mut world = World::running(3, 0).await;
     world.kill(1).await;

@@ -23,6 +23,8 @@ pub(crate) struct ClientFiles {
     pub(crate) root_certs: Option<PathBuf>,
     /// The client certificate and its private key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// The protocol to offer with ALPN.
+    pub(crate) protocol: Option<&'static [u8]>,
 }
 
 impl ClientFiles {
@@ -40,6 +42,7 @@ impl ClientFiles {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
+        config.alpn_protocols.extend(self.protocol.map(Vec::from));
         Ok(Arc::new(config))
     }
 }

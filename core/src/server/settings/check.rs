@@ -2,6 +2,7 @@
 
 use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
+use crate::server::handshakes::RECONNECT_WINDOW;
 use fairlock_engine::cluster::{ClusterConfig, Membership, MembershipError, Timing};
 use fairlock_protocol::{Millis, limits};
 use fairlock_session::option_name::option;
@@ -202,6 +203,11 @@ impl Settings {
                 .map_or(derived.discovery_timeout, Millis::at_least),
             drain_timeout: Millis::at_least(self.drain_timeout),
             preempt: self.preempt,
+            // A restarted node cannot know that it is overloaded before its clients have dialed.
+            preempt_delay: match self.tls_cert {
+                Some(_) => derived.preempt_delay.max(RECONNECT_WINDOW),
+                None => derived.preempt_delay,
+            },
             ..derived
         }
     }

@@ -187,7 +187,7 @@ settings! {
     // For tests only.
     /// Maximum size of unsent replies for all clients. If unset, it follows from `max_memory`.
     @hidden max_output_buffer_total: Option<ByteSize> = None,
-    /// Maximum number of concurrent TLS handshakes. At the limit, the oldest is closed.
+    /// Maximum number of unanswered TLS handshakes. At the limit, the oldest is closed.
     @hidden max_handshakes: u32 = 1000,
     /// Idle time after which a connection is closed. Applies only to clients that sent a client ID.
     @hidden idle_timeout: Duration = Config::default().idle_timeout.duration(),

@@ -41,6 +41,10 @@ fn timers_follow_failure_timeout() {
         .set("discovery_timeout", "1m")
         .expect("valid setting");
     assert_eq!(timers(&settings), [1000, 8000, 60_000, 20_000]);
+    let mut settings = Settings::default();
+    assert_eq!(timers(&settings), [250, 2000, 3000, 5000]);
+    settings.set("tls_cert", "node.pem").expect("valid setting");
+    assert_eq!(timers(&settings), [250, 4000, 3000, 5000]);
 }
 
 #[test]

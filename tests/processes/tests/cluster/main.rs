@@ -32,6 +32,8 @@ mod resync;
 mod rotation;
 #[cfg(target_os = "linux")]
 mod stalls;
+#[cfg(target_os = "linux")]
+mod storms;
 mod upgrade;
 
 use fairlock_processes::history::FaultWindow;

@@ -363,14 +363,16 @@ impl Active {
                 Some((to, _)) => peer.id == to,
                 None => !self.is_pinned() && preempts_at(cx, peer).is_some_and(|at| cx.now >= at),
             };
-            return standbys().find(is_due).map(|peer| peer.id);
+            let mut ready = standbys().filter(|peer| !peer.status.overloaded);
+            return ready.find(is_due).map(|peer| peer.id);
         }
         // This node must leave, so any standby will do. Try each in turn, and repeat until the
         // shutdown's deadline, if there is one.
         let untried = |failed: NodeSet| {
             standbys()
+                .filter(|peer| !failed.contains(peer.id))
+                .min_by_key(|peer| (peer.status.overloaded, peer.id))
                 .map(|peer| peer.id)
-                .find(|id| !failed.contains(*id))
         };
         if untried(self.failed_successors).is_none()
             && self

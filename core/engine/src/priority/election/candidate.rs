@@ -126,9 +126,9 @@ fn promotion_reason(cx: &ElectionContext, searching_since: Time) -> Option<Promo
     let others = || contenders(cx).filter(|(_, status)| status.is_authoritative());
     let best = synced()
         .filter(|(_, own)| others().all(|(_, other)| own.replica.can_catch_up_with(&other.replica)))
-        .map(|(id, _)| id)
-        .min();
-    if let Some(best) = best {
+        // Overloaded nodes come last, because holders may be unable to reach them (Limits 10).
+        .min_by_key(|(id, status)| (status.overloaded, *id));
+    if let Some((best, _)) = best {
         return (best == cx.id).then_some(PromotionReason::Failover);
     }
 

@@ -26,6 +26,8 @@ pub(super) struct ElectionContext {
     pub(super) merging: bool,
     /// Whether this node has used half of its term's tokens.
     pub(super) low_on_tokens: bool,
+    /// Whether this node is behind with TLS handshakes.
+    pub(super) overloaded: bool,
     pub(super) replica: ReplicaStatus,
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
@@ -115,6 +117,7 @@ impl ElectionContext {
             replica: self.replica,
             recovered: self.recovered == Some(self.replica),
             eligible: self.disk.is_healthy() && !self.excluded && state != NodeState::Leaving,
+            overloaded: self.overloaded,
         }
     }
 }

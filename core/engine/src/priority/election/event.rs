@@ -34,6 +34,8 @@ pub enum ElectionEvent {
     Excluded(bool),
     /// This active node started or stopped waiting for the grants of a diverged peer.
     Merging(bool),
+    /// This node started or stopped falling behind with TLS handshakes.
+    Overloaded(bool),
     /// An administrator has asked this active node to hand off to a node, which may be itself.
     HandoffRequested(NodeId),
     /// A graceful shutdown was requested.

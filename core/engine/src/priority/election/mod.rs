@@ -134,6 +134,7 @@ impl PriorityElection {
             excluded: false,
             merging: false,
             low_on_tokens: false,
+            overloaded: false,
             // Replies addressed to an earlier process must not match.
             last_round: incarnation,
             effects: VecDeque::new(),
@@ -182,6 +183,7 @@ impl PriorityElection {
             }
             ElectionEvent::Excluded(excluded) => self.set_excluded(excluded),
             ElectionEvent::Merging(merging) => self.cx.merging = merging,
+            ElectionEvent::Overloaded(overloaded) => self.cx.overloaded = overloaded,
             ElectionEvent::HandoffRequested(to) => {
                 if let ElectionState::Active(active) = &mut self.state {
                     active.request_handoff(&self.cx, to);

@@ -40,6 +40,7 @@ fn frames_are_unchanged() {
         replica: ReplicaStatus { position: end, base: position(30), synced: true },
         recovered: false,
         eligible: true,
+        overloaded: false,
     };
     let probe = RelayedProbe { origin: from, target: to, round };
     samples.add_enum("Message", [

@@ -156,6 +156,32 @@ fn preemption_can_be_disabled() {
 }
 
 #[test]
+fn overloaded_node_does_not_preempt() {
+    let mut s = restarted_first_node(2);
+    s.inject(0, ElectionEvent::Overloaded(true));
+    s.always(20_000, |s| s.world.serving() == [1]);
+    s.inject(0, ElectionEvent::Overloaded(false));
+    assert_eq!(s.until_serving(0), 0);
+}
+
+#[test]
+fn overloaded_node_is_the_last_choice_of_successor() {
+    for (size, successor) in [(3, 2), (2, 1)] {
+        for (action, reason) in [
+            (Shutdown, PromotionReason::Handoff),
+            (Crash, PromotionReason::Failover),
+        ] {
+            let mut s = Scenario::converged(size);
+            s.inject(1, ElectionEvent::Overloaded(true));
+            s.run(0);
+            s.node(action, 0);
+            s.run(5000);
+            assert_eq!(s.promotions()[1..], [(successor, reason)]);
+        }
+    }
+}
+
+#[test]
 fn predecessor_stays_synced() {
     let mut s = restarted_first_node(2);
     s.until(|s| !s.is_active(1));

@@ -1,0 +1,150 @@
+//! Schedules incoming TLS handshakes, so that a reconnect storm always ends (Limits 9).
+//!
+//! Reading a ClientHello is cheap, but answering it takes a key exchange and a signature. When
+//! clients dial faster than the node can answer, the oldest are about to give up, so serving them
+//! in order would complete no handshake. The newest is answered first instead.
+
+use fairlock_engine::SocketId;
+use fairlock_engine::time::Time;
+use fairlock_protocol::Millis;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::convert::Infallible;
+use tokio::sync::oneshot;
+
+/// The node is overloaded once handshakes have been waiting for this long without a break.
+const BACKLOG_LIMIT: Millis = Millis(250);
+/// Every disconnected client dials within this time, because it does so every 3 s with jitter.
+pub(super) const RECONNECT_WINDOW: Millis = Millis(4000);
+
+/// Holds back the answer to a ClientHello until it is dropped.
+pub(super) type Turn = oneshot::Sender<Infallible>;
+
+/// The incoming handshakes. A higher socket ID is newer.
+#[derive(Default)]
+pub(super) struct Handshakes {
+    /// Only these count against `max_handshakes`. An answered handshake may be on a slow path, and
+    /// closing it would waste the signature.
+    unanswered: BTreeSet<SocketId>,
+    answered: BTreeSet<SocketId>,
+    /// The answered handshakes that can continue.
+    ready: VecDeque<SocketId>,
+    /// The unanswered handshakes whose ClientHello has arrived.
+    waiting_clients: BTreeMap<SocketId, Turn>,
+    waiting_peers: BTreeMap<SocketId, Turn>,
+    is_peers_turn: bool,
+    backlog_since: Option<Time>,
+    overloaded_until: Time,
+}
+
+impl Handshakes {
+    pub(super) fn insert(&mut self, socket: SocketId) {
+        self.unanswered.insert(socket);
+    }
+
+    /// Returns whether `socket` was an incoming handshake.
+    pub(super) fn remove(&mut self, socket: SocketId) -> bool {
+        self.waiting_clients.remove(&socket);
+        self.waiting_peers.remove(&socket);
+        self.unanswered.remove(&socket) || self.answered.remove(&socket)
+    }
+
+    /// Returns the oldest unanswered handshake, if there are at least `limit`.
+    pub(super) fn oldest_at_limit(&self, limit: usize) -> Option<SocketId> {
+        let oldest = self.unanswered.first().copied();
+        oldest.filter(|_| self.unanswered.len() >= limit)
+    }
+
+    /// Queues a handshake whose ClientHello has arrived.
+    pub(super) fn enqueue(&mut self, socket: SocketId, is_peer: bool, turn: Turn) {
+        match is_peer {
+            true => self.waiting_peers.insert(socket, turn),
+            false => self.waiting_clients.insert(socket, turn),
+        };
+    }
+
+    pub(super) fn is_answered(&self, socket: SocketId) -> bool {
+        self.answered.contains(&socket)
+    }
+
+    /// Queues the next step of an answered handshake, which may verify a client's certificate.
+    pub(super) fn resume(&mut self, socket: SocketId) {
+        self.ready.push_back(socket);
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !(self.ready.is_empty() && self.waiting_clients.is_empty() && self.waiting_peers.is_empty())
+    }
+
+    /// Returns the handshake to poll next.
+    pub(super) fn pop(&mut self) -> Option<SocketId> {
+        if let Some(socket) = self.ready.pop_front() {
+            return Some(socket);
+        }
+        // Anyone can claim to be a peer, so peers alternate with clients instead of preceding them.
+        self.is_peers_turn = !self.is_peers_turn;
+        let (first, second) = match self.is_peers_turn {
+            true => (&mut self.waiting_peers, &mut self.waiting_clients),
+            false => (&mut self.waiting_clients, &mut self.waiting_peers),
+        };
+        let (socket, _turn) = first.pop_last().or_else(|| second.pop_last())?;
+        self.unanswered.remove(&socket);
+        self.answered.insert(socket);
+        Some(socket)
+    }
+
+    /// Records whether a round has left work. Returns whether the node is overloaded, which lasts
+    /// until the clients that gave up have had time to dial again.
+    pub(super) fn end_round(&mut self, now: Time) -> bool {
+        self.backlog_since = self.has_work().then(|| self.backlog_since.unwrap_or(now));
+        if let Some(since) = self.backlog_since
+            && now >= since.after(BACKLOG_LIMIT)
+        {
+            self.overloaded_until = now.after(RECONNECT_WINDOW);
+        }
+        now < self.overloaded_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn waiting(clients: &[u64], peers: &[u64]) -> Handshakes {
+        let mut handshakes = Handshakes::default();
+        for id in clients.iter().chain(peers) {
+            handshakes.insert(SocketId(*id));
+            handshakes.enqueue(SocketId(*id), peers.contains(id), oneshot::channel().0);
+        }
+        handshakes
+    }
+
+    fn order(handshakes: &mut Handshakes) -> Vec<u64> {
+        std::iter::from_fn(|| Some(handshakes.pop()?.0)).collect()
+    }
+
+    #[test]
+    fn finishes_answered_handshakes_and_then_answers_the_newest() {
+        let mut handshakes = waiting(&[1, 2, 3, 4], &[]);
+        assert_eq!(handshakes.pop(), Some(SocketId(4)));
+        handshakes.remove(SocketId(3));
+        handshakes.resume(SocketId(4));
+        assert_eq!(order(&mut handshakes), [4, 2, 1]);
+    }
+
+    #[test]
+    fn peers_alternate_with_clients() {
+        assert_eq!(order(&mut waiting(&[3, 4, 5], &[1, 2])), [2, 5, 1, 4, 3]);
+    }
+
+    #[test]
+    fn overload_needs_a_lasting_backlog_and_outlasts_it() {
+        let at = |millis| Time(0).after(Millis(millis));
+        let mut handshakes = waiting(&[1], &[]);
+        assert!(!handshakes.end_round(at(0)));
+        assert!(!handshakes.end_round(at(249)));
+        assert!(handshakes.end_round(at(250)));
+        handshakes.pop();
+        assert!(handshakes.end_round(at(4249)));
+        assert!(!handshakes.end_round(at(4250)));
+    }
+}

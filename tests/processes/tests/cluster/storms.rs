@@ -1,0 +1,173 @@
+//! A TLS node restarts, and its clients dial faster than it can answer.
+
+use crate::Mode;
+use fairlock::__internal::Block;
+use fairlock::{Client, Lock};
+use fairlock_processes::event_loop_time;
+use fairlock_test_support::{
+    Cluster, Node, TIMEOUT, TempDir, certificates, eventually, free_address, serve,
+};
+use rustix::process::Signal;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+in_both_modes!(restarted_node_takes_over_after_the_storm);
+
+/// The number of connections to the restarted node.
+const CONNECTIONS: usize = 100;
+/// The throttled node needs this long for their handshakes, but they dial every 3 s.
+const STORM: Duration = Duration::from_secs(7);
+/// A longer pause of the throttled node could count as a failure.
+const MAX_PAUSE: Duration = Duration::from_millis(200);
+const OVERLOADED: &str = "overloaded with TLS handshakes";
+
+/// Clients that count the connections that they establish to one node.
+struct Fleet {
+    clients: Vec<Client>,
+    established: Arc<AtomicUsize>,
+    /// The CPU time that the node needs for all of them.
+    cost: Duration,
+}
+
+impl Fleet {
+    fn connect(dir: &TempDir, servers: &[String], node: &Node) -> Self {
+        let established = Arc::new(AtomicUsize::new(0));
+        let mut costs = Vec::new();
+        let connect = |_| {
+            let before = event_loop_time(node);
+            let (established, address) = (established.clone(), node.address().to_string());
+            let builder = Client::builder().servers(servers.to_vec());
+            let builder = builder.ca_file(dir.join("rsa.pem")).on_log(move |record| {
+                if matches!(record.event, "connected" | "reconnected")
+                    && record.server.as_ref() == Some(&address)
+                {
+                    established.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+            let client = builder.retry_for(TIMEOUT).build().expect("a client");
+            client.connected().block().expect("connect");
+            costs.push(event_loop_time(node) - before);
+            client
+        };
+        // A client has two connections to a single address.
+        let count = CONNECTIONS / if servers.len() == 1 { 2 } else { 1 };
+        let clients = (0..count).map(connect).collect();
+        eventually("all connections", || {
+            established.load(Ordering::Relaxed) >= CONNECTIONS
+        });
+        established.store(0, Ordering::Relaxed);
+        // The sum would include the node's other work, which grows if the machine is slow.
+        costs.sort();
+        Self {
+            clients,
+            established,
+            cost: costs[count / 2] * count as u32,
+        }
+    }
+
+    /// Pauses the restarted `node` whenever it exceeds its share of a core, as a CPU quota does,
+    /// until nine tenths of the connections are restored. Calls `check` meanwhile.
+    fn throttle_until_restored(&self, node: &Node, check: impl Fn()) {
+        let share = self.cost.div_duration_f64(STORM);
+        let start = Instant::now();
+        let mut used = event_loop_time(node);
+        loop {
+            let restored = self.established.load(Ordering::Relaxed);
+            let progress = format!("{restored} connections after {:?}", start.elapsed());
+            if restored >= CONNECTIONS * 9 / 10 {
+                return println!("{progress}, with {share:.3} of a core");
+            }
+            assert!(start.elapsed() < 2 * TIMEOUT, "only {progress}");
+            let resumed_at = Instant::now();
+            sleep(Duration::from_millis(5));
+            node.signal(Signal::STOP);
+            check();
+            let before = std::mem::replace(&mut used, event_loop_time(node));
+            let earned_in = (used - before).div_f64(share);
+            sleep(
+                earned_in
+                    .saturating_sub(resumed_at.elapsed())
+                    .min(MAX_PAUSE),
+            );
+            node.signal(Signal::CONT);
+        }
+    }
+}
+
+/// A large key makes a handshake expensive in any build, so that few clients are enough.
+fn tls_arguments(dir: &TempDir) -> Vec<String> {
+    let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
+    certificates::write_rsa(3072, certificate.as_ref(), key.as_ref());
+    vec![
+        format!("--tls-cert={certificate}"),
+        format!("--tls-key={key}"),
+        format!("--tls-ca={certificate}"),
+        "--busy-poll=off".to_owned(),
+    ]
+}
+
+#[test]
+fn single_node_recovers() {
+    let dir = TempDir::new("storm");
+    let arguments = tls_arguments(&dir);
+    let address = free_address();
+    let start = || {
+        let mut command = serve();
+        command.args([
+            "--listen",
+            &address.to_string(),
+            "--data-dir",
+            &dir.file("data"),
+        ]);
+        command.args(&arguments);
+        Node::spawn(command)
+    };
+    let mut node = start();
+    let fleet = Fleet::connect(&dir, &[address.to_string()], &node);
+    node.signal(Signal::TERM);
+    node.status();
+
+    let mut node = start();
+    fleet.throttle_until_restored(&node, || {});
+    node.wait_for_stderr(OVERLOADED);
+}
+
+fn restarted_node_takes_over_after_the_storm(mode: Mode) {
+    let dir = TempDir::new("storm");
+    let tls = tls_arguments(&dir);
+    let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
+    arguments.push(mode.argument());
+    let mut cluster = Cluster::stopped(3, &arguments);
+    (0..3).for_each(|index| cluster.start_node(index));
+    let promotions = |cluster: &Cluster| cluster.log(0).matches("to=active").count();
+    eventually("node 0 to become active", || promotions(&cluster) > 0);
+    let fleet = Fleet::connect(&dir, &cluster.servers()[..2], cluster.node(0));
+    let acquires = fleet
+        .clients
+        .iter()
+        .take(20)
+        .enumerate()
+        .map(|(key, client)| {
+            let acquire = client
+                .acquire(key.to_string())
+                .lease(Duration::from_secs(30));
+            acquire.keep_alive().block().expect("free")
+        });
+    let locks: Vec<Lock> = acquires.collect();
+
+    cluster.stop(0);
+    let (before, logged) = (promotions(&cluster), cluster.log(0).len());
+    // A node that starts during the failover could win it, because the storm has not yet begun.
+    locks[0].renew().block().expect("still held");
+    cluster.start_node(0);
+    fleet.throttle_until_restored(cluster.node(0), || {
+        assert_eq!(promotions(&cluster), before, "took over during the storm");
+    });
+    assert!(cluster.log(0)[logged..].contains(OVERLOADED));
+    eventually("node 0 to take over", || promotions(&cluster) > before);
+    for lock in locks {
+        lock.renew().block().expect("still held");
+    }
+}
