@@ -59,6 +59,15 @@ fn password_checks_are_shared_and_cached() {
 }
 
 #[test]
+fn password_check_outlasts_its_connection() {
+    let mut server = start();
+    let (impatient, _) = hello(&mut server, "auth=app:pw");
+    server.input(Input::Closed(impatient));
+    run_checks(&mut server);
+    assert_prefix(&hello(&mut server, "auth=app:pw").1, "H 1 ");
+}
+
+#[test]
 fn removing_a_credential_closes_only_its_connections() {
     type Reload = fn(&[&str]) -> Input<'static>;
     fn app(values: &[&str], credential: fn(Secret) -> Credential) -> Input<'static> {
