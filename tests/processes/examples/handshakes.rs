@@ -1,0 +1,128 @@
+//! Measures a node's TLS handshakes per second of CPU time, with a P-256 and with RSA
+//! certificates, and reports the median of three rounds. It needs `openssl`.
+//!
+//! ```sh
+//! cargo build --release -p fairlock-server
+//! cargo run --release -p fairlock-processes --example handshakes
+//! ```
+
+use fairlock::__internal::Block;
+use fairlock::Client;
+use fairlock_processes::event_loop_time;
+use fairlock_test_support::{Node, TempDir, allow_open_files, certificates, eventually};
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+const ROUNDS: usize = 3;
+/// Each has two connections.
+const CLIENTS: u64 = 100;
+const FLOOD_TIME: Duration = Duration::from_secs(3);
+/// The flood abandons a dial after this many later ones. That exceeds the listener's backlog, which
+/// a node accepts in less time than a client waits.
+const OPEN_DIALS: usize = 6000;
+/// A dial that finds the backlog full would otherwise stop the flood for a second.
+const DIAL_TIMEOUT: Duration = Duration::from_millis(2);
+
+fn main() {
+    allow_open_files(8192);
+    let dir = TempDir::new("handshakes");
+    certificates::write_all(dir.path());
+    measure(
+        "P-256",
+        &dir.file("ca.pem"),
+        &dir.file("server.pem"),
+        &dir.file("server.key"),
+    );
+    for bits in [2048, 4096] {
+        let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
+        certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
+        measure(&format!("RSA {bits}"), &certificate, &certificate, &key);
+    }
+}
+
+fn measure(name: &str, ca: &str, certificate: &str, key: &str) {
+    let arguments = [
+        "--tls-cert",
+        certificate,
+        "--tls-key",
+        key,
+        "--busy-poll=off",
+    ];
+    let start = || Node::with_metrics(&arguments);
+    let hello = client_hello(ca);
+    let rounds = [(); ROUNDS].map(|()| {
+        let (answers, dials) = flood(&start(), &hello);
+        [connect(&start(), ca), answers, dials]
+    });
+    let [connections, answers, dials] = std::array::from_fn(|column| {
+        let mut rates = rounds.map(|rates| rates[column]);
+        rates.sort_by(f64::total_cmp);
+        rates[ROUNDS / 2]
+    });
+    println!(
+        "{name}: {connections:.0} connections/s; {answers:.0} answers/s to {dials:.0} dials/s"
+    );
+}
+
+/// Returns the rate at which clients connect, including their hello.
+fn connect(node: &Node, ca: &str) -> f64 {
+    let before = event_loop_time(node);
+    let connect = |_| {
+        let builder = Client::builder().servers(node.address()).ca_file(ca);
+        let client = builder.build().expect("a client");
+        client.connected().block().expect("connect");
+        client
+    };
+    let _clients: Vec<_> = (0..CLIENTS).map(connect).collect();
+    eventually("all connections", || {
+        node.metric("fairlock_connections_open") == 2 * CLIENTS
+    });
+    (2 * CLIENTS) as f64 / (event_loop_time(node) - before).as_secs_f64()
+}
+
+/// Dials as fast as possible. Returns the rates of the answers that arrive before their dial is
+/// abandoned, and of the dials.
+fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
+    let is_answered = |socket: TcpStream| {
+        // A reset leaves no port in `TIME_WAIT`.
+        rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO)).expect("set linger");
+        socket.set_nonblocking(true).expect("set socket option");
+        socket.peek(&mut [0]).is_ok_and(|len| len > 0)
+    };
+    let (start, before) = (Instant::now(), event_loop_time(node));
+    let (mut open, mut answers, mut dials) = (VecDeque::new(), 0, 0);
+    while start.elapsed() < FLOOD_TIME {
+        let Ok(mut socket) = TcpStream::connect_timeout(&node.address(), DIAL_TIMEOUT) else {
+            continue;
+        };
+        // The node may already have closed the socket.
+        let _ = socket.write_all(hello);
+        open.push_back(socket);
+        dials += 1;
+        if open.len() > OPEN_DIALS {
+            answers += u32::from(open.pop_front().is_some_and(is_answered));
+        }
+    }
+    node.pause();
+    let seconds = (event_loop_time(node) - before).as_secs_f64();
+    answers += open
+        .into_iter()
+        .map(is_answered)
+        .map(u32::from)
+        .sum::<u32>();
+    (f64::from(answers) / seconds, f64::from(dials) / seconds)
+}
+
+/// Records a client's first message. Replaying it costs the flood no cryptography.
+fn client_hello(ca: &str) -> Vec<u8> {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
+    let builder = Client::builder().servers(listener.local_addr().expect("an address"));
+    let _client = builder.ca_file(ca).build().expect("a client");
+    let (mut socket, _) = listener.accept().expect("accept");
+    let mut hello = vec![0; 4096];
+    let len = socket.read(&mut hello).expect("read");
+    hello.truncate(len);
+    hello
+}
