@@ -753,8 +753,8 @@ impl ClientBuilder {
     /// # Errors
     ///
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if an option or environment variable is
-    /// invalid, a file cannot be loaded, or the environment requests TLS and the `tls` feature is
-    /// disabled.
+    /// invalid, a file cannot be loaded, or TLS is requested without the `tls` feature or without
+    /// a crypto provider.
     ///
     /// # Examples
     ///
@@ -812,6 +812,9 @@ impl ClientBuilder {
 }
 
 /// TLS options. Changed files are read again for new connections.
+///
+/// TLS uses the process's default rustls `CryptoProvider`. Install one before you build the client,
+/// or enable the `ring` feature.
 #[cfg(feature = "tls")]
 impl ClientBuilder {
     /// Enables or disables TLS.

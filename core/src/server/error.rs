@@ -130,7 +130,7 @@ impl From<ConfigError> for ServerError {
     fn from(error: ConfigError) -> ServerError {
         match error {
             ConfigError::File { path, problem } => ServerError::TlsFile { path, problem },
-            ConfigError::SystemRoots(_) => ServerError::System(io::Error::other(error)),
+            _ => ServerError::System(io::Error::other(error)),
         }
     }
 }

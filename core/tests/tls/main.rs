@@ -1,5 +1,5 @@
 //! TLS between real servers and clients, with generated certificates.
-#![cfg(feature = "server")]
+#![cfg(all(feature = "ring", feature = "server"))]
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -29,11 +29,10 @@ pub(crate) struct ClientFiles {
 
 impl ClientFiles {
     fn load(&self) -> Result<Arc<ClientConfig>, ConfigError> {
-        let roots = pem::trusted_roots(self.root_certs.as_deref())?;
-        let builder = ClientConfig::builder_with_provider(pem::provider())
+        let builder = ClientConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
-            .expect("ring supports TLS 1.3")
-            .with_root_certificates(roots);
+            .map_err(ConfigError::UnusableProvider)?
+            .with_root_certificates(pem::trusted_roots(self.root_certs.as_deref())?);
         let mut config = match &self.identity {
             Some((certificate, key)) => {
                 let identity = pem::identity(certificate, key, CertUsage::Client)?;

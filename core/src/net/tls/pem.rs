@@ -22,6 +22,13 @@ pub(crate) enum ConfigError {
     File { path: PathBuf, problem: String },
     #[error("cannot load the system's CA certificates ({0}); specify a CA file")]
     SystemRoots(String),
+    #[error(
+        "no rustls crypto provider is installed; call `CryptoProvider::install_default` first, \
+         or enable fairlock's `ring` feature"
+    )]
+    NoProvider,
+    #[error("the installed rustls crypto provider does not support TLS 1.3: {0}")]
+    UnusableProvider(Error),
 }
 
 impl ConfigError {
@@ -41,9 +48,13 @@ pub(super) enum CertUsage {
     Client,
 }
 
-/// Returns the crypto provider. The process-wide default is left to the application.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// Returns the application's crypto provider, or else ours. It never installs one.
+pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
+    let provider = CryptoProvider::get_default().cloned();
+    #[cfg(feature = "ring")]
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = provider.or_else(|| Some(rustls::crypto::ring::default_provider().into()));
+    provider.ok_or(ConfigError::NoProvider)
 }
 
 pub(super) fn root_certs(path: &Path) -> Result<RootCertStore, ConfigError> {
@@ -84,7 +95,7 @@ pub(super) fn identity(
     check_leaf(&chain[0], usage).map_err(|problem| {
         ConfigError::file(certificate, format!("invalid certificate: {problem}"))
     })?;
-    CertifiedKey::from_der(chain, private_key(key)?, &provider()).map_err(|error| {
+    CertifiedKey::from_der(chain, private_key(key)?, &*provider()?).map_err(|error| {
         let problem = match error {
             Error::InconsistentKeys(_) => format!(
                 "private key does not match the certificate in {}",
@@ -124,8 +135,8 @@ fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String>
 
 fn verify_without_roots(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let leaf = ParsedCertificate::try_from(leaf)?;
-    let algorithms = provider().signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], now, algorithms)
+    // Without an issuer there is no signature to verify, so no algorithms are needed.
+    verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], now, &[])
 }
 
 /// Returns the certificates in a file; there is at least one.

@@ -32,9 +32,9 @@ impl ServerFiles {
         };
         let identity = pem::identity(&self.certificate, &self.key, CertUsage::Server)?;
         let not_after = identity.cert.first().and_then(pem::not_after);
-        let mut config = ServerConfig::builder_with_provider(pem::provider())
+        let mut config = ServerConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
-            .expect("ring supports TLS 1.3")
+            .map_err(ConfigError::UnusableProvider)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -64,7 +64,7 @@ impl ServerFiles {
         let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
         let roots = Arc::new(pem::trusted_roots(root_certs)?);
-        WebPkiServerVerifier::builder_with_provider(roots, pem::provider())
+        WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
             .map_err(|error| rejected(error.to_string()))?
             .verify_server_cert(leaf, intermediates, &name, &[], now)
@@ -90,7 +90,7 @@ pub(crate) struct ClientVerification {
 impl ClientVerification {
     fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, ConfigError> {
         let roots = Arc::new(pem::root_certs(&self.root_certs)?);
-        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, pem::provider());
+        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, pem::provider()?);
         if !self.required {
             builder = builder.allow_unauthenticated();
         }
