@@ -47,7 +47,8 @@ function load() {
   throw new Error(
     `cannot load the fairlock addon for ${platform}-${arch} on Node ${process.version}; tried:\n` +
       failures +
-      'if this program is bundled, mark "fairlock" as external in the bundler\n' +
+      'if this program is bundled, mark "fairlock" as external in the bundler ' +
+      "(in Next.js, set serverExternalPackages: ['fairlock'])\n" +
       `otherwise install its optional dependency @fairlock/${platform}-${arch}${abi}, ` +
       'or run `npm run build` in a source tree',
   )

@@ -46,8 +46,9 @@ class IdleResource extends AsyncResource {
 const moduleContext = new IdleResource('fairlock')
 
 function createQueue() {
-  process.once('exit', () => flushLogs(queue, true))
-  return new (native().CompletionQueue)(onReady)
+  const created = new (native().CompletionQueue)(onReady)
+  process.once('exit', () => flushLogs(created, true))
+  return created
 }
 
 const getQueue = () => (queue ??= moduleContext.runInAsyncScope(createQueue))

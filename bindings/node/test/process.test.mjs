@@ -39,6 +39,14 @@ test('the addon loads lazily', async () => {
   )
 })
 
+test('a failed load causes one error, which names the setting of Next.js', async () => {
+  await assertCleanExit(
+    `import { Client } from '../index.mjs'
+    try { new Client() } catch (error) { console.log(/serverExternalPackages/.test(error.message)) }`,
+    { env: { FAIRLOCK_NODE_ADDON: 'missing.node' }, output: 'true\n' },
+  )
+})
+
 test('an idle client allows exit', async () => {
   await assertCleanExit(`${prelude} await client.withLock('${newKey()}', () => {})`)
   await assertCleanExit(`${prelude}`)
