@@ -4,12 +4,12 @@
 use crate::error::{ErrorInfo, Result};
 use crate::types::{LogRecord, to_millis};
 use fairlock::__internal::queue::{self, Completer, LockNumber, UndeliveredLock};
-use fairlock::{Call, LogLevel};
+use fairlock::Call;
 use napi::bindgen_prelude::{Array, Function, ToNapiValue, Unknown};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status};
 use napi_derive::napi;
-use std::io::{self, Write};
+use std::iter;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Assigned by `lib/queue.js` and never reused.
@@ -203,9 +203,5 @@ impl CompletionQueue {
 /// stop renewal before the application's later listeners have finished.
 fn close(queue: &Queue) {
     queue.close();
-    while let Some(record) = queue.next_log() {
-        if record.level == LogLevel::Warn && record.key.is_some() {
-            let _ = writeln!(io::stderr(), "FairlockWarning: {}", record.message);
-        }
-    }
+    queue::print_warnings("FairlockWarning", iter::from_fn(|| queue.next_log()));
 }

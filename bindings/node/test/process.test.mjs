@@ -18,9 +18,14 @@ import { Client, Server } from '../index.mjs'
 const client = new Client('${server.address}')
 `
 
-async function assertCleanExit(code, { output = '', timeoutMs = 3_000, ...options } = {}) {
+const HELD_WARNING = /^FairlockWarning: .* stay held .*\n$/
+
+async function assertCleanExit(
+  code,
+  { output = '', errors = /^$/, timeoutMs = 3_000, ...options } = {},
+) {
   const result = await runScript(code, options)
-  assert.equal(result.errors, '')
+  assert.match(result.errors, errors)
   assert.equal(result.signal, null)
   assert.equal(result.code, 0)
   assert.equal(result.output, output)
@@ -53,16 +58,22 @@ test('an idle client allows exit', async () => {
   await assertCleanExit(`import { Client } from '../index.mjs'; new Client('127.0.0.1:1')`)
 })
 
-test('a held lock neither prevents exit nor is released by it', async (t) => {
+test('a held lock neither prevents exit nor is released by it, and causes a warning', async (t) => {
   const client = newClient(t, server)
   for (const ending of ['', 'process.exit()', 'await client.close()', 'throw new Error()']) {
     const key = newKey()
-    const { output, signal } = await runScript(`${prelude}
+    const { output, errors, signal } = await runScript(`${prelude}
       const lock = await client.acquire('${key}', { keepAlive: true })
       lock.lostSignal
       process.on('exit', () => console.log(lock.held))
       ${ending}`)
     assert.deepEqual([output, signal, await client.locked(key)], ['true\n', null, true], ending)
+    const warnings = errors.match(/FairlockWarning: .* stay held .*/g)
+    assert.deepEqual(
+      warnings?.map((warning) => warning.endsWith(`"${key}"`)),
+      [true],
+      errors,
+    )
   }
 })
 
@@ -142,10 +153,13 @@ test('process.exit is not delayed', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   await client.withLock(key, { keepAlive: true }, async () => {
-    await assertCleanExit(`${prelude} const server = await Server.start({ listen: '127.0.0.1:0' })
+    await assertCleanExit(
+      `${prelude} const server = await Server.start({ listen: '127.0.0.1:0' })
       const lock = await client.acquire('${newKey()}', { keepAlive: true })
       client.acquire('${key}')
-      setTimeout(() => process.exit(0), 50)`)
+      setTimeout(() => process.exit(0), 50)`,
+      { errors: HELD_WARNING },
+    )
     await eventually(async () => (await waiterCount(client, key)) === 0)
   })
 })
@@ -201,6 +215,7 @@ test('short scripts exit cleanly', async (t) => {
         (
           await assertCleanExit(
             `${prelude} ${scripts[round % scripts.length].replace("'a'", `'${newKey()}'`)}`,
+            { errors: round % scripts.length === 0 ? HELD_WARNING : /^$/ },
           )
         ).ms,
       )

@@ -20,6 +20,7 @@ static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
 pub(crate) fn stop_at_exit() {
     extern "C" fn stop() {
         CLIENTS.exit();
+        log::print_remaining();
     }
     // A fork during a later initialization would leave the child waiting for it forever.
     LazyLock::force(&CLIENTS);

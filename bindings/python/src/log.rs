@@ -2,7 +2,7 @@
 
 use crate::queue::{CompletionQueue, DeferredResult};
 use fairlock::__internal::PerProcess;
-use fairlock::__internal::queue::{Completer, LogBuffer};
+use fairlock::__internal::queue::{Completer, LogBuffer, print_warnings};
 use fairlock::{LogLevel, LogRecord, Token};
 use pyo3::prelude::*;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -72,8 +72,17 @@ pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
 /// Removes all records.
 #[pyfunction]
 pub(crate) fn drain_log() -> Vec<LogTuple> {
+    take_records().map(to_tuple).collect()
+}
+
+/// Prints the warnings that came too late for `logging`.
+pub(crate) fn print_remaining() {
+    print_warnings("fairlock", take_records());
+}
+
+fn take_records() -> impl Iterator<Item = LogRecord> {
     let mut buffer = mem::replace(&mut pending().buffer, LogBuffer::new(MAX_RECORDS));
-    iter::from_fn(|| buffer.pop()).map(to_tuple).collect()
+    iter::from_fn(move || buffer.pop())
 }
 
 fn to_tuple(record: LogRecord) -> LogTuple {

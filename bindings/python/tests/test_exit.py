@@ -1,6 +1,7 @@
 """A client must not delay or crash interpreter shutdown."""
 
 import os
+import re
 import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -132,8 +133,9 @@ started.wait()
 }
 
 
-def without_losses(stderr: str) -> list[str]:
-    return [line for line in stderr.splitlines() if not ("lost" in line and "expired" in line)]
+def unexpected(stderr: str) -> list[str]:
+    """Return the lines that report neither an expired lock nor the locks that are held at exit."""
+    return [line for line in stderr.splitlines() if not re.search("lost.*expired|stay held", line)]
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -145,7 +147,7 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
         for result in pool.map(
             lambda number: run(script, address, f"key:{number}", strict=not number), range(count)
         ):
-            assert (result.returncode, without_losses(result.stderr)) == (0, [])
+            assert (result.returncode, unexpected(result.stderr)) == (0, [])
             durations.append(float(result.stdout))
     # The median tolerates outliers on a busy machine.
     assert sorted(durations)[len(durations) // 2] < 1 and max(durations) < 5, durations
@@ -180,7 +182,7 @@ def test_exit_during_endless_callback(address: str) -> None:
     """
     for _ in range(5):
         result = run(source, address)
-        assert (result.returncode, without_losses(result.stderr)) == (0, [])
+        assert (result.returncode, unexpected(result.stderr)) == (0, [])
 
 
 def test_exit_releases_no_lock(address: str, client: fairlock.Client) -> None:
@@ -201,6 +203,8 @@ entered.wait()
     assert "RuntimeWarning: lock 'discarded' was discarded" in result.stderr
     held = {lock.key for lock in client.locks().locks}
     assert held == {"acquired", "discarded", "entered", "running"}
+    (warning,) = re.findall("^fairlock: .* stay held .*", result.stderr, re.MULTILINE)
+    assert set(re.findall('"(.*?)"', warning)) == held
 
 
 def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None:
@@ -210,7 +214,8 @@ def test_exit_handler_can_release(address: str, client: fairlock.Client) -> None
         import fairlock
         lock = fairlock.Client().acquire("key")
     """
-    assert run(source, address).stdout == "True\n"
+    result = run(source, address)
+    assert (result.stdout, result.stderr) == ("True\n", "")
     assert not client.locked("key")
 
 

@@ -166,6 +166,7 @@ for _ in range(3):
 time.sleep(1.2)
 assert all(lock.held for lock in locks.values())
 assert [client.inspect(key).token for key in ("parent", "alive", "scope")] == tokens
+for lock in (*locks.values(), inner): lock.release()
 """,
         address,
     )
@@ -187,7 +188,7 @@ for _ in range(5):
 assert client.inspect("waiting").waiters == 1
 held.release()
 thread.join()
-assert acquired[0].held
+assert acquired[0].release()
 """,
         address,
     )

@@ -36,7 +36,10 @@ const CLOSE_TIMEOUT: Micros = SECOND;
 enum ClientLifecycle {
     Open,
     /// The session ends when its operations and locks have ended.
-    Draining,
+    Draining {
+        /// Whether a close has warned of the held locks.
+        warned: bool,
+    },
     /// `Close` calls wait until a deadline for the operations, and for `leaders` to be released.
     Closing {
         deadline: Timestamp,
@@ -236,7 +239,7 @@ impl Session {
     pub fn drain(&mut self, now: Timestamp) {
         self.cx.now = now;
         if self.is_open() {
-            self.lifecycle = ClientLifecycle::Draining;
+            self.lifecycle = ClientLifecycle::Draining { warned: false };
         }
         self.settle();
     }
@@ -502,7 +505,7 @@ impl Session {
         match &mut self.lifecycle {
             ClientLifecycle::Closed => return cx.complete(call, Ok(CallOutcome::Done)),
             ClientLifecycle::Closing { calls, .. } => return calls.push(call),
-            ClientLifecycle::Open | ClientLifecycle::Draining => {}
+            ClientLifecycle::Open | ClientLifecycle::Draining { .. } => {}
         }
         cx.abort_lockless();
         let mut leaders = Vec::new();
@@ -527,6 +530,9 @@ impl Session {
         let cx = &mut self.cx;
         // This comes first, because it releases the locks of incomplete sets.
         cx.abort_lockless();
+        if !matches!(self.lifecycle, ClientLifecycle::Draining { warned: true }) {
+            Self::log_held(cx);
+        }
         for id in cx.locks.ids() {
             cx.stop_renewals(id, Error::closed);
             cx.locks.detach(id);
@@ -544,7 +550,7 @@ impl Session {
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);
         let calls = match &mut self.lifecycle {
-            ClientLifecycle::Draining if idle && !is_needed => Vec::new(),
+            ClientLifecycle::Draining { .. } if idle && !is_needed => Vec::new(),
             ClientLifecycle::Closing {
                 deadline,
                 calls,
@@ -556,7 +562,7 @@ impl Session {
         };
         Self::log_unfinished(cx);
         if is_needed || cx.locks.is_any_releasing() {
-            self.lifecycle = ClientLifecycle::Draining;
+            self.lifecycle = ClientLifecycle::Draining { warned: true };
         } else {
             self.lifecycle = ClientLifecycle::Closed;
             for id in cx.scheduler.ids() {
@@ -588,6 +594,10 @@ impl Session {
                 cx.log(LogLevel::Warn, event, &key, message);
             }
         }
+        Self::log_held(cx);
+    }
+
+    fn log_held(cx: &mut OpContext) {
         let locks = cx.locks.ids().into_iter().filter_map(|id| cx.locks.get(id));
         let held = locks.filter(|lock| lock.is_held(cx.now));
         let keys: Vec<_> = held.map(|lock| &lock.key).collect();

@@ -15,18 +15,21 @@ pub struct ClientGroup(Arc<PerProcess<Mutex<Vec<Weak<SharedClient>>>>>);
 
 impl ClientGroup {
     /// Ends the sessions without releasing their locks, and blocks for at most 1 s while releases
-    /// and cancels are in flight. See "Clients" in `docs/semantics.md`.
+    /// and cancels are in flight. The warnings about held locks are queued when it returns. See
+    /// "Clients" in `docs/semantics.md`.
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
         // The channel closes when the last busy session has ended.
         let (sender, receiver) = mpsc::channel::<()>();
         for shared in sessions.iter().filter_map(Weak::upgrade) {
-            let in_flight =
-                |state: &mut ClientState, _| (!state.finished).then(|| state.session.in_flight());
-            let Some(in_flight) = shared.with(in_flight).flatten() else {
+            let is_busy = |state: &mut ClientState, _| {
+                let session = &state.session;
+                (!state.finished).then(|| session.in_flight() > 0 || session.lock_count() > 0)
+            };
+            let Some(is_busy) = shared.with(is_busy).flatten() else {
                 continue;
             };
-            let sender = (in_flight > 0).then(|| sender.clone());
+            let sender = is_busy.then(|| sender.clone());
             // The driver's thread may be about to discard a grant, which needs the session to
             // remember it. Running on that thread puts the exit after the discard.
             let _ = runtime::spawn(async move {

@@ -2,10 +2,10 @@
 
 use crate::queue::{Outcome, QUEUE};
 use crate::table::{Table, access};
-use fairlock::__internal::queue::{Completer, CompletionId, LogBuffer};
+use fairlock::__internal::queue::{Completer, CompletionId, LogBuffer, print_warnings};
 use fairlock::LogRecord;
-use std::iter;
 use std::sync::{Arc, Mutex};
+use std::{iter, mem};
 
 const MAX_QUEUED_RECORDS: usize = 1024;
 
@@ -13,6 +13,8 @@ static LOGS: Table<Arc<Mutex<Log>>> = Table::new();
 
 struct Log {
     records: LogBuffer,
+    /// The last batch. Java has published it once it asks for the next one.
+    unpublished: Vec<LogRecord>,
     reader: Option<Completer<Outcome>>,
     ended: bool,
 }
@@ -22,8 +24,8 @@ impl Log {
     fn flush(&mut self, number: u64) {
         let has_news = self.ended || !self.records.is_empty();
         if let Some(reader) = self.reader.take_if(|_| has_news) {
-            let records: Vec<_> = iter::from_fn(|| self.records.pop()).collect();
-            reader.complete(Outcome::of((records, self.ended)));
+            self.unpublished = iter::from_fn(|| self.records.pop()).collect();
+            reader.complete(Outcome::of((self.unpublished.clone(), self.ended)));
             if self.ended {
                 LOGS.remove(number);
             }
@@ -41,6 +43,7 @@ impl LogWriter {
     pub(crate) fn new() -> Self {
         let log = Arc::new(Mutex::new(Log {
             records: LogBuffer::new(MAX_QUEUED_RECORDS),
+            unpublished: Vec::new(),
             reader: None,
             ended: false,
         }));
@@ -71,8 +74,23 @@ impl Drop for LogWriter {
 pub(crate) fn next(id: CompletionId, number: u64) {
     let log = LOGS.get(number).expect("the log has ended");
     let mut log = access(&log);
+    log.unpublished = Vec::new();
     log.reader = Some(QUEUE.register(id));
     log.flush(number);
+}
+
+/// Runs `close` once the JVM has stopped, then prints the warnings that Java has not published.
+pub(crate) fn print_remaining_after(close: impl FnOnce()) {
+    let logs = LOGS.all();
+    for log in &logs {
+        access(log).reader = None;
+    }
+    close();
+    for log in &logs {
+        let mut log = access(log);
+        print_warnings("fairlock", mem::take(&mut log.unpublished));
+        print_warnings("fairlock", iter::from_fn(|| log.records.pop()));
+    }
 }
 
 /// Frees a log that will have no reader.

@@ -1,6 +1,7 @@
 //! Delivers the results in the core's completion queue to `Poller.java`.
 
 use crate::error::Failure;
+use crate::log;
 use crate::table::access;
 use crate::wire::{Encode, Reply};
 use fairlock::__internal::queue::{CompletionId, CompletionQueue, LockNumber, UndeliveredLock};
@@ -22,7 +23,7 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
     });
     // A shutdown hook would end the clients while other hooks still use them. The JVM has stopped
     // all its threads when it calls `exit`.
-    queue.at_exit(CompletionQueue::close);
+    queue.at_exit(|queue| log::print_remaining_after(|| queue.close()));
     queue
 });
 

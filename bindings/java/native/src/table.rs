@@ -31,6 +31,13 @@ impl<T> Table<T> {
         access(&self.objects).get(&number).cloned()
     }
 
+    pub(crate) fn all(&self) -> Vec<T>
+    where
+        T: Clone,
+    {
+        access(&self.objects).values().cloned().collect()
+    }
+
     pub(crate) fn remove(&self, number: u64) -> Option<T> {
         access(&self.objects).remove(&number)
     }

@@ -231,6 +231,24 @@ fn exit_completes_releases_and_leaves_held_locks() {
 }
 
 #[test]
+fn exit_names_held_locks_unless_close_has() {
+    for state in ["open", "dropped", "closed"] {
+        let mut h = Harness::connected(&["a:1"]);
+        hold_renewed(&mut h, Target::Key);
+        if state == "closed" {
+            h.submit(Command::Close);
+        }
+        if state != "open" {
+            h.session.drain(h.now);
+        }
+        h.submit(Command::Exit);
+        let warnings = h.logs.iter().filter(|log| log.event == "locks_held");
+        let [warning] = Vec::from_iter(warnings).try_into().expect(state);
+        assert!(warning.message.ends_with(r#": "k""#), "{}", warning.message);
+    }
+}
+
+#[test]
 fn closed_session_ends_however_its_last_lock_does() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = close_holding(&mut h, Target::Key);

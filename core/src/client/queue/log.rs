@@ -1,8 +1,20 @@
 //! Log records that wait for a binding.
 
-use fairlock_session::LogRecord;
+use fairlock_session::{LogLevel, LogRecord};
 use std::collections::VecDeque;
+use std::io::{self, Write};
 use std::mem;
+
+/// Writes the warnings that concern locks to stderr, for a binding whose language has shut down.
+pub fn print_warnings(prefix: &str, records: impl IntoIterator<Item = LogRecord>) {
+    for record in records {
+        let concerns_lock = record.key.is_some() || record.event == "locks_held";
+        if record.level == LogLevel::Warn && concerns_lock {
+            let line = format!("{prefix}: {}\n", record.message);
+            let _ = io::stderr().write_all(line.as_bytes());
+        }
+    }
+}
 
 /// A bounded queue that counts the records that it drops.
 pub struct LogBuffer {

@@ -7,7 +7,7 @@
 mod log;
 
 pub use super::group::ClientGroup;
-pub use log::LogBuffer;
+pub use log::{LogBuffer, print_warnings};
 
 use super::call::{Call, CancelHandle};
 use super::lock::Lock;

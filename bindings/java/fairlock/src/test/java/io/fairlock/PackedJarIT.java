@@ -7,6 +7,7 @@ import io.fairlock.programs.ClassLoaders;
 import io.fairlock.programs.HoldLock;
 import io.fairlock.programs.SafepointPause;
 import io.fairlock.programs.ShutdownHook;
+import io.fairlock.programs.SlowLogger;
 import io.fairlock.programs.VirtualThreads;
 import java.io.File;
 import java.io.IOException;
@@ -113,9 +114,15 @@ class PackedJarIT extends Fixture {
     }
     assertEquals("locked in the hook", exiting.inputReader().readLine());
     assertEquals(2, client.status().held());
-    exiting.getOutputStream().close();
-    exiting.waitFor();
+    String output = remainingOutput(exiting);
+    assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
     assertEquals(List.of(true, false), List.of(client.locked("main"), client.locked("hook")));
+  }
+
+  @Test
+  void exitPrintsTheWarningOfACloseIfTheLoggerHasNot() throws Exception {
+    String output = finish(start(SlowLogger.class));
+    assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
   }
 
   @Test
@@ -160,7 +167,8 @@ class PackedJarIT extends Fixture {
             "-cp",
             PROGRAMS,
             ClassLoaders.class.getName());
-    assertEquals("unloaded\n", finish(host));
+    // The exit prints the warning of the last close if the logger has not received it yet.
+    assertEquals("unloaded\n", finish(host).replaceAll("fairlock: .* stay held .*\n", ""));
   }
 
   private Process start(Class<?> program, String... options) throws IOException {
