@@ -8,7 +8,10 @@ import java.util.concurrent.atomic.AtomicLong;
 
 /**
  * Delivers replies from the native completion queue. Its thread is the only one that blocks in
- * native code. It runs while a request is pending, and never runs application code.
+ * native code, and it never runs application code.
+ *
+ * <p>It leaves native code as soon as no request is pending, because an exiting JVM waits 300 ms
+ * for a thread that is there. An open client always has a pending request, for its log records.
  */
 final class Poller {
   private static final Map<Long, Pending> PENDING = new ConcurrentHashMap<>();
@@ -36,7 +39,7 @@ final class Poller {
   private static void startIfNeeded() {
     if (!RUNNING.get() && !PENDING.isEmpty() && RUNNING.compareAndSet(false, true)) {
       try {
-        Threads.create("fairlock-poller", Poller::run).start();
+        Threads.POLLER.execute(Poller::run);
       } catch (OutOfMemoryError e) {
         RUNNING.set(false);
         throw e;
@@ -46,7 +49,9 @@ final class Poller {
 
   private static void run() {
     try {
-      while (deliverBatch() || !PENDING.isEmpty()) {}
+      while (!PENDING.isEmpty()) {
+        deliverBatch();
+      }
     } finally {
       RUNNING.set(false);
       // A request may have seen this thread as running after its last check.
@@ -54,8 +59,7 @@ final class Poller {
     }
   }
 
-  /** Returns false if there was no reply for a second. */
-  private static boolean deliverBatch() {
+  private static void deliverBatch() {
     var batch = new Reply(Native.poll());
     long count = batch.number();
     for (long i = 0; i < count; i++) {
@@ -65,6 +69,5 @@ final class Poller {
         pending.reply.complete(reply);
       }
     }
-    return count > 0;
   }
 }

@@ -19,6 +19,7 @@ final class Threads {
   static final Executor COMPLETIONS =
       pool("fairlock-completion", Integer.MAX_VALUE, new SynchronousQueue<>());
 
+  static final Executor POLLER = pool("fairlock-poller", 1, new LinkedBlockingQueue<>());
   static final Executor LOSSES = pool("fairlock-loss", 1, new LinkedBlockingQueue<>());
   static final Executor LOGS = pool("fairlock-log", 1, new LinkedBlockingQueue<>());
 

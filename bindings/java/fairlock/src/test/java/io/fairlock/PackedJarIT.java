@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.programs.ClassLoaders;
+import io.fairlock.programs.ClosedClient;
 import io.fairlock.programs.HoldLock;
 import io.fairlock.programs.SafepointPause;
 import io.fairlock.programs.ShutdownHook;
@@ -123,6 +124,11 @@ class PackedJarIT extends Fixture {
   void exitPrintsTheWarningOfACloseIfTheLoggerHasNot() throws Exception {
     String output = finish(start(SlowLogger.class));
     assertTrue(output.matches("fairlock: .* stay held .*: \"main\"\n"), output);
+  }
+
+  @Test
+  void closedClientLeavesNoThreadInNativeCode() throws Exception {
+    assertEquals("waiting in Java\n", finish(start(ClosedClient.class)));
   }
 
   @Test
