@@ -670,7 +670,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
     match parsed {
         Ok(cli) => Ok(Parsed::Command(Box::new(cli.command))),
         Err(error) if error.use_stderr() => {
-            let hint = flock_hint(&argv[1..], &error);
+            let hint = flock_hint(&argv[1..], &error).or_else(|| force_hint(&argv[1..], &error));
             Err(Failure::usage(hint.unwrap_or_else(|| render_error(error))))
         }
         Err(help) => Ok(Parsed::Text(help)),
@@ -695,6 +695,16 @@ fn flock_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
         _ => return None,
     };
     Some(format!("unexpected argument '{option}'; {advice}"))
+}
+
+/// Names `--force` if `release` has a key but no token.
+fn force_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
+    let lacks_token = arguments[0] == "release"
+        && error.kind() == ErrorKind::MissingRequiredArgument
+        && error.get(ContextKind::InvalidArg)?.to_string() == "<TOKEN>";
+    let hint = "missing TOKEN; use `fairlock release KEY TOKEN`, or `fairlock release --force KEY` \
+                to release the lock whoever holds it";
+    lacks_token.then(|| hint.to_owned())
 }
 
 fn connection_options() -> clap::Command {

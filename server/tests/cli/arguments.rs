@@ -76,6 +76,7 @@ fn rejects_invalid_arguments() {
         invalid(&["renew", "k", token], "TOKEN");
     }
     invalid(&["release", "k"], "TOKEN");
+    invalid(&["release", "k"], "release --force KEY");
     invalid(&["release"], "KEY");
     invalid(&["release", "--force", "k", "1"], "--force");
     invalid(&["release", "--force"], "KEY");
