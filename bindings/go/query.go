@@ -27,7 +27,8 @@ type Holder struct {
 	Limit, Weight int
 	// Value is the value of a campaign.
 	Value string
-	// State is "held", or else "released" or "expired" while only [MinHold] keeps the key held.
+	// State is "held", or "disconnected" if the grant is valid but its client has no connection to
+	// the server. It is "released" or "expired" while only [MinHold] keeps the key held.
 	State string
 	// Age is the time since the grant, and Remaining the time until it ends unless it is renewed.
 	Age, Remaining time.Duration

@@ -528,6 +528,7 @@ export interface LogRecord {
     | 'release_failed'
     | 'detach_failed'
     | 'self_wait'
+    | 'holder_disconnected'
     | 'log_dropped'
   key?: string
   keyBytes?: Uint8Array
@@ -625,8 +626,11 @@ export interface HeldLock {
   value: string | null
   valueBytes: Uint8Array | null
   token: bigint
-  /** Unless it is `'held'`, the grant has ended and only its `minHoldMs` keeps the key held. */
-  state: 'held' | 'released' | 'expired'
+  /**
+   * A `'disconnected'` grant is valid, but its client has no connection to the server. A
+   * `'released'` or `'expired'` one has ended, and only its `minHoldMs` keeps the key held.
+   */
+  state: 'held' | 'disconnected' | 'released' | 'expired'
   /** Time since the grant. */
   ageMs: number
   /** Time until the lease expires, or until the `minHoldMs` of an ended grant has passed. */

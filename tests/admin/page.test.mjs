@@ -164,8 +164,15 @@ test('shows live locks and queues', { timeout: TIMEOUT }, async (t) => {
   await page.reload()
   await waitForText(page, 'live', 'live')
   assert.ok(before > 1 && (await samples()) > before)
-  assert.deepEqual(problems, [])
+
+  assert.doesNotMatch(await text(page, 'oldest'), /disconnected/)
   holder.close()
+  await waitForText(page, 'oldest', 'disconnected')
+  await page.locator('#oldest a', { hasText: 'order:1' }).click()
+  await waitForText(page, 'holders', 'disconnected')
+  assert.doesNotMatch(await text(page, 'holders'), /min_hold/)
+  await screenshots(page, 'disconnected')
+  assert.deepEqual(problems, [])
 })
 
 test('a key has a URL with its holders, queue and incidents', { timeout: TIMEOUT }, async (t) => {

@@ -367,7 +367,8 @@ typedef struct fairlock_held_lock {
    */
   const char *user;
   /**
-   * "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
+   * "held"; "disconnected" if the grant is valid but its client has no connection to the server;
+   * or "released" or "expired" if only `min_hold_ms` keeps the key held.
    */
   const char *state;
 } fairlock_held_lock;
@@ -383,8 +384,8 @@ typedef struct fairlock_log_record {
   /**
    * One of "connected", "connect_failed", "disconnected", "reconnected", "failover", "outage",
    * "lock_lost", "renew_failed", "release_failed", "detach_failed", "locks_held",
-   * "self_wait", "reload_failed", "cluster_mismatch", "cluster_changed", or
-   * "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
+   * "self_wait", "holder_disconnected", "reload_failed", "cluster_mismatch", "cluster_changed",
+   * or "log_dropped" if the callback was too slow for 1,024 queued messages. `log_locks` adds
    * "acquire" and "release".
    */
   const char *event;

@@ -43,7 +43,8 @@ pub struct fairlock_held_lock {
     pub age_ms: u64,
     /// The holder's authenticated user, or NULL if it did not log in as a user.
     pub user: *const c_char,
-    /// "held", or "released" or "expired" if only `min_hold_ms` keeps the key held.
+    /// "held"; "disconnected" if the grant is valid but its client has no connection to the server;
+    /// or "released" or "expired" if only `min_hold_ms` keeps the key held.
     pub state: *const c_char,
 }
 

@@ -1,6 +1,6 @@
 //! Helpers for building and classifying replies.
 
-use crate::locks::LockRow;
+use crate::locks::{Engine, LockRow};
 use fairlock_protocol::{EchoedKey, ErrorCode, Holder, Key, KeyRef, Opcode, Reply, Request, Tag};
 
 /// The fields of a request that an error or a redirect echoes.
@@ -108,7 +108,7 @@ pub(crate) fn connection_error(code: ErrorCode, text: &str) -> Reply<'_> {
     }
 }
 
-pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
+pub(crate) fn holder<'a>(engine: &Engine, row: &LockRow<'a>) -> Holder<'a> {
     Holder {
         key: row.key,
         token: row.token,
@@ -122,7 +122,7 @@ pub(crate) fn holder<'a>(row: &LockRow<'a>) -> Holder<'a> {
         value: row.value,
         age: row.held_for,
         user: row.owner.user_name(),
-        state: row.state,
+        state: engine.grant_state(row),
     }
 }
 

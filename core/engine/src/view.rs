@@ -1,7 +1,7 @@
 //! Owned copies of a node's state, for the admin API.
 
 pub use crate::cluster::NodeView;
-use crate::locks::{Deadlock, EngineStats, Histogram, LockRow, WaiterRow};
+use crate::locks::{Deadlock, Engine, EngineStats, Histogram, LockRow, WaiterRow};
 use crate::metrics::Counters;
 pub use crate::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{GrantState, Mode, Role, Token, ValueRef};
@@ -62,7 +62,7 @@ pub struct LockView {
     pub held_for: Duration,
     /// The number of waiters.
     pub waiters: u64,
-    /// Whether the grant is still valid.
+    /// Whether the grant is still valid. Only the active node reports `Disconnected`.
     pub state: GrantState,
     /// The holder's authenticated user.
     pub user: Option<String>,
@@ -80,14 +80,16 @@ pub struct LockView {
     pub value: Option<Vec<u8>>,
 }
 
-impl From<LockRow<'_>> for LockView {
-    fn from(row: LockRow<'_>) -> Self {
+impl LockView {
+    /// Copies a row of `engine`'s table.
+    #[doc(hidden)]
+    pub fn new(engine: &Engine, row: &LockRow<'_>) -> Self {
         Self {
             key: row.key.decode(),
             token: row.token,
             remaining: row.remaining.duration(),
             held_for: row.held_for.duration(),
-            state: row.state,
+            state: engine.grant_state(row),
             waiters: row.waiters,
             mode: row.mode,
             holders: row.holders,

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-/// Whether a grant is still valid, or only keeps its key until its `min_hold` has passed.
+/// Whether a grant is still valid, and whether its holder is connected.
 ///
-/// See "Minimum hold time" in `docs/semantics.md`.
+/// A grant that has ended keeps its key until its `min_hold` has passed. See "Disconnected holders"
+/// and "Minimum hold time" in `docs/semantics.md`.
 ///
 /// # Examples
 ///
@@ -17,6 +18,9 @@ use std::fmt;
 pub enum GrantState {
     /// The token is valid.
     Held,
+    /// The token is valid, but the holder's client has no connection to the active node. It may
+    /// have exited, handed the lock to another process, or be reconnecting.
+    Disconnected,
     /// The lock was released, so the token is stale.
     Released,
     /// The lease expired, so the token is stale.
@@ -24,20 +28,26 @@ pub enum GrantState {
 }
 
 impl GrantState {
-    /// Returns `"held"`, `"released"` or `"expired"`.
+    /// Returns `"held"`, `"disconnected"`, `"released"` or `"expired"`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             GrantState::Held => "held",
+            GrantState::Disconnected => "disconnected",
             GrantState::Released => "released",
             GrantState::Expired => "expired",
         }
     }
 
     pub(crate) fn parse(name: &[u8]) -> Option<GrantState> {
-        [GrantState::Held, GrantState::Released, GrantState::Expired]
-            .into_iter()
-            .find(|state| state.as_str().as_bytes() == name)
+        [
+            Self::Held,
+            Self::Disconnected,
+            Self::Released,
+            Self::Expired,
+        ]
+        .into_iter()
+        .find(|state| state.as_str().as_bytes() == name)
     }
 }
 

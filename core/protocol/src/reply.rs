@@ -267,7 +267,7 @@ pub struct Holder<'a> {
     pub age: Millis,
     /// The authenticated user.
     pub user: Option<&'a str>,
-    /// Whether the grant is still valid.
+    /// Whether the grant is still valid, and whether its holder is connected.
     pub state: GrantState,
 }
 

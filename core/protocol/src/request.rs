@@ -99,6 +99,8 @@ pub enum Request<'a> {
         limit: u32,
         /// The last token of the previous page.
         after: Option<Token>,
+        /// Whether a user who may not inspect the key gets an empty list instead of an error.
+        quiet: bool,
         /// Echoed in the reply.
         tag: Option<Tag>,
     },
@@ -260,11 +262,13 @@ impl<'a> Request<'a> {
                 key,
                 limit,
                 after,
+                quiet,
                 tag,
             } => LineWriter::new(out, b'B')
                 .field(key)
                 .field(limit)
                 .optional(after.map(|token| Named("after", token)))
+                .optional(quiet.then_some(Named("quiet", "1")))
                 .optional(tag),
             Request::Observe { key, known, tag } => {
                 let line = LineWriter::new(out, b'O').field(key);
@@ -573,11 +577,13 @@ fn release<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
 
 fn holders<'a>(fields: &mut Fields<'a>) -> Result<Request<'a>, FieldError> {
     let (key, limit) = (key(fields)?, limit(fields)?);
-    let [after] = options(fields, ["after"], "unknown field, expected after or a tag")?;
+    let unknown = "unknown field, expected after, quiet or a tag";
+    let [after, quiet] = options(fields, ["after", "quiet"], unknown)?;
     Ok(Request::Holders {
         key,
         limit,
         after: optional(after, Token::parse, syntax("after must be a token"))?,
+        quiet: flag(quiet, "quiet must be 1")?,
         tag: tag(fields)?,
     })
 }

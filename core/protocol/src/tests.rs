@@ -38,6 +38,7 @@ fn requests_round_trip() {
         "A k 30 5 limit=4294967295 weight=4294967295 value=v #7",
         "B k 10",
         "B k 10 after=5 #7",
+        "B k 10 after=5 quiet=1 #7",
         "O #7 #7",
         "O k - #7",
         "O k 5 #7.1",
@@ -296,6 +297,7 @@ const REPLIES: &[&str] = &[
     "w k 1 0.5 - a:1 limit=3 weight=2",
     "b k 5 1 0 - a:1 limit=3 holders=2 age=1 state=expired #7",
     "b k 5 1 0 - a:1 limit=3 weight=2 holders=2 held_weight=3 age=1 #7",
+    "b k 5 1 0 - a:1 age=1 state=disconnected #7",
     "B k 2 #7",
     "O k - #7",
     "O k 5 - #7",
@@ -685,7 +687,7 @@ fn longest_row_fits_in_a_line() {
         [limits::KEY_BYTES, limits::NAME_BYTES, limits::VALUE_BYTES].map(|len| "%00".repeat(len));
     let (address, long, int) = ("a".repeat(limits::ADDRESS_BYTES), i64::MAX, u32::MAX);
     let user = "u".repeat(limits::USER_BYTES);
-    let grant = format!("age={int}.001 user={user} state=released");
+    let grant = format!("age={int}.001 user={user} state=disconnected");
     let weights = format!("limit={int} weight={int} holders={int} held_weight={long}");
     let options = format!("{weights} value={value} {grant} #{long}.{int}");
     let holder = format!("token={long} remaining={int}.001 waiters={long} name={name}");

@@ -12,11 +12,14 @@ use crate::messages::quote_key;
 use crate::replay::ReplayLog;
 use crate::router::Router;
 use crate::scheduler::{OpTask, Scheduler};
-use crate::time::{Micros, Timestamp};
+use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;
+
+/// The least time between two warnings that explain a wait.
+const WAIT_WARNING_INTERVAL: Micros = 60 * SECOND;
 
 pub(crate) enum OpInput<'a> {
     Trigger(Trigger),
@@ -62,8 +65,10 @@ pub(crate) struct OpContext {
     pub(crate) replay: ReplayLog,
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
-    /// The earliest time for another `self_wait` warning.
-    pub(crate) next_self_wait_warning: Timestamp,
+    /// The earliest time for another `self_wait` or `holder_disconnected` warning.
+    pub(crate) next_wait_warning: Timestamp,
+    /// The earliest time for another request that looks for a disconnected holder.
+    pub(crate) next_holder_check: Timestamp,
 }
 
 impl OpContext {
@@ -76,7 +81,8 @@ impl OpContext {
             replay: ReplayLog::default(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
-            next_self_wait_warning: now,
+            next_wait_warning: now,
+            next_holder_check: now,
         }
     }
 
@@ -154,6 +160,14 @@ impl OpContext {
     ) {
         let record = key_record(level, event, key, message);
         self.events.push_back(ClientEvent::Log(record));
+    }
+
+    /// Logs why a request is waiting, unless the client has recently logged such a warning.
+    pub(crate) fn warn_of_wait(&mut self, event: &'static str, key: &Key, message: impl Display) {
+        if self.next_wait_warning <= self.now {
+            self.next_wait_warning = self.now + WAIT_WARNING_INTERVAL;
+            self.log(LogLevel::Warn, event, key, message);
+        }
     }
 
     /// Logs the result of an acquire or attach that started at `since`. A set that was granted has

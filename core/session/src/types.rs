@@ -31,7 +31,8 @@ pub struct HeldLock {
     pub held_weight: u64,
     /// The value that the holder published. [`value`](Self::value) returns it as text.
     pub value_bytes: Option<Vec<u8>>,
-    /// Whether the grant is still valid. If not, only its `min_hold` keeps the key held.
+    /// Whether the grant is still valid, and whether its holder is connected. If it has ended, only
+    /// its `min_hold` keeps the key held.
     pub state: GrantState,
     /// The time since the grant.
     pub age: Duration,
@@ -75,9 +76,13 @@ impl HeldLock {
         let user = (self.user.as_ref()).map_or_else(String::new, |user| format!(" (user {user})"));
         let (address, age) = (self.address.escape_debug(), self.age.as_secs_f64());
         let mut text = format!("{name}{user} at {address} for {age:.1}s");
-        if self.state != GrantState::Held {
-            let (state, left) = (self.state.as_str(), self.remaining.as_secs_f64());
-            text += &format!(" ({state}; its minimum hold time ends in {left:.1}s)");
+        let left = self.remaining.as_secs_f64();
+        match self.state {
+            GrantState::Held => {}
+            GrantState::Disconnected => {
+                text += &format!(" (disconnected; its lease ends in {left:.1}s)");
+            }
+            ended => text += &format!(" ({ended}; its minimum hold time ends in {left:.1}s)"),
         }
         if self.holders > 1 {
             text += &format!(", and by {} more", self.holders - 1);

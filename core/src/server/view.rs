@@ -169,8 +169,9 @@ impl ServerView {
             move |(page, cursor), node| {
                 let (table, locks) = (node.engine().table(), &mut page.locks);
                 let rows = ROWS_PER_STEP.min(limit - locks.len());
-                let more =
-                    cursor.next_rows(table, clock::time(), rows, |row| locks.push(row.into()));
+                let more = cursor.next_rows(table, clock::time(), rows, |row| {
+                    locks.push(LockView::new(node.engine(), &row));
+                });
                 page.next = locks.last().filter(|_| more).map(|lock| lock.key.clone());
                 more && locks.len() < limit
             },
@@ -188,7 +189,8 @@ impl ServerView {
             page.count = table.holder_count(Key::as_ref(key));
             let mut rows = table.holders(clock::time(), Key::as_ref(key), page.next.or(after));
             let count = ROWS_PER_STEP.min(limit - holders.len());
-            holders.extend(rows.by_ref().take(count).map(LockView::from));
+            let view = |row| LockView::new(node.engine(), &row);
+            holders.extend(rows.by_ref().take(count).map(view));
             page.next = rows.next().and(holders.last()).map(|holder| holder.token);
             page.next.is_some() && holders.len() < limit
         })?;
@@ -268,9 +270,10 @@ impl ServerView {
                 )
             });
             let oldest = scan.oldest_grants(table, now, TOP_KEYS);
+            let view = |row| LockView::new(node.engine(), row);
             let top = TopKeys {
                 queues: queues.collect(),
-                oldest: oldest.into_iter().map(LockView::from).collect(),
+                oldest: oldest.iter().map(view).collect(),
                 complete: scan.rounds() > 0,
             };
             (scan, top)

@@ -68,6 +68,10 @@ pub(crate) fn inspect(arguments: &KeyQuery) -> Result<u8, Failure> {
                 let remaining = text::duration(lock.remaining);
                 match lock.state {
                     GrantState::Held => writeln!(out, "expires  in {remaining}")?,
+                    GrantState::Disconnected => {
+                        writeln!(out, "state    disconnected")?;
+                        writeln!(out, "expires  in {remaining}")?;
+                    }
                     ended => writeln!(
                         out,
                         "state    {ended}; min_hold keeps the key for {remaining}"

@@ -142,6 +142,23 @@ fn inspect_prints_text_and_json() {
 }
 
 #[test]
+fn holder_that_has_exited_is_shown_as_disconnected() {
+    let server = Server::start();
+    server.acquire("k");
+    eventually("the server has seen the close", || {
+        json(&server.run(&["inspect", "--json", "k"]).out)["state"] == "disconnected"
+    });
+    let text = server.run(&["inspect", "k"]).out;
+    assert!(text.contains("disconnected\nexpires  in "), "{text}");
+    assert!(server.run(&["locks"]).out.contains(" disconnected "));
+    let error = server.run(&["acquire", "-n", "k"]).err;
+    assert!(
+        error.contains("(disconnected; its lease ends in "),
+        "{error}"
+    );
+}
+
+#[test]
 fn released_lock_with_min_hold_is_not_shown_as_live() {
     let server = Server::start();
     assert_eq!(

@@ -337,6 +337,13 @@ public final class Driver {
               case "ca_file" -> builder.caFile(Path.of(value));
               case "connect_timeout" -> builder.connectTimeout(millis(value));
               case "retry_for" -> builder.retryFor(millis(value));
+              case "log" ->
+                  builder.onLog(
+                      record -> {
+                        if (value.equals(record.key())) {
+                          output.accept("log " + record.event() + " " + record.message());
+                        }
+                      });
               case "follow_redirects" ->
                   builder.followRedirects(
                       FairlockClient.Redirect.valueOf(value.toUpperCase(Locale.ROOT)));

@@ -28,6 +28,8 @@ struct operation {
 
 struct context {
     char run_id[24];
+    /* The key whose warnings are reported. */
+    char log_key[24];
     fairlock_client *client;
     fairlock_fence *fence;
     /* The number of threads that are using the client. */
@@ -280,6 +282,12 @@ static void acquire(struct command *command) {
     acquired(operation, status, lock);
 }
 
+static void report_log(void *data, const fairlock_log_record *record) {
+    const struct context *context = data;
+    if (record->key != NULL && strcmp(record->key, context->log_key) == 0)
+        printf("%s log %s %s\n", context->run_id, record->event, record->message);
+}
+
 static void open_client(struct command *command) {
     fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
     const char *listed = option(command, "follow_redirects");
@@ -295,6 +303,12 @@ static void open_client(struct command *command) {
     if (option(command, "retry_for") != NULL && options.retry_for_ms == 0) options.retry_for_ms = FAIRLOCK_NO_RETRY;
     if (listed != NULL && strcmp(listed, "listed") == 0) options.follow_redirects = FAIRLOCK_FOLLOW_LISTED;
     options.key_namespace = option(command, "namespace");
+    const char *log_key = option(command, "log");
+    if (log_key != NULL) {
+        snprintf(command->context->log_key, sizeof command->context->log_key, "%s", log_key);
+        options.on_log = report_log;
+        options.on_log_data = command->context;
+    }
     const char *prefix = option(command, "url_prefix");
     char servers[1024];
     snprintf(servers, sizeof servers, "%s%s", prefix != NULL ? prefix : "", option(command, "servers"));

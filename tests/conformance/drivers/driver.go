@@ -45,6 +45,26 @@ func (c startContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
+// A keyLog reports the warnings about one key.
+type keyLog struct {
+	slog.Handler
+	run *run
+	key string
+}
+
+func (keyLog) Enabled(_ context.Context, level slog.Level) bool { return level == slog.LevelWarn }
+
+func (l keyLog) Handle(_ context.Context, record slog.Record) error {
+	attrs := map[string]string{}
+	for attr := range record.Attrs {
+		attrs[attr.Key] = attr.Value.String()
+	}
+	if attrs["key"] == l.key {
+		l.run.report("log", attrs["event"]+" "+strings.TrimPrefix(record.Message, "fairlock: "))
+	}
+	return nil
+}
+
 func main() {
 	// Scenarios lose locks on purpose.
 	slog.SetDefault(slog.New(slog.DiscardHandler))
@@ -276,6 +296,9 @@ func (r *run) open(c command) (err error) {
 	}
 	if c.options["retry_for"] == "0" {
 		config.RetryFor = -1
+	}
+	if c.has("log") {
+		config.Logger = slog.New(keyLog{slog.DiscardHandler, r, c.options["log"]})
 	}
 	r.client, err = fairlock.New(config)
 	return err

@@ -14,8 +14,11 @@ import {
   WaitTimeout,
 } from '../../../bindings/node/index.mjs'
 
-// Scenarios lose locks on purpose.
-subscribe('fairlock', () => {})
+/** The run that reports the warnings about each key. Other scenarios lose locks on purpose. */
+const logRuns = new Map()
+subscribe('fairlock', ({ key, event, message }) => {
+  logRuns.get(key)?.report('log', `${event} ${message}`)
+})
 
 class ScopeError extends Error {}
 
@@ -92,6 +95,7 @@ class Context {
   }
 
   open(options) {
+    if (options.log) logRuns.set(options.log, this)
     this.client = new Client({
       servers: options.url_prefix
         ? options.url_prefix + options.servers

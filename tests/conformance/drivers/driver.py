@@ -18,8 +18,19 @@ from urllib.parse import unquote_to_bytes
 
 import fairlock
 
+# The run that reports the warnings about each key.
+LOG_RUNS: dict[object, str] = {}
+
+
+class KeyLog(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        fields = vars(record)
+        if run_id := LOG_RUNS.get(fields.get("fairlock_key")):
+            report(f"{run_id} log {fields['fairlock_event']} {record.getMessage()}")
+
+
 # Scenarios lose locks and connections on purpose, and may end with locks held.
-logging.getLogger("fairlock").addHandler(logging.NullHandler())
+logging.getLogger("fairlock").addHandler(KeyLog())
 warnings.filterwarnings("ignore", "lock .* was discarded", RuntimeWarning)
 
 
@@ -229,6 +240,8 @@ def sync_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
+                if key := command.option("log"):
+                    LOG_RUNS[key] = command.run_id
                 servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
                 context.client = fairlock.Client(servers, **command.client_options())
                 context.report(op, "open")
@@ -321,6 +334,8 @@ async def async_call(context: Context, command: Command) -> None:
     try:
         match command.verb:
             case "open":
+                if key := command.option("log"):
+                    LOG_RUNS[key] = command.run_id
                 servers = (command.option("url_prefix") or "") + (command.option("servers") or "")
                 context.client = fairlock.AsyncClient(servers, **command.client_options())
                 context.report(op, "open")

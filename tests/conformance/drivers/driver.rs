@@ -166,6 +166,14 @@ impl Context {
         if command.option("follow_redirects") == Some("listed") {
             builder = builder.follow_redirects(FollowRedirects::Listed);
         }
+        if let Some(key) = command.option("log").map(decode) {
+            let report = self.reporter("log");
+            builder = builder.on_log(move |record| {
+                if record.key.as_ref() == Some(&key) {
+                    report(&format!("{} {}", record.event, record.message));
+                }
+            });
+        }
         let report = self.reporter(command.op);
         match builder.build() {
             Ok(client) => {
@@ -270,7 +278,7 @@ impl Context {
     }
 
     /// Returns a function that reports a result of `op`.
-    fn reporter(&self, op: &str) -> impl Fn(&str) + Send + use<> {
+    fn reporter(&self, op: &str) -> impl Fn(&str) + Send + Sync + use<> {
         let prefix = format!("{} {op}", self.run_id);
         move |text| report(&format!("{prefix} {text}"))
     }

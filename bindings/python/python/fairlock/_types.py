@@ -13,7 +13,7 @@ KeysFunction = Callable[..., Iterable[Key]]
 LostReason = Literal["expired", "taken", "unconfirmed", "closed"]
 LockEnd = Literal[LostReason, "released"]
 Mode = Literal["exclusive", "shared", "permit"]
-GrantState = Literal["held", "released", "expired"]
+GrantState = Literal["held", "disconnected", "released", "expired"]
 SqlDialect = Literal["postgresql", "mysql", "mariadb", "sqlite"]
 OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
@@ -60,7 +60,8 @@ class KeyState:
     """Length of the queue."""
     token: int | None = None
     state: GrantState | None = None
-    """Unless it is `"held"`, the grant has ended and only its `min_hold` keeps the key held."""
+    """A `"disconnected"` grant is valid, but its client has no connection to the server. A
+    `"released"` or `"expired"` one has ended, and only its `min_hold` keeps the key held."""
     age: float | None = None
     """Seconds since the grant."""
     remaining: float | None = None

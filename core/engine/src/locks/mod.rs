@@ -70,7 +70,7 @@ use connections::Connections;
 use deadlocks::DeadlockDetector;
 use disconnect_timers::DisconnectTimers;
 use fairlock_protocol::{
-    ClientId, ClusterId, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
+    ClientId, ClusterId, GrantState, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
 };
 use redirects::Redirects;
 use std::collections::{BTreeMap, VecDeque};
@@ -755,6 +755,19 @@ impl Engine {
     pub fn connections_of(&self, owner: &Owner) -> impl Iterator<Item = ConnectionId> {
         let client = owner.identity().into_iter();
         client.flat_map(|client| self.connections.of_client(client))
+    }
+
+    /// Returns the state to report for a grant (Disconnected holders 4). The table cannot know it,
+    /// because connections are not replicated. For the same reason, a standby cannot either.
+    pub(crate) fn grant_state(&self, row: &LockRow<'_>) -> GrantState {
+        let is_disconnected = row.state == GrantState::Held
+            && self.is_active()
+            && self.connections.indexes_of(row.owner).next().is_none();
+        if is_disconnected {
+            GrantState::Disconnected
+        } else {
+            row.state
+        }
     }
 
     /// Returns the identity of an open connection.

@@ -193,7 +193,7 @@ impl SessionContext<'_> {
         let reply = Reply::TimedOut {
             key,
             position: position.filter(|_| explain).map(u64::from),
-            holder: oldest.flatten().map(|row| holder(&row)),
+            holder: oldest.flatten().map(|row| holder(engine, &row)),
             tag,
         };
         self.gate.push(self.store, self.counters, socket, &reply);

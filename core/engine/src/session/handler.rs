@@ -282,6 +282,16 @@ impl Handler {
         if let Some(user) = &self.user
             && let Err(text) = user.authorize(request, cx.store.engine.table())
         {
+            // Clients send this by themselves, so it must not raise an incident or an alert.
+            if let Request::Holders {
+                key,
+                quiet: true,
+                tag,
+                ..
+            } = *request
+            {
+                return self.reply(cx, &Reply::Holders { key, count: 0, tag });
+            }
             cx.record_denial(self.connection, subject().key(), text);
             return self.reply(cx, &subject().error(ErrorCode::Denied, text));
         }
@@ -489,7 +499,7 @@ impl Handler {
         let table = cx.store.engine.table();
         let reply = match table.inspect(cx.now.time, key) {
             Some(row) => Reply::Held {
-                holder: holder(&row),
+                holder: holder(&cx.store.engine, &row),
                 tag,
             },
             None => Reply::Free {
@@ -580,13 +590,13 @@ impl Handler {
             }
             return self.handle_deferred(cx, &deferred);
         }
-        let table = cx.store.engine.table();
+        let engine = &cx.store.engine;
         let emit = |reply: &Reply<'_>| {
             cx.gate
                 .push(cx.store, cx.counters, self.endpoint.socket, reply)
         };
         if let Some(listing) = &mut self.listing
-            && listing.step(cx.now.time, table, self.user.as_deref(), emit)
+            && listing.step(cx.now.time, engine, self.user.as_deref(), emit)
         {
             self.listing = None;
         }

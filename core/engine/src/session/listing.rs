@@ -4,7 +4,7 @@
 //! not by its slot, so that no row that stays in the table is skipped or repeated.
 
 use crate::acl::{Permission, User};
-use crate::locks::{ListCursor, LockTable, QueueCursor};
+use crate::locks::{Engine, ListCursor, QueueCursor};
 use crate::reply::{Subject, holder};
 use crate::time::Time;
 use fairlock_protocol::{ErrorCode, Key, Prefix, Reply, Request, Tag, Token};
@@ -55,6 +55,7 @@ impl Listing {
                 limit,
                 after,
                 tag,
+                ..
             } => {
                 let key = key.to_key();
                 (RowSource::Holders { key, after }, limit, tag)
@@ -84,10 +85,11 @@ impl Listing {
     pub(super) fn step(
         &mut self,
         now: Time,
-        table: &LockTable,
+        engine: &Engine,
         user: Option<&User>,
         mut emit: impl FnMut(&Reply<'_>),
     ) -> bool {
+        let table = engine.table();
         // A reload can withdraw the permission between two steps.
         let request = self.request();
         if let Some(Err(text)) = user.map(|user| user.authorize(&request, table)) {
@@ -105,7 +107,7 @@ impl Listing {
                     // A prefix can span keys that the user may not list. Those do not count.
                     if user.is_none_or(|user| user.can(Permission::List, row.key)) {
                         self.rows += 1;
-                        let holder = holder(&row);
+                        let holder = holder(engine, &row);
                         emit(&Reply::LockRow { holder, tag });
                     }
                 });
@@ -118,7 +120,7 @@ impl Listing {
                 for row in holders.by_ref().take(batch) {
                     self.rows += 1;
                     *after = Some(row.token);
-                    let holder = holder(&row);
+                    let holder = holder(engine, &row);
                     emit(&Reply::HolderRow { holder, tag });
                 }
                 // Unlike in `L`, this is the total, so a client can see that rows were cut off.
@@ -167,6 +169,7 @@ impl Listing {
                 key: key.as_ref(),
                 limit,
                 after: *after,
+                quiet: false,
                 tag,
             },
             RowSource::Waiters { key, .. } => Request::Waiters {

@@ -5,6 +5,7 @@
 //! are cancelled and unwanted grants are released.
 
 use super::cancel::CancelOp;
+use super::holder_check::HolderCheckOp;
 use super::query::held_lock;
 use super::release::ReleaseOp;
 use super::renew::RenewOp;
@@ -14,7 +15,6 @@ use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::lease::Lease;
 use crate::locks::{SetMembership, TrackedLock};
-use crate::log::LogLevel;
 use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
 use crate::retry::{Retry, RetryConfig};
@@ -26,14 +26,13 @@ use std::sync::Arc;
 /// How long after the end of the wait the client still tries to get a server's reply.
 const REPLY_GRACE: Micros = SECOND;
 
-/// How long a request waits for a lock of its own client before a warning is logged (Locks 7).
-const SELF_WAIT_WARNING: Micros = 5 * SECOND;
-const SELF_WAIT_INTERVAL: Micros = 60 * SECOND;
+/// The wait after which the client looks for its reason (Locks 7, Disconnected holders 5).
+const WAIT_WARNING: Micros = 5 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Lock,
-    /// Waiting is a candidate's normal state, so nobody reports it.
+    /// Waiting is a candidate's normal state, so it never counts as a self-wait or a deadlock.
     Campaign,
 }
 
@@ -54,8 +53,10 @@ pub(crate) struct AcquireOp {
     options: AcquireRequest,
     purpose: Purpose,
     started_at: Timestamp,
-    /// When to check whether the wait for `key` is a wait for this client. It is checked once.
-    self_check_at: Option<Timestamp>,
+    /// When the wait for `key` started.
+    key_started_at: Timestamp,
+    /// When to check next whether that wait deserves a warning.
+    check_at: Option<Timestamp>,
     /// The tag of the current or next transmission.
     tag: Tag,
     last_sent_attempt: Option<u32>,
@@ -95,7 +96,8 @@ impl AcquireOp {
             options,
             purpose,
             started_at: cx.now,
-            self_check_at: (purpose == Purpose::Lock).then_some(cx.now + SELF_WAIT_WARNING),
+            key_started_at: cx.now,
+            check_at: Some(cx.now + WAIT_WARNING),
             tag,
             last_sent_attempt: None,
             unconfirmed: None,
@@ -204,26 +206,34 @@ impl AcquireOp {
         });
     }
 
-    /// Warns if this client has held the key since before the wait, as it does when a scope is
-    /// nested in another for the same key. A client's tasks routinely wait for each other's permits.
-    fn check_self_wait(&self, wait_start: Timestamp, cx: &mut OpContext) {
-        if self.unconfirmed.is_none()
+    /// Warns if the request is waiting for its own client or for a disconnected one.
+    fn check_wait(&mut self, exchange: &Exchange, cx: &mut OpContext) {
+        // This happens when a scope is nested in another for the same key. A client's tasks
+        // routinely wait for each other's permits.
+        let waits_for_itself = self.purpose == Purpose::Lock
             && self.options.mode.limit().is_none()
-            && cx.next_self_wait_warning <= cx.now
-            && cx.locks.has_held_since(&self.key, wait_start, cx.now)
-        {
-            cx.next_self_wait_warning = cx.now + SELF_WAIT_INTERVAL;
+            && cx
+                .locks
+                .has_held_since(&self.key, self.key_started_at, cx.now);
+        // The holder may disconnect later. Doubling the wait keeps a long one cheap.
+        self.check_at = (!waits_for_itself).then(|| cx.now + (cx.now - self.key_started_at));
+        if self.unconfirmed.is_some() {
+            return;
+        }
+        if waits_for_itself {
             let message = "a request has waited 5s for a lock that its own client holds; this is \
                            harmless if another thread or task holds it, but locks are not \
                            reentrant, so a nested acquire waits for itself";
-            cx.log(LogLevel::Warn, "self_wait", &self.key, message);
+            cx.warn_of_wait("self_wait", &self.key, message);
+        } else if self.wait_deadline().is_none_or(|end| cx.now < end) {
+            HolderCheckOp::start(&self.key, exchange, cx);
         }
     }
 
     fn handle_timeout(&mut self, exchange: &mut Exchange, cx: &mut OpContext) {
-        if let Some(at) = self.self_check_at.take_if(|at| *at <= cx.now) {
+        if self.check_at.is_some_and(|at| at <= cx.now) {
             // If another deadline has passed too, the scheduler calls again.
-            return self.check_self_wait(at - SELF_WAIT_WARNING, cx);
+            return self.check_wait(exchange, cx);
         }
         if self.reply_deadline().is_some_and(|at| cx.now >= at) {
             return self.time_out(exchange, cx);
@@ -290,7 +300,8 @@ impl AcquireOp {
         });
         self.key = next.clone();
         self.last_sent_attempt = None;
-        self.self_check_at = Some(cx.now + SELF_WAIT_WARNING);
+        self.key_started_at = cx.now;
+        self.check_at = Some(cx.now + WAIT_WARNING);
         self.retry.reset();
         exchange.restart_with(next, &mut cx.router);
         self.restart(exchange, cx);
@@ -465,7 +476,7 @@ impl Operation for AcquireOp {
         earliest([
             self.reply_deadline(),
             self.unconfirmed.map(|grant| grant.deadline),
-            self.self_check_at,
+            self.check_at,
             self.retry.deadline(exchange, now),
         ])
     }

@@ -125,12 +125,14 @@ impl QueryOp {
                 key: key.as_ref(),
                 limit: *limit,
                 after: *after,
+                quiet: false,
                 tag: Some(tag),
             },
             QueryKind::ForceRelease { key } => Request::Holders {
                 key: key.as_ref(),
                 limit: limits::ROWS_MAX,
                 after: None,
+                quiet: false,
                 tag: Some(tag),
             },
             QueryKind::Observe { key, known } => Request::Observe {

@@ -108,6 +108,104 @@ fn wait_for_permit_does_not_warn() {
     assert_eq!(self_waits_after(&mut h, 10), 0);
 }
 
+/// Advances by `seconds` while the server answers pings, and answers each `B` with one holder for
+/// each of `states`. Returns the seconds at which a `B` was sent.
+fn holder_checks(h: &mut Harness, seconds: u64, states: &[&str]) -> Vec<u64> {
+    let mut times = Vec::new();
+    for second in 1..=seconds {
+        h.advance_alive(SECOND);
+        for (slot, line) in h.all_lines() {
+            let ["B", key, "100", "quiet=1", tag] = line.split(' ').collect::<Vec<_>>()[..] else {
+                continue;
+            };
+            times.push(second);
+            for state in states {
+                let row = format!("b {key} 7 22 1 {state} b:1 age=8 state={state} {tag}");
+                h.reply(slot, &row);
+            }
+            h.reply(slot, &format!("B {key} {} {tag}", states.len()));
+        }
+    }
+    times
+}
+
+fn warnings(h: &mut Harness) -> Vec<String> {
+    let warnings = h.logs.drain(..).filter(|log| log.level == LogLevel::Warn);
+    warnings.map(|log| log.message).collect()
+}
+
+#[test]
+fn wait_for_disconnected_holder_warns_once_a_minute() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("k", Wait::Forever);
+    let states = ["held", "disconnected", "disconnected"];
+    assert_eq!(holder_checks(&mut h, 79, &states), [5]);
+    let warning = "waiting for a lock held by \"disconnected\" at b:1 for 8.0s (disconnected; its \
+                   lease ends in 22.0s) (key \"k\")";
+    assert_eq!(warnings(&mut h), [warning]);
+    assert_eq!(holder_checks(&mut h, 1, &states), [1]);
+    assert_eq!(warnings(&mut h), [warning]);
+}
+
+#[test]
+fn wait_is_quiet_until_the_holder_disconnects() {
+    // A user who may not inspect the key gets an empty list.
+    for states in [&["held"][..], &["released"], &[]] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.acquire("k", Wait::Forever);
+        assert_eq!(holder_checks(&mut h, 39, states), [5, 10, 20]);
+        assert_eq!(warnings(&mut h), [""; 0]);
+        holder_checks(&mut h, 1, &["disconnected"]);
+        assert_eq!(warnings(&mut h).len(), 1);
+    }
+}
+
+#[test]
+fn campaign_warns_of_a_disconnected_leader() {
+    let mut h = Harness::connected(&["a:1"]);
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
+    h.submit(Command::Campaign { key, options });
+    holder_checks(&mut h, 5, &["disconnected"]);
+    assert_eq!(warnings(&mut h).len(), 1);
+}
+
+#[test]
+fn many_waiters_check_holders_once_a_second() {
+    let mut h = Harness::connected(&["a:1"]);
+    for key in 0..900 {
+        h.acquire(&format!("k{key}"), Wait::Forever);
+        if key % 90 == 89 {
+            h.advance_alive(200 * MS);
+        }
+    }
+    assert_eq!(holder_checks(&mut h, 7, &["held"]), [3, 4]);
+}
+
+#[test]
+fn holder_check_that_fails_or_comes_too_late_is_ignored() {
+    let row = "b k 7 22 1 w b:1 age=8 state=disconnected #2";
+    for (replies, waiting) in [
+        (&["E B k denied #2 no"][..], 1),
+        (&[], 1),
+        (&["T k #1", row, "B k 1 #2"], 0),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.acquire("k", wait_ms(10_000));
+        h.advance_alive(5 * SECOND);
+        let (slot, line) = h.all_lines().pop().unwrap();
+        assert_eq!(line, format!("B k 100 quiet=1 {}", tag(&line)));
+        for reply in replies {
+            h.reply(slot, &reply.replace("#2", tag(&line)));
+        }
+        h.advance_alive(5 * SECOND);
+        assert_eq!(h.all_lines(), []);
+        assert_eq!(h.session.in_flight(), waiting);
+        assert_eq!(warnings(&mut h), [""; 0]);
+    }
+}
+
 impl Harness {
     /// Describes the `acquire` and `release` records. A missing token is 0.
     pub(super) fn timings(&self) -> Vec<String> {

@@ -160,6 +160,9 @@ impl Model {
                 self.serve(&key.bytes(), now);
                 self.reply(socket, &Reply::Cancelled { key, found, tag });
             }
+            Request::Holders { key, tag, .. } => {
+                self.reply(socket, &Reply::Holders { key, count: 0, tag })
+            }
             Request::Ping { tag } => self.reply(socket, &Reply::Pong { tag }),
             other => panic!("unexpected request: {other:?}"),
         }

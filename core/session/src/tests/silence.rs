@@ -39,7 +39,7 @@ fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> 
         for (slot, line) in h.all_lines() {
             let reply = match &line[..1] {
                 "P" => line,
-                "S" => continue,
+                "S" | "B" => continue,
                 "K" => format!("K held ok {}", tag(&line)),
                 _ => {
                     others.push(line);
@@ -226,7 +226,9 @@ fn waiter_outlasts_own_pause() {
     h.all_lines();
     h.now += 3500 * MS;
     h.advance_alive(3 * SECOND);
-    assert_eq!((h.resets, h.all_lines()), (0, vec![]));
+    // The wait is long enough for a check of the holders, but the acquire is not resent.
+    let holder_check = (1, "B k 100 quiet=1 #5".to_owned());
+    assert_eq!((h.resets, h.all_lines()), (0, vec![holder_check]));
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct LockRow<'a> {
     pub remaining: Millis,
     /// The time since the grant.
     pub held_for: Millis,
-    /// Whether the grant is still valid.
+    /// Whether the grant is still valid. Never `Disconnected`, which only the engine can tell.
     pub state: GrantState,
     /// The length of the queue.
     pub waiters: u64,

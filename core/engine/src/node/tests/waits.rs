@@ -1,10 +1,13 @@
 //! What timeouts and `I` reveal about a wait, and to whom.
 
-use super::harness::{Harness, assert_prefix};
-use crate::SocketId;
+use super::harness::{Harness, Pair, assert_prefix};
+use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
+use crate::incidents::{IncidentFilter, IncidentKind};
 use crate::secret::Secret;
-use fairlock_protocol::Key;
+use crate::time::Time;
+use crate::{Input, SocketId};
+use fairlock_protocol::{GrantState, Key, KeyRef};
 
 fn start_with_users() -> Harness {
     let user = |name: &str, permissions, prefixes| {
@@ -117,4 +120,96 @@ fn connection_without_hello_gets_plain_replies() {
     server.advance(6000);
     assert_eq!(server.node.status().deadlocks.len(), 1);
     assert_prefix(&server.request(a, "I x"), "I x held ");
+}
+
+const CLIENT_ID: &str = "id=5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f";
+
+/// Returns whether the holder of `k` is disconnected, on which `T`, `I`, `B` and `L` must agree.
+fn is_disconnected(server: &mut Harness) -> bool {
+    let client = hello(server, "name=observer");
+    let answers = ["A k 30 -", "I k", "B k 1", "L - 1"].map(|line| {
+        let reply = server.request(client, line);
+        assert!(reply.contains(" age="), "{reply}");
+        reply.contains(" state=disconnected")
+    });
+    assert_eq!(answers, [answers[0]; 4]);
+    answers[0]
+}
+
+#[test]
+fn holder_is_disconnected_while_its_client_has_no_connection() {
+    let mut server = Harness::start(|_| {});
+    let [first, second] = [(); 2].map(|()| hello(&mut server, CLIENT_ID));
+    let token = server.acquire(first, "A k 30 0 min_hold=30");
+    server.input(Input::Closed(first));
+    assert!(!is_disconnected(&mut server));
+    server.input(Input::Closed(second));
+    assert!(is_disconnected(&mut server));
+    let third = hello(&mut server, CLIENT_ID);
+    assert!(!is_disconnected(&mut server));
+    assert_eq!(server.request(third, &format!("R k {token}")), "R k ok");
+    server.input(Input::Closed(third));
+    assert!(!is_disconnected(&mut server), "a grant that has ended");
+}
+
+#[test]
+fn holder_without_client_id_is_its_connection() {
+    let mut server = Harness::start(|_| {});
+    let [holder, _other] = [(); 2].map(|()| server.connect());
+    server.acquire(holder, "A k 30 0");
+    assert!(!is_disconnected(&mut server));
+    server.input(Input::Closed(holder));
+    assert!(is_disconnected(&mut server));
+}
+
+#[test]
+fn holder_is_disconnected_after_a_failover_until_it_reconnects() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let holder = hello(&mut pair.nodes[0], CLIENT_ID);
+    pair.nodes[0].request(holder, "A k 30 0");
+    pair.run(100);
+    let standby = pair.nodes[1].node.engine();
+    let row = standby
+        .table()
+        .inspect(Time(0), KeyRef::parse(b"k").expect("key"));
+    assert_eq!(standby.grant_state(&row.expect("held")), GrantState::Held);
+
+    pair.isolate(0);
+    pair.run(5000);
+    assert!(is_disconnected(&mut pair.nodes[1]));
+    hello(&mut pair.nodes[1], CLIENT_ID);
+    assert!(!is_disconnected(&mut pair.nodes[1]));
+}
+
+#[test]
+fn raft_leader_reports_a_disconnected_holder() {
+    let mut node = leader();
+    let [holder, observer] = [(); 2].map(|()| node.connect());
+    node.request(holder, "A k 30 0");
+    commit(&mut node);
+    assert_prefix(&node.read(holder), "A k ");
+    node.input(Input::Closed(holder));
+    node.request(observer, "A other 30 0\nI k");
+    commit(&mut node);
+    let reply = node.read(observer);
+    assert!(reply.ends_with(" state=disconnected"), "{reply}");
+}
+
+#[test]
+fn quiet_listing_hides_holders_without_a_denial() {
+    let mut server = start_with_users();
+    let [root, blind] =
+        ["root", "blind"].map(|user| hello(&mut server, &format!("auth={user}:pw")));
+    server.acquire(root, "A k 30 0");
+    assert_prefix(&server.request(root, "B k 1 quiet=1"), "b k ");
+    let denials = IncidentFilter {
+        kind: Some(IncidentKind::Denied),
+        ..IncidentFilter::default()
+    };
+    let incidents = |server: &Harness| server.node.incidents().latest(&denials, 10).len();
+    assert_eq!(server.request(blind, "B k 1 quiet=1 #1"), "B k 0 #1");
+    assert_eq!(incidents(&server), 0);
+    assert_prefix(&server.request(blind, "B k 1"), "E B k denied");
+    assert_eq!(incidents(&server), 1);
 }

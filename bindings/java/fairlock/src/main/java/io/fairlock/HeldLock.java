@@ -8,7 +8,7 @@ import org.jspecify.annotations.Nullable;
  *
  * @param keyBytes the key, without the client's namespace
  * @param token the fencing token
- * @param state whether the grant has ended
+ * @param state whether the grant has ended, and whether its holder is connected
  * @param mode how the key is held
  * @param limit the limit with which permits were requested, or null for a lock
  * @param weight the number of permits, or 1 for a lock
@@ -40,10 +40,12 @@ public record HeldLock(
     @Nullable String name,
     String address) {
 
-  /** Unless it is {@link #HELD}, only the grant's minimum hold keeps the key locked. */
+  /** Once a grant is released or has expired, only its minimum hold keeps the key locked. */
   public enum State {
     /** The grant has not ended. */
     HELD,
+    /** The grant has not ended, but its client has no connection to the server. */
+    DISCONNECTED,
     /** The holder has released the lock. */
     RELEASED,
     /** The lease has expired. */

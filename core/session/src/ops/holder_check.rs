@@ -1,0 +1,85 @@
+//! Warns if a waiter's key has a disconnected holder (Disconnected holders 5). Always runs in the
+//! background.
+//!
+//! The warning is optional, so the request is sent once and every failure is ignored.
+
+use super::query::held_lock;
+use crate::exchange::{Exchange, Trigger};
+use crate::io::{CallOutcome, OperationId, PoolSlot};
+use crate::operation::{OpContext, OpInput, Operation};
+use crate::time::{Micros, SECOND, Timestamp};
+use fairlock_protocol::{GrantState, Key, Opcode, Reply, Request};
+
+/// The least time between two checks of one client, however many requests are waiting.
+const HOLDER_CHECK_INTERVAL: Micros = SECOND;
+const HOLDER_CHECK_TIMEOUT: Micros = 5 * SECOND;
+/// The number of a key's oldest holders that are checked.
+const MAX_HOLDERS: u32 = 100;
+
+pub(super) struct HolderCheckOp {
+    key: Key,
+    acquire: OperationId,
+    /// The acquire's connection, until the request is sent on it.
+    slot: Option<PoolSlot>,
+    deadline: Timestamp,
+}
+
+impl HolderCheckOp {
+    /// Checks the holders that `acquire` is waiting for, unless a rate limit prevents it.
+    pub(super) fn start(key: &Key, acquire: &Exchange, cx: &mut OpContext) {
+        let Some(slot) = acquire.current().map(|sent| sent.connection.slot) else {
+            return;
+        };
+        if cx.now < cx.next_holder_check.max(cx.next_wait_warning)
+            || cx.router.pool[slot].is_stalled()
+        {
+            return;
+        }
+        cx.next_holder_check = cx.now + HOLDER_CHECK_INTERVAL;
+        let check = HolderCheckOp {
+            key: key.clone(),
+            acquire: acquire.id,
+            slot: Some(slot),
+            deadline: cx.now + HOLDER_CHECK_TIMEOUT,
+        };
+        let exchange = cx.new_exchange(None, Opcode::Holders, Some(key));
+        cx.start(exchange, check);
+    }
+
+    fn send(&self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
+        let tag = cx.router.pool.next_tag();
+        let request = Request::Holders {
+            key: self.key.as_ref(),
+            limit: MAX_HOLDERS,
+            after: None,
+            quiet: true,
+            tag: Some(tag),
+        };
+        exchange.send(&request, tag, slot, &mut cx.router, cx.now);
+    }
+
+    /// Returns false once the acquire has ended, or has moved on to the next key of its set.
+    fn is_waiting(&self, cx: &OpContext) -> bool {
+        cx.scheduler.exchange(self.acquire).and_then(Exchange::key) == Some(&self.key)
+    }
+}
+
+impl Operation for HolderCheckOp {
+    fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
+        match (input, self.slot.take()) {
+            (OpInput::Trigger(Trigger::Ready), Some(slot)) => self.send(slot, exchange, cx),
+            (OpInput::Row(Reply::HolderRow { holder, .. }), _) => {
+                if holder.state == GrantState::Disconnected && self.is_waiting(cx) {
+                    let holder = held_lock(holder).describe_holder();
+                    let message = format!("waiting for a lock held by {holder}");
+                    cx.warn_of_wait("holder_disconnected", &self.key, message);
+                }
+            }
+            _ => cx.finish(exchange, Ok(CallOutcome::Done)),
+        }
+    }
+
+    fn deadline(&self, _exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
+        Some(self.deadline)
+    }
+}
