@@ -486,7 +486,8 @@ typedef struct fairlock_client_options {
   const char *key_namespace;
   /**
    * Receives reconnects, failovers, lost locks and failed releases, until
-   * fairlock_client_close() returns. It also runs in forked children. Default: NULL.
+   * fairlock_client_close() returns. It also runs in forked children. Default: NULL, with which
+   * only the warning about a disconnected holder is printed, on stderr.
    */
   fairlock_log_callback on_log;
   /**

@@ -71,7 +71,8 @@ pub struct fairlock_client_options {
     /// A literal prefix for all keys. Returned keys omit it. Default: $FAIRLOCK_NAMESPACE.
     pub key_namespace: *const c_char,
     /// Receives reconnects, failovers, lost locks and failed releases, until
-    /// fairlock_client_close() returns. It also runs in forked children. Default: NULL.
+    /// fairlock_client_close() returns. It also runs in forked children. Default: NULL, with which
+    /// only the warning about a disconnected holder is printed, on stderr.
     pub on_log: fairlock_log_callback,
     /// The `data` argument of `on_log`. If the client is closed from a callback, `on_log` may still
     /// be running on another thread, and this must stay valid until it returns.

@@ -2,7 +2,9 @@
 
 use fairlock_protocol::Token;
 use fairlock_session::{LogLevel, LogRecord};
+use std::io::{self, Write};
 use std::sync::Arc;
+use tracing::subscriber::NoSubscriber;
 
 /// Queues a record. The result is dropped once the results of the same event have been delivered.
 pub(super) type OnLog = Arc<dyn Fn(&LogRecord) -> Box<dyn Send> + Send + Sync>;
@@ -12,8 +14,16 @@ pub(super) fn traces_debug() -> bool {
     tracing::enabled!(tracing::Level::DEBUG)
 }
 
+fn has_subscriber() -> bool {
+    tracing::dispatcher::get_default(|dispatch| !dispatch.is::<NoSubscriber>())
+}
+
 pub(super) fn trace(record: &LogRecord) {
     let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
+    // A restarted program would otherwise seem to hang for the rest of its earlier lease.
+    if event == "holder_disconnected" && !has_subscriber() {
+        let _ = writeln!(io::stderr(), "fairlock: {message}");
+    }
     let key = record.key.as_deref().map(String::from_utf8_lossy);
     let key = key.as_deref();
     match record.level {

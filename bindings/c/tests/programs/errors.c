@@ -611,10 +611,37 @@ static void status_strings(void)
     CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
 }
 
+static void disconnected_holder_is_reported_on_stderr(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *holder = open_client(server), *waiter = open_client(server);
+    fairlock_lock *lock;
+    OK(fairlock_acquire(holder, KEY("orphan"), NULL, &lock));
+    fairlock_lock_detach(lock);
+    fairlock_client_close(holder);
+
+    int original = dup(STDERR_FILENO);
+    FILE *captured = tmpfile();
+    CHECK(captured != NULL && dup2(fileno(captured), STDERR_FILENO) >= 0);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.wait_ms = 7000;
+    fairlock_status status = fairlock_acquire(waiter, KEY("orphan"), &options, &lock);
+    fairlock_client_close(waiter);
+    CHECK(dup2(original, STDERR_FILENO) >= 0 && close(original) == 0);
+
+    char line[512];
+    rewind(captured);
+    CHECK(status == FAIRLOCK_WAIT_TIMEOUT && fgets(line, sizeof line, captured) != NULL);
+    CHECK(strstr(line, "disconnected") && strstr(line, "orphan"));
+    fclose(captured);
+    OK(fairlock_server_stop(server));
+}
+
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
+        TEST(disconnected_holder_is_reported_on_stderr),
         TEST(status_strings),
         TEST(wait_timeout),
         TEST(connection_failed),
