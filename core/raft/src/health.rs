@@ -22,8 +22,10 @@ pub(crate) struct ProbeReport {
     /// Whether its own probes reach a majority.
     pub(crate) connected: bool,
     /// Whether it must not be chosen as a successor, because it failed as one or as the leader, or
-    /// because its disk is slow or it is overloaded.
+    /// because its disk is slow.
     pub(crate) backing_off: bool,
+    /// Whether it is behind with TLS handshakes, which makes it the last choice of successor.
+    pub(crate) overloaded: bool,
     /// Its committed membership, if that lacks the receiver.
     pub(crate) excludes_receiver: Option<Version>,
     /// Whether its application keeps up with its log. If not, it would be slow to take over.

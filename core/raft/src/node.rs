@@ -360,9 +360,8 @@ impl RaftNode {
             id: self.network.id,
             advertise: self.config().advertise.clone(),
             connected,
-            backing_off: lock(&self.backoff).is_active()
-                || self.log.is_slow()
-                || self.is_overloaded(),
+            backing_off: lock(&self.backoff).is_active() || self.log.is_slow(),
+            overloaded: self.is_overloaded(),
             excludes_receiver: version(committed)
                 .filter(|_| committed.get_node(&receiver).is_none()),
             applied: lock(&self.applied_at)

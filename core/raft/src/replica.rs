@@ -299,7 +299,17 @@ impl Replica {
             true => Duration::ZERO,
             false => config.preempt_delay.filter(|_| !self.pinned)?,
         };
-        for member in &self.status.members {
+        let is_overloaded = |member: &MemberStatus| {
+            let probes = lock(&self.node.probes);
+            probes.report(member.id).is_some_and(|peer| peer.overloaded)
+        };
+        let (overloaded, others): (Vec<_>, Vec<_>) = self
+            .status
+            .members
+            .iter()
+            .partition(|member| is_overloaded(member));
+        let last_resort = overloaded.into_iter().filter(|_| must_leave);
+        for member in others.into_iter().chain(last_resort) {
             match requested {
                 _ if must_leave => {}
                 Some(id) if id != member.id => continue,

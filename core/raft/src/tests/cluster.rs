@@ -337,6 +337,21 @@ async fn handoff_skips_leaving_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn overloaded_node_is_the_last_choice_of_successor() {
+    for (overloaded, successor) in [(&[1][..], "2"), (&[1, 2], "1")] {
+        let mut world = World::running(3, 0).await;
+        for &node in overloaded {
+            world.request(node, RaftRequest::Overloaded(true));
+        }
+        world.run_for(1000).await;
+        world.request(0, RaftRequest::Leave);
+        world.run_for(900).await;
+        let leader = world.nodes[0].app.status.leader.as_deref();
+        assert_eq!(leader, Some(successor));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn overloaded_node_leads_only_if_no_other_can() {
     let mut world = World::running(3, 0).await;
     world.request(1, RaftRequest::Overloaded(true));
