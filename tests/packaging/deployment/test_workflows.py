@@ -34,5 +34,5 @@ def test_workflows_run_every_suite():
         script = (ROOT / "tests/run").read_text()
         return set(re.search(rf"^{group}=\((.*?)\)", script, re.M | re.S)[1].split())
 
-    assert matrix("ci.yml", "linux") == suites("HEAVY") | {"default"}
+    assert matrix("ci.yml", "linux") == suites("HEAVY") | {"standard"}
     assert matrix("nightly.yml", "nightly") == suites("NIGHTLY")
