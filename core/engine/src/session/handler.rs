@@ -422,7 +422,12 @@ impl Handler {
             Request::Inspect { key, tag } => self.inspect(cx, key, tag),
             Request::List { .. } | Request::Holders { .. } | Request::Waiters { .. } => {
                 debug_assert!(self.listing.is_none(), "a request overtook a listing");
-                self.listing = Listing::start(request)
+                self.listing = Listing::start(request);
+                // Waiting clients send this by themselves, so it must not hold up their next
+                // acquire while other connections are served. It needs no scan.
+                if matches!(request, Request::Holders { .. }) {
+                    self.continue_listing(cx);
+                }
             }
             Request::Observe { key, known, tag } => self.observe(cx, key, known, tag),
             Request::Hello(_) => {
