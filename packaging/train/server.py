@@ -17,6 +17,8 @@ from pathlib import Path
 SERVER = sys.argv[1]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if "FAIRLOCK_" not in name}
 MODES = ["", " mode=shared", " limit=64", " limit=64 weight=2", " value=leader campaign=1"]
+# A client's tags are random, so most have 19 digits.
+FIRST_TAG = 1 << 60
 TIMEOUT = 120
 
 
@@ -106,8 +108,8 @@ def use_every_mode(address, rounds):
         for number in range(rounds):
             mode = MODES[number % len(MODES)]
             holders = 8 if "shared" in mode or "limit" in mode else 1
-            tags = range(number * 64 + 1, number * 64 + 65)
-            grants = exchange([f"A key:{tag // holders} 30 0{mode} #{tag}" for tag in tags])
+            ids = range(number * 64, number * 64 + 64)
+            grants = exchange([f"A key:{n // holders} 30 0{mode} #{FIRST_TAG + n}" for n in ids])
             for request in ["K {1} {2} 30 {3}", "I {1} {3}", "R {1} {2} {3}"]:
                 exchange([request.format(*grant.split()) for grant in grants])
 

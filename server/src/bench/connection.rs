@@ -1,16 +1,21 @@
-//! A pipelined protocol connection.
+//! A pipelined protocol connection, which sends what a client library sends.
 
 use super::stream::{BenchTarget, PipelinedStream};
 use crate::exit::{self, Failure};
 use fairlock::__internal::protocol::{
-    Hello, Key, Millis, NameRef, Reply, Request, Role, SecretRef, Tag, Token, Wait,
+    ClientId, Hello, Key, Millis, NameRef, Reply, Request, Role, SecretRef, Tag, Token, Wait,
 };
 use std::time::Duration;
+use tokio::time::{Instant, Interval, interval_at};
 
 /// Covers the TCP, TLS and protocol handshakes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The server closes a client's connection after 15 s of silence.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Has 19 digits, like most of a client's random tags.
+const FIRST_TAG: u64 = 1 << 60;
 
-/// A successful reply. `id` is the tag of the request.
+/// A successful reply. `id` is that of the request, and must fit in 32 bits.
 pub(super) enum LockReply {
     Granted { id: usize, token: Token },
     Released { id: usize },
@@ -26,13 +31,26 @@ pub(super) trait LockConnection {
 }
 
 /// A connection to a fairlock server.
-pub(super) struct BenchConnection(pub(super) PipelinedStream);
+pub(super) struct BenchConnection {
+    pub(super) stream: PipelinedStream,
+    /// The number of tagged requests so far.
+    sequence: u32,
+    keepalive: Interval,
+}
 
 impl BenchConnection {
+    pub(super) fn new(stream: PipelinedStream) -> BenchConnection {
+        BenchConnection {
+            stream,
+            sequence: 0,
+            keepalive: interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL),
+        }
+    }
+
     /// Connects, authenticates and checks that the node is active.
     pub(super) async fn open(target: &BenchTarget) -> Result<BenchConnection, Failure> {
         let connect = async {
-            let mut connection = BenchConnection(PipelinedStream::connect(target).await?);
+            let mut connection = BenchConnection::new(PipelinedStream::connect(target).await?);
             connection.handshake(target).await?;
             Ok(connection)
         };
@@ -46,12 +64,15 @@ impl BenchConnection {
         if let Some(secret) = &target.secret {
             SecretRef::encode(secret, &mut auth);
         }
+        let mut id = [0; 16];
+        getrandom::fill(&mut id).map_err(Failure::other)?;
         self.send(Request::Hello(Hello {
+            id: Some(ClientId(id)),
             name: NameRef::parse(b"fairlock-bench").ok(),
             auth: SecretRef::parse(&auth).ok(),
-            ..Hello::default()
+            seen: None,
         }));
-        match Reply::parse(&self.0.read_line().await?) {
+        match Reply::parse(&self.stream.read_line().await?) {
             Some(Reply::Hello(hello)) if hello.role == Role::Active => Ok(()),
             Some(Reply::Hello(hello)) => Err(not_active(hello.active.unwrap_or("unknown"))),
             other => Err(reply_error(other)),
@@ -59,12 +80,20 @@ impl BenchConnection {
     }
 
     fn send(&mut self, request: Request<'_>) {
-        request.encode(&mut self.0.output);
+        request.encode(&mut self.stream.output);
+    }
+
+    /// Returns a new tag, whose low 32 bits are `id`. A reused tag would mean a retry.
+    fn next_tag(&mut self, id: usize) -> Option<Tag> {
+        self.sequence = self.sequence.wrapping_add(1);
+        let number = u64::from(self.sequence) << 32 | id as u64;
+        Some(Tag::first(number.wrapping_add(FIRST_TAG)))
     }
 }
 
 impl LockConnection for BenchConnection {
     fn acquire(&mut self, id: usize, key: &Key, lease: Millis, wait: Wait) {
+        let tag = self.next_tag(id);
         self.send(Request::Acquire {
             key: key.as_ref(),
             lease,
@@ -74,42 +103,51 @@ impl LockConnection for BenchConnection {
             mode: Default::default(),
             value: None,
             campaign: false,
-            tag: Some(Tag::first(id as u64)),
+            tag,
         });
     }
 
     fn release(&mut self, id: usize, key: &Key, token: Token) {
+        let tag = self.next_tag(id);
         self.send(Request::Release {
             key: key.as_ref(),
             token,
             force: false,
-            tag: Some(Tag::first(id as u64)),
+            tag,
         });
     }
 
     fn ping(&mut self) {
-        self.send(Request::Ping { tag: None });
+        let tag = self.next_tag(0);
+        self.send(Request::Ping { tag });
     }
 
     async fn recv(&mut self) -> Result<LockReply, Failure> {
-        match Reply::parse(&self.0.read_line().await?) {
-            Some(Reply::Granted {
-                token,
-                tag: Some(tag),
-                ..
-            }) => Ok(LockReply::Granted {
-                id: tag.number as usize,
-                token,
-            }),
-            Some(Reply::Released {
-                ok: true,
-                tag: Some(tag),
-                ..
-            }) => Ok(LockReply::Released {
-                id: tag.number as usize,
-            }),
-            Some(Reply::Pong { .. }) => Ok(LockReply::Pong),
-            other => Err(reply_error(other)),
+        let id = |tag: Tag| tag.number as u32 as usize;
+        loop {
+            let line = tokio::select! {
+                biased;
+                line = self.stream.read_line() => line?,
+                _ = self.keepalive.tick() => {
+                    self.send(Request::Ping { tag: None });
+                    continue;
+                }
+            };
+            return match Reply::parse(&line) {
+                Some(Reply::Granted {
+                    token,
+                    tag: Some(tag),
+                    ..
+                }) => Ok(LockReply::Granted { id: id(tag), token }),
+                Some(Reply::Released {
+                    ok: true,
+                    tag: Some(tag),
+                    ..
+                }) => Ok(LockReply::Released { id: id(tag) }),
+                Some(Reply::Pong { tag: Some(_) }) => Ok(LockReply::Pong),
+                Some(Reply::Pong { tag: None }) => continue,
+                other => Err(reply_error(other)),
+            };
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::arguments::BenchArgs;
 use crate::exit::{self, Failure};
 use crate::sys::signal::{SIGINT, SIGTERM, Signals};
 use clap::ValueEnum;
-use connection::BenchConnection;
+use connection::{BenchConnection, LockConnection, unexpected_reply};
 use fairlock::__internal::net::Address;
 use fairlock::__internal::server::raise_open_file_limit;
 use host::{NoiseMonitor, Process};
@@ -29,6 +29,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use stream::BenchTarget;
 use task::{LoadTask, WorkloadState};
+use tokio::sync::watch;
 use tokio::task::{JoinSet, LocalSet};
 use workload::Workload;
 pub(crate) use workload::WorkloadName;
@@ -88,10 +89,7 @@ struct Runner {
 impl Runner {
     /// Spawns one task per connection and monitors the tasks until they finish.
     async fn run(&mut self, workload: Workload) -> Result<Measurements, Failure> {
-        let mut connections = Vec::new();
-        for _ in 0..workload.connections {
-            connections.push(BenchConnection::open(&self.target).await?);
-        }
+        let connections = open_connections(&self.target, workload.connections).await?;
         let progress = progress_bar(&workload, self.duration);
         let mut noise = NoiseMonitor::new(self.server);
         let shared = Rc::new(WorkloadState::new(workload, self.server));
@@ -144,6 +142,27 @@ impl Runner {
         stats.interrupted = self.interrupted_by.is_some();
         Ok(stats)
     }
+}
+
+/// Keeps the first connections alive while it opens the rest, which is slow over a network.
+async fn open_connections(
+    target: &BenchTarget,
+    count: u32,
+) -> Result<Vec<BenchConnection>, Failure> {
+    let all_open = watch::Sender::new(());
+    let mut idle = JoinSet::new();
+    for _ in 0..count {
+        let mut connection = BenchConnection::open(target).await?;
+        let mut all_open = all_open.subscribe();
+        idle.spawn_local(async move {
+            tokio::select! {
+                _ = all_open.changed() => Ok(connection),
+                reply = connection.recv() => reply.and(Err(unexpected_reply())),
+            }
+        });
+    }
+    all_open.send_replace(());
+    idle.join_all().await.into_iter().collect()
 }
 
 fn selected_workloads(arguments: &BenchArgs) -> Vec<Workload> {

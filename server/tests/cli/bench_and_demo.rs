@@ -4,6 +4,9 @@ use crate::support::Server;
 use fairlock_test_support::{Process, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 
 #[test]
 fn bench_runs_all_workloads_and_cleans_up() {
@@ -59,6 +62,31 @@ fn bench_runs_all_workloads_and_cleans_up() {
     assert_eq!(sizes, [2000, 2000, 2000]);
     let list: Value = serde_json::from_str(&server.run(&["locks", "--json"]).out).expect("JSON");
     assert_eq!(list["count"], 0);
+}
+
+#[test]
+fn bench_sends_client_id_unique_tags_and_pings() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
+    let address = listener.local_addr().expect("an address").to_string();
+    let arguments = ["bench", "--workload", "single", "--servers", &address];
+    let _bench = Process::start(fairlock(arguments));
+    let (socket, _) = listener.accept().expect("a connection");
+    let mut lines = BufReader::new(&socket).lines();
+    let mut receive = || lines.next().expect("a request").expect("a line");
+    let send = |line: &str| writeln!(&socket, "{line}").expect("an open connection");
+
+    let hello = receive();
+    assert!(hello.contains(" id="), "{hello}");
+    send("H 1 role=active node=a:1 active=a:1 peers=a:1 server=0.1.0");
+    let mut tags = BTreeSet::new();
+    for reply in ["A k 1", "R k ok", "A k 2", "R k ok"] {
+        let request = receive();
+        let (_, tag) = request.split_once('#').expect("a tag");
+        assert!(tag.len() == 19 && tags.insert(tag.to_owned()), "{request}");
+        send(&format!("{reply} #{tag}"));
+    }
+    assert!(receive().starts_with("A "));
+    assert_eq!(receive(), "P");
 }
 
 #[test]

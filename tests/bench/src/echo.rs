@@ -32,7 +32,7 @@ pub(crate) struct Echo {
 impl Echo {
     pub(crate) async fn open(target: &BenchTarget) -> Result<Echo, Failure> {
         Ok(Echo {
-            connection: BenchConnection(PipelinedStream::connect(target).await?),
+            connection: BenchConnection::new(PipelinedStream::connect(target).await?),
             pending: VecDeque::new(),
         })
     }
@@ -56,7 +56,7 @@ impl LockConnection for Echo {
     }
 
     async fn recv(&mut self) -> Result<LockReply, Failure> {
-        self.connection.0.read_line().await?;
+        self.connection.stream.read_line().await?;
         self.pending.pop_front().ok_or_else(unexpected_reply)
     }
 }
