@@ -1,4 +1,4 @@
-//! A pipelined protocol connection, which sends what a client library sends.
+//! A pipelined protocol connection with a client ID and unique tags, like a client library's.
 
 use super::stream::{BenchTarget, PipelinedStream};
 use crate::exit::{self, Failure};
