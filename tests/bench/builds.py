@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,6 +12,13 @@ ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = ROOT / "tests/bench/clients"
 # The programs that each language needs, besides Rust and Python.
 LANGUAGES = {"python": [], "node": ["node"], "go": ["go"], "java": ["java", "javac", "mvn"]}
+# For each file of Cargo's output, the package that has it, and its path there.
+PACKAGED = {
+    "fairlock": ("fairlock-*-linux-gnu.tar.gz", "*/fairlock"),
+    "libfairlock_python.so": ("fairlock-*-abi3-manylinux*.whl", "fairlock/_native.abi3.so"),
+    "libfairlock_node.so": ("fairlock-linux-*-gnu-*.tgz", "package/fairlock.node"),
+    "libfairlock_java.so": ("jni/*-linux-gnu", "libfairlock_java.so"),
+}
 PROFILE = os.environ.get("FAIRLOCK_PROFILE", "release")
 OUTPUT = Path(os.environ["CARGO_TARGET_DIR"], "debug" if PROFILE == "dev" else PROFILE).resolve()
 
@@ -73,28 +81,50 @@ def java_libraries():
     return directory / "*"
 
 
-def build_working_tree(directory, languages):
-    cargo_build("server", *(language for language in languages if language != "go"))
+def extract(packages, pattern, member, destination):
+    """Copies a file out of the archive or directory in `packages` that matches `pattern`."""
+    matches = list(packages.glob(pattern))
+    if len(matches) != 1:
+        sys.exit(f"expected one {pattern} in {packages}, found {len(matches)}")
+    [package] = matches
+    with tempfile.TemporaryDirectory() as contents:
+        if package.is_file():
+            shutil.unpack_archive(package, contents, "zip" if package.suffix == ".whl" else None)
+            package = Path(contents)
+        shutil.copy(next(package.glob(member)), destination)
+
+
+def build_working_tree(directory, languages, packages):
+    """Takes the Rust binaries from the directory `packages`, if there is one."""
+    if not packages:
+        cargo_build("server", *(language for language in languages if language != "go"))
+
+    def copy_binary(name, destination):
+        if packages:
+            extract(packages, *PACKAGED[name], destination)
+        else:
+            shutil.copy(OUTPUT / name, destination)
+
     build = Build(directory)
     directory.mkdir(parents=True)
-    shutil.copy(OUTPUT / "fairlock", build.server)
+    copy_binary("fairlock", build.server)
     if "python" in languages:
         package = build.python_path / "fairlock"
         shutil.copytree(ROOT / "bindings/python/python/fairlock", package)
-        shutil.copy(OUTPUT / "libfairlock_python.so", package / "_native.abi3.so")
+        copy_binary("libfairlock_python.so", package / "_native.abi3.so")
     if "node" in languages:
         package = build.node_path / "fairlock"
         shutil.copytree(ROOT / "bindings/node/lib", package / "lib")
         for name in ["package.json", "index.js"]:
             shutil.copy(ROOT / "bindings/node" / name, package)
         (package / "build").mkdir()
-        shutil.copy(OUTPUT / "libfairlock_node.so", package / "build/fairlock.node")
+        copy_binary("libfairlock_node.so", package / "build/fairlock.node")
     if "go" in languages:
         subprocess.run([ROOT / "bindings/go/generate.sh"], check=True)
         command = ["go", "build", "-buildvcs=false", "-o", build.go_client]
         subprocess.run(command, cwd=CLIENTS / "go", check=True)
     if "java" in languages:
-        shutil.copy(OUTPUT / build.java_library.name, build.java_library)
+        copy_binary(build.java_library.name, build.java_library)
         sources = (ROOT / "bindings/java/fairlock/src/main/java/io").rglob("*.java")
         options = ["-proc:none", "-cp", java_libraries(), "-d", build.java_path]
         subprocess.run(["javac", *options, *sources, CLIENTS / "java/Client.java"], check=True)

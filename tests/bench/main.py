@@ -2,9 +2,11 @@
 
 Prints the tables of docs/performance.md, and logs every sample to standard error. The `server`
 section also rewrites docs/throughput.svg, and `contention` in all languages docs/waits.svg. Use an
-idle Linux machine with at least two cores. `contention` needs PostgreSQL to be installed.
+idle Linux machine with at least two cores. `instructions` needs valgrind, and `contention` needs
+PostgreSQL.
 
 FAIRLOCK_PROFILE selects another Cargo profile than `release`. BUILD=no skips Cargo.
+REDIS_SERVER and VALKEY_SERVER select other programs than those of conda-forge.
 """
 
 import argparse
@@ -22,7 +24,7 @@ from pathlib import Path
 from builds import LANGUAGES, Build, build_generator, build_working_tree
 from measure import Bench
 from sections import SECTIONS
-from systems import CORES, BenchmarkError
+from systems import CORES, BenchmarkError, Redis, Valkey
 
 # In cores.
 MAX_BACKGROUND_LOAD = 0.15
@@ -49,6 +51,12 @@ def parse_arguments():
         metavar="LIST",
         help=f"clients to build and measure (default: {','.join(LANGUAGES)})",
     )
+    add(
+        "--packages",
+        type=path,
+        metavar="DIR",
+        help="use the binaries of `packaging/build --out DIR`",
+    )
     add("--generator", type=path, metavar="FILE", help="use a prebuilt fairlock-load")
     add("--rounds", type=int, help="samples per result (default: 5)")
     add("--seconds", type=float, help="duration of each sample (default: 1)")
@@ -63,6 +71,8 @@ def parse_arguments():
             setattr(options, name, quick if options.quick else full)
         elif not getattr(options, name) > 0:
             parser.error(f"--{name} must be positive")
+    if options.build and options.packages:
+        parser.error("--build and --packages exclude each other")
     if options.save and options.save.exists():
         parser.error(f"{options.save} already exists")
     if not options.save and not {"clients", "network", "contention"} & set(options.sections):
@@ -87,7 +97,8 @@ def describe(bench):
         return re.search(r"\d+(\.\d+)+", subprocess.check_output(command, text=True))[0]
 
     commands = {
-        "Redis": ["redis-server", "--version"],
+        "Redis": [Redis.program, "--version"],
+        "Valkey": [Valkey.program, "--version"],
         "etcd": ["etcd", "--version"],
         "Python": [sys.executable, "--version"],
         "Node.js": ["node", "--version"],
@@ -133,7 +144,7 @@ def run_section(bench, name):
 def main():
     options = parse_arguments()
     if options.save:
-        build_working_tree(options.save, options.languages)
+        build_working_tree(options.save, options.languages, options.packages)
         return 0
     sys.stdout.reconfigure(line_buffering=True)
     # Unwinding stops the servers.
@@ -146,7 +157,8 @@ def main():
         if options.build:
             builds = {"fairlock": Build(options.build)}
         else:
-            builds = {"fairlock": build_working_tree(Path(scratch, "build"), options.languages)}
+            build = build_working_tree(Path(scratch, "build"), options.languages, options.packages)
+            builds = {"fairlock": build}
         if options.baseline:
             builds["Baseline"] = Build(options.baseline)
         generator = options.generator or build_generator()

@@ -22,9 +22,9 @@ class Samples(list):
     def median(self, metric):
         return median(self.values(metric))
 
-    def ratio(self, other, metric="rate"):
+    def ratios(self, other, metric="rate"):
         """Compares within each round, which cancels drift in the machine's speed."""
-        return median(a / b for a, b in zip(self.values(metric), other.values(metric), strict=True))
+        return [a / b for a, b in zip(self.values(metric), other.values(metric), strict=True)]
 
 
 @dataclass

@@ -1,6 +1,7 @@
 """Formats numbers, Markdown tables and the charts."""
 
 import math
+from statistics import median
 
 
 def number(value, digits=3):
@@ -10,6 +11,16 @@ def number(value, digits=3):
     value = float(f"{value:.{digits}g}")
     places = digits - 1 - math.floor(math.log10(abs(value)))
     return f"{value:,.{max(places, 0)}f}"
+
+
+def with_range(values, show=number):
+    """Formats the median, followed by the lowest and the highest value if they differ."""
+    middle, low, high = (show(function(values)) for function in [median, min, max])
+    return middle if low == high else f"{middle} ({low}–{high})"
+
+
+def ratio_with_range(ratios):
+    return with_range(ratios, lambda ratio: f"{ratio:.{2 if ratio < 10 else 1}f}")
 
 
 def percent(fraction):
@@ -33,19 +44,18 @@ def table(rows):
     return "\n".join([header, "|---" * len(headings) + "|", *body])
 
 
-def throughput_chart(ratios):
-    """Returns an SVG image with two bars for each label: fairlock's ratio, and Redis at 1."""
-    width, height, left = 640, 50 + 60 * len(ratios), 130
-    scale = 390 / max(1, *ratios.values())
-    lines = [
-        '<text x="16" y="26" font-weight="bold">Pairs per second, relative to Redis</text>',
-    ]
-    for index, (label, ratio) in enumerate(ratios.items()):
+def throughput_chart(groups):
+    """Returns an SVG image. Each group is a peer and fairlock's ratios to it, and has two bars."""
+    width, height, left = 680, 50 + 60 * len(groups), 190
+    scale = 310 / max(1, *(median(ratios) for _, ratios in groups.values()))
+    title = "Pairs per second, relative to the faster of Redis and Valkey"
+    lines = [f'<text x="16" y="26" font-weight="bold">{title}</text>']
+    for index, (label, (peer, ratios)) in enumerate(groups.items()):
         top = 46 + 60 * index
         lines.append(f'<text x="16" y="{top + 26}">{label}</text>')
         for y, value, colour, text in [
-            (top, ratio, "#2563eb", f"fairlock {number(ratio, 2)}×"),
-            (top + 22, 1, "#9ca3af", "Redis"),
+            (top, median(ratios), "#2563eb", f"fairlock {ratio_with_range(ratios)}"),
+            (top + 22, 1, "#9ca3af", peer),
         ]:
             length = round(value * scale)
             lines.append(f'<rect x="{left}" y="{y}" width="{length}" height="20" fill="{colour}"/>')

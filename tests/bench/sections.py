@@ -1,33 +1,43 @@
 """The sections of docs/performance.md. Each function yields blocks of Markdown."""
 
+import shutil
 import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from statistics import median
 
 from builds import LANGUAGES, ROOT
-from report import duration, mebibytes, number, percent, table, throughput_chart, waits_chart
+from report import (
+    duration,
+    mebibytes,
+    number,
+    percent,
+    ratio_with_range,
+    table,
+    throughput_chart,
+    waits_chart,
+    with_range,
+)
 from systems import (
     LOAD_CORE,
     SERVER_CORE,
     BenchmarkError,
+    Callgrind,
     Echo,
     Etcd,
     Fairlock,
     PostgreSQL,
     Proxy,
     Redis,
+    RedisAof,
+    RedisLua,
+    Valkey,
     ZooKeeper,
     cpu_seconds,
 )
 from workers import CONTENDERS, WARM_UP, Workers
 
 THROUGHPUT_CHART, WAITS_CHART = ROOT / "docs/throughput.svg", ROOT / "docs/waits.svg"
-WORKLOADS = {
-    "single": "One connection, one request at a time",
-    "connections": "64 connections, one request at a time on each",
-    "pipelined": "4 connections, 64 requests in flight on each",
-    "hot-key": "16 connections contend for one key",
-}
 # By the names that the programs in clients/ use: the label, and the server.
 PEERS = {
     "redis-py": ("redis-py `Lock`", Redis),
@@ -75,10 +85,10 @@ def rates(results):
     return {name: number(samples.median("rate")) for name, samples in results.items()}
 
 
-def ratios(bench, results, peer, metric="rate"):
+def ratios(bench, results, peer):
     headings = {"fairlock": "Ratio", "Baseline": "Baseline's ratio"}
     return {
-        headings[name]: f"{results[name].ratio(results[peer], metric):.2f}"
+        headings[name]: ratio_with_range(results[name].ratios(results[peer]))
         for name in bench.builds
         if name in results
     }
@@ -93,45 +103,79 @@ def cpu_use(results):
 
 def server(bench):
     """Server throughput"""
-    rate_rows, cpu_rows, measured = [], [], {}
-    cases = [(f"`{name}`", name, 20) for name in WORKLOADS]
-    cases.insert(3, ("`pipelined`, 45-byte keys", "pipelined", 45))
-    peers = {"Redis": Redis(), "Echo server": Echo(bench.generator)}
-    with running(fairlocks(bench) | peers) as systems:
-        for label, workload, key_bytes in cases:
-            contended = workload == "hot-key"
-
-            def sample(system):
-                # A handover takes at least one round trip, so the limit is that of one connection.
-                options = {"connections": 1} if contended and system.protocol == "echo" else {}
-                return bench.load(system, workload, key_bytes=key_bytes, **options)
-
-            # Redis has no queue, so its result would depend only on the retry interval.
-            subjects = {n: s for n, s in systems.items() if not (contended and n == "Redis")}
-            results = measured[workload, key_bytes] = bench.interleave(label, subjects, sample)
-            rate_rows.append(
-                {"Workload": label, "Description": WORKLOADS[workload]}
-                | rates(results)
-                | ratios(bench, results, "Echo server" if contended else "Redis")
-            )
-            cpu_rows.append({"CPU use: server / load generator": label} | cpu_use(results))
-
-    labels = {"single": "1 connection", "connections": "64 connections", "pipelined": "Pipelined"}
-    bars = {
-        label: measured[workload, 20]["fairlock"].ratio(measured[workload, 20]["Redis"])
-        for workload, label in labels.items()
+    peers = {
+        "Redis": Redis(),
+        "Valkey": Valkey(),
+        "Redis, AOF": RedisAof(),
+        "Redis, Lua": RedisLua(),
+        "Echo server": Echo(bench.generator),
     }
-    image = throughput_chart(bars)
+    default, sleeping = fairlocks(bench), fairlocks(bench, "--busy-poll", "off")
+    cases = {
+        "1 connection": (default, {"workload": "single"}),
+        "1 connection, no polling": (sleeping, {"workload": "single"}),
+        "64 connections": (default, {"workload": "connections"}),
+        "Pipelined": (default, {"workload": "pipelined"}),
+        "Pipelined, 45-byte keys": (default, {"workload": "pipelined", "key_bytes": 45}),
+    }
+
+    def contend(system):
+        # A handover takes at least one round trip, so the limit is that of one connection.
+        options = {"connections": 1} if system.protocol == "echo" else {}
+        return bench.load(system, "hot-key", **options)
+
+    with running(default), running(sleeping), running(peers):
+        measured = {
+            label: bench.interleave(label, ours | peers, partial(bench.load, **options))
+            for label, (ours, options) in cases.items()
+        }
+        # Redis has no queue, so its result would depend only on the retry interval.
+        subjects = default | {"Echo server": peers["Echo server"]}
+        hot_key = measured["Hot key"] = bench.interleave("Hot key", subjects, contend)
+
+    def faster_peer(results):
+        ratios = {peer: results["fairlock"].ratios(results[peer]) for peer in ["Redis", "Valkey"]}
+        return min(ratios.items(), key=lambda item: median(item[1]))
+
+    image = throughput_chart({label: faster_peer(measured[label]) for label in cases})
     if not bench.quick:
         THROUGHPUT_CHART.write_text(image)
-    summary = ", ".join(f"{label.lower()} {number(ratio, 2)}×" for label, ratio in bars.items())
-    yield f"![Throughput relative to Redis: {summary}]({THROUGHPUT_CHART.name})"
-    yield table(rate_rows)
-    yield "The ratio is to Redis, and in `hot-key` to the echo server."
-    yield table(cpu_rows)
-    hot_key = measured["hot-key", 20]
+    yield f"![The table's ratios to the faster of Redis and Valkey]({THROUGHPUT_CHART.name})"
+
+    def ratio_row(label, results):
+        row = {"Workload": label, "fairlock": number(results["fairlock"].median("rate"))}
+        for name, samples in results.items():
+            if name != "fairlock":
+                row[f"Ratio to {name}"] = ratio_with_range(results["fairlock"].ratios(samples))
+        return row
+
+    yield table([ratio_row(label, results) for label, results in measured.items()])
+    yield table([{"Pairs per second": label} | rates(r) for label, r in measured.items()])
+    heading = "CPU use: server / load generator"
+    yield table([{heading: label} | cpu_use(results) for label, results in measured.items()])
     fairness = {name: f"{max(hot_key[name].values('unfairness')):.3f}" for name in bench.builds}
-    yield table([{"Fairness in `hot-key`": "Most grants of a client, over the fewest"} | fairness])
+    yield table([{"Hot key": "Most grants of a client, over the fewest"} | fairness])
+
+
+def instructions(bench):
+    """Instructions per pair"""
+    if not shutil.which("valgrind"):
+        raise BenchmarkError("valgrind is not installed")
+
+    def sample(build, workload):
+        # Polling would add instructions in proportion to the time spent waiting.
+        with Callgrind(build, "--busy-poll", "off") as system:
+            pairs = bench.load(system, workload, pairs=bench.size(50_000))["pairs"]
+            return {"instructions": system.stop_and_count() / pairs}
+
+    rows = []
+    for workload in ["connections", "pipelined"]:
+        results = bench.interleave(workload, bench.builds, partial(sample, workload=workload))
+        cells = {name: with_range(s.values("instructions")) for name, s in results.items()}
+        if baseline := results.get("Baseline"):
+            cells["Ratio"] = ratio_with_range(results["fairlock"].ratios(baseline, "instructions"))
+        rows.append({"Workload": f"`{workload}`"} | cells)
+    yield table(rows)
 
 
 def replication(bench):
@@ -158,7 +202,7 @@ def replication(bench):
         [
             row("CPU time per pair, single node", lambda alone, _: cost(alone)),
             row("CPU time per pair, active node with two standbys", lambda _, both: cost(both)),
-            row("Ratio", lambda alone, both: f"{both.ratio(alone, 'cpu_per_pair'):.2f}"),
+            row("Ratio", lambda alone, both: ratio_with_range(both.ratios(alone, "cpu_per_pair"))),
             row("Pairs per second with two standbys", lambda _, both: number(both.median("rate"))),
         ]
     )
@@ -170,7 +214,7 @@ def raft(bench):
     layout = {"size": 3, "cores": [None] * 3}
     systems = fairlocks(bench, "--cluster-mode", "raft", **layout) | {"etcd": Etcd(**layout)}
     with running(systems):
-        for workload in WORKLOADS:
+        for workload in ["single", "connections", "pipelined", "hot-key"]:
             label, sample = f"`{workload}`", partial(bench.load, workload=workload, core=None)
             results = measured[workload] = bench.interleave(f"Raft {label}", systems, sample)
             rate_rows.append({"Workload": label} | rates(results) | ratios(bench, results, "etcd"))
@@ -187,20 +231,20 @@ def raft(bench):
 def memory(bench):
     """Memory and timers"""
     factories = {n: partial(Fairlock, build, *LARGE_BUDGET) for n, build in bench.builds.items()}
-    rows = []
+    peers, rows = {"Redis": Redis, "Valkey": Valkey}, []
 
-    def add_row(workload, label, cell, peers=None, **options):
+    def add_row(workload, label, cell, others=None, **options):
         def sample(factory):
             # A used server would reuse its freed memory.
             with factory() as system:
                 return bench.load(system, workload, **options)
 
-        results = bench.interleave(label, factories | (peers or {}), sample)
+        results = bench.interleave(label, factories | (others or {}), sample)
         cells = {name: cell(samples) for name, samples in results.items()}
         rows.append({"Workload": f"`{workload}`", "Measurement": label} | cells)
 
     def size(samples):
-        return f"{number(samples.median('bytes'))} bytes"
+        return f"{with_range(samples.values('bytes'))} bytes"
 
     def delay(samples):
         early = sum(samples.values("early")) or "none"
@@ -209,13 +253,13 @@ def memory(bench):
     keys, waiters, leases = map(bench.size, [1_000_000, 10_000, 100_000])
     for key_bytes in [20, 45]:
         label = f"Memory per lock, with {keys:,} {key_bytes}-byte keys"
-        add_row("held", label, size, {"Redis": Redis}, count=keys, key_bytes=key_bytes)
+        add_row("held", label, size, peers, count=keys, key_bytes=key_bytes)
     add_row("queue", "Memory per waiter on a shared connection", size, count=waiters)
     label = "Memory per waiter with its own connection"
     add_row("queue", label, size, count=waiters, connections=waiters)
     add_row("expiry", f"Delay when {leases:,} leases expire together", delay, count=leases)
 
-    with running(fairlocks(bench) | {"Redis": Redis()}) as systems:
+    with running(fairlocks(bench) | {name: peer() for name, peer in peers.items()}) as systems:
         time.sleep(bench.seconds)
         before = {name: cpu_seconds(system.processes[0]) for name, system in systems.items()}
         time.sleep(seconds := 10 * bench.seconds)
@@ -353,9 +397,9 @@ def contention(bench):
                 {
                     "Language": heading,
                     "Lock": name,
-                    "Grants per second": number(samples.median("rate")),
+                    "Grants per second": with_range(samples.values("rate")),
                     "Median wait": duration(p50),
-                    "p99 wait": duration(p99),
+                    "p99 wait": with_range(samples.values("p99"), duration),
                     "Longest wait": duration(longest),
                     "Most / fewest grants": number(samples.median("spread"), 2),
                 }
@@ -412,5 +456,15 @@ def scaling(bench):
 
 SECTIONS = {
     s.__name__: s
-    for s in [server, replication, raft, memory, clients, network, contention, scaling]
+    for s in [
+        server,
+        instructions,
+        replication,
+        raft,
+        memory,
+        clients,
+        network,
+        contention,
+        scaling,
+    ]
 }

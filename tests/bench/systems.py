@@ -156,15 +156,50 @@ class Fairlock(System):
         return bool(standbys) and standbys[1].count(":") == self.size - 1
 
 
+class Callgrind(Fairlock):
+    """A fairlock server whose instructions are counted."""
+
+    def command(self, index):
+        valgrind = ["valgrind", "--tool=callgrind", "--callgrind-out-file=profile"]
+        return [*valgrind, *super().command(index)]
+
+    def stop_and_count(self):
+        """Returns the number of instructions that all threads have executed in user space."""
+        [process] = self.processes
+        process.terminate()
+        if status := process.wait():
+            raise BenchmarkError(f"the server exited with status {status} under callgrind")
+        profile = (self.directory / "profile").read_text()
+        return int(re.search(r"^totals: (\d+)", profile, re.M)[1])
+
+
 class Redis(System):
     protocol = "redis"
+    program = os.environ["REDIS_SERVER"]
+    arguments = ()
 
     def command(self, index):
         port = self.addresses[index].split(":")[1]
-        return ["redis-server", "--bind", HOST, "--port", port, "--save", ""]
+        return [self.program, "--bind", HOST, "--port", port, "--save", "", *self.arguments]
 
     def is_serving(self, address):
         return request(address, "PING") == "+PONG\n"
+
+
+class RedisLua(Redis):
+    protocol = "redis-lua"
+
+
+class RedisAof(Redis):
+    # Like fairlock's journal by default, the file is written before each reply, but not fsynced.
+    arguments = ("--appendonly", "yes", "--appendfsync", "no")
+    # SIGKILL would leave behind a child that is rewriting the file.
+    stop_signal = signal.SIGTERM
+
+
+class Valkey(Redis):
+    protocol = "valkey"
+    program = os.environ["VALKEY_SERVER"]
 
 
 class Etcd(System):

@@ -19,14 +19,10 @@ const libraries = {
 
   async ioredis(options = {}) {
     const redis = new (require('ioredis'))(address, options)
-    redis.defineCommand('unlock', {
-      numberOfKeys: 1,
-      lua: "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end",
-    })
     return async (key) => {
       const token = randomUUID()
       await redis.set(key, token, 'PX', 30_000, 'NX')
-      return { release: () => redis.unlock(key, token) }
+      return { release: () => redis.call('delex', key, 'IFEQ', token) }
     }
   },
 

@@ -30,6 +30,7 @@ use connection::{BenchConnection, LockConnection};
 use exit::Failure;
 use fairlock::__internal::net::Address;
 use host::Process;
+use redis::{Redis, Release};
 use serde_json::json;
 use stats::Measurements;
 use std::process::ExitCode;
@@ -71,12 +72,17 @@ struct Options {
     /// Duration of a timed workload, after a warm-up of a fifth of that
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
+    /// Stop after this many pairs instead, without a warm-up
+    #[arg(long)]
+    pairs: Option<u64>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Protocol {
     Fairlock,
     Redis,
+    RedisLua,
+    Valkey,
     Etcd,
     Echo,
 }
@@ -117,20 +123,23 @@ async fn run(options: &Options) -> Result<(), Failure> {
     // Created before connecting, so that the memory per waiter includes its connection.
     let server = Process::listening_on(&options.address);
     let shared = Rc::new(WorkloadState::new(workload, server));
+    let target = &target;
+    let redis = |release| move || Redis::open(target, release);
     let tasks = match options.protocol {
-        Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(&target)).await,
-        Protocol::Redis => spawn(workload, &shared, || redis::Redis::open(&target)).await,
+        Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(target)).await,
+        Protocol::Redis => spawn(workload, &shared, redis(Release::Delex)).await,
+        Protocol::RedisLua => spawn(workload, &shared, redis(Release::Script)).await,
+        Protocol::Valkey => spawn(workload, &shared, redis(Release::Delifeq)).await,
         Protocol::Etcd => {
             spawn(workload, &shared, || {
-                etcd::Etcd::open(&target, workload.depth)
+                etcd::Etcd::open(target, workload.depth)
             })
             .await
         }
-        Protocol::Echo => spawn(workload, &shared, || echo::Echo::open(&target)).await,
+        Protocol::Echo => spawn(workload, &shared, || echo::Echo::open(target)).await,
     }?;
     shared.last_reply.set(Instant::now());
-    let duration = Duration::from_secs_f64(options.seconds);
-    Load { shared, tasks }.measure(&workload, duration).await
+    Load { shared, tasks }.measure(&workload, options).await
 }
 
 type Tasks = JoinSet<Result<(), Failure>>;
@@ -168,14 +177,18 @@ struct Load {
 }
 
 impl Load {
-    async fn measure(&mut self, workload: &Workload, duration: Duration) -> Result<(), Failure> {
-        if workload.is_timed() {
+    async fn measure(&mut self, workload: &Workload, options: &Options) -> Result<(), Failure> {
+        let duration = Duration::from_secs_f64(options.seconds);
+        if workload.is_timed() && options.pairs.is_none() {
             self.run_for(duration / 5).await?;
             self.shared.stats.replace(Measurements::new());
         }
         println!("start");
         let start = Instant::now();
-        if workload.is_timed() {
+        if let Some(pairs) = options.pairs {
+            self.run_until(|shared| shared.stats.borrow().pairs >= pairs)
+                .await?;
+        } else if workload.is_timed() {
             self.run_for(duration).await?;
         } else {
             self.run_until(|shared| !shared.is_running()).await?;

@@ -1,4 +1,4 @@
-//! The lock of Redis's documentation: `SET NX PX`, and a script that deletes only its own value.
+//! The lock of Redis's documentation: `SET NX PX`, and a release that deletes only its own value.
 //!
 //! Redis has no queue, so a contended acquire is an error here.
 
@@ -16,21 +16,33 @@ const OWNER: &[u8] = b"5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f";
 /// Redis issues no tokens.
 const TOKEN: Token = Token::new(1).expect("valid token");
 
+#[derive(Clone, Copy)]
+pub(crate) enum Release {
+    /// Redis 8.4 and later.
+    Delex,
+    /// Valkey 9.0 and later.
+    Delifeq,
+    /// A preloaded Lua script.
+    Script,
+}
+
 pub(crate) struct Redis {
     stream: PipelinedStream,
+    release: Release,
     script_hash: Vec<u8>,
     /// For each request in flight, the reply that means success, and its meaning.
     pending: VecDeque<(&'static [u8], LockReply)>,
 }
 
 impl Redis {
-    pub(crate) async fn open(target: &BenchTarget) -> Result<Redis, Failure> {
+    pub(crate) async fn open(target: &BenchTarget, release: Release) -> Result<Redis, Failure> {
         let mut stream = PipelinedStream::connect(target).await?;
         encode(&mut stream.output, &[b"SCRIPT", b"LOAD", RELEASE_SCRIPT]);
         expect_line(&mut stream, b"$40").await?;
         Ok(Redis {
             script_hash: stream.read_line().await?.to_vec(),
             stream,
+            release,
             pending: VecDeque::new(),
         })
     }
@@ -47,8 +59,13 @@ impl LockConnection for Redis {
     }
 
     fn release(&mut self, id: usize, key: &Key, _: Token) {
-        let command: [&[u8]; 5] = [b"EVALSHA", &self.script_hash, b"1", key.bytes(), OWNER];
-        encode(&mut self.stream.output, &command);
+        let key = key.bytes();
+        let command: &[&[u8]] = match self.release {
+            Release::Delex => &[b"DELEX", key, b"IFEQ", OWNER],
+            Release::Delifeq => &[b"DELIFEQ", key, OWNER],
+            Release::Script => &[b"EVALSHA", &self.script_hash, b"1", key, OWNER],
+        };
+        encode(&mut self.stream.output, command);
         self.pending.push_back((b":1", LockReply::Released { id }));
     }
 
