@@ -188,7 +188,9 @@ impl Simulation {
 
     /// Injects random faults and calls.
     fn inject_faults(&mut self) {
-        if self.rng.once_in(5000) {
+        // Locks are held only briefly, so few outages would otherwise delay a release.
+        let is_holding = self.locks.iter().any(|locks| !locks.is_empty());
+        if self.now >= self.down_until && self.rng.once_in(if is_holding { 200 } else { 8000 }) {
             self.restart();
         }
         for index in 0..self.paths.len() {
@@ -539,7 +541,7 @@ impl Simulation {
                 self.close(client);
             }
         }
-        for _ in 0..LINGER / MS {
+        for _ in 0..=LINGER / MS {
             self.step();
         }
         assert!(self.calls.iter().all(BTreeSet::is_empty), "a call hangs");
