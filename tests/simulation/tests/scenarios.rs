@@ -262,6 +262,27 @@ fn synced_renewal_survives_power_loss() -> Result {
 }
 
 #[test]
+fn reboot_just_before_failover_causes_no_split_brain() -> Result {
+    for downtime in (500..1100).step_by(20) {
+        let world = &mut with_journal_sync(2)?;
+        // Only node 0's journal gets this grant, so its next process outranks the standby.
+        world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
+        acquire(world, 0)?;
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        world.run_for(downtime * MS)?;
+        world.inject(Fault::Heal);
+        world.inject(Fault::Start(0));
+        // The checkers would excuse a split brain after the cut.
+        for _ in 0..2000 {
+            world.run_for(MS)?;
+            assert!(world.serving().len() < 2, "down for {downtime} ms");
+        }
+        assert_eq!(world.serving().len(), 1);
+    }
+    Ok(())
+}
+
+#[test]
 fn full_disk_retries_failed_handoff() -> Result {
     let world = &mut pair()?;
     world.inject(Fault::Disk(0, DiskState::Failing(journal::Fault::Full)));

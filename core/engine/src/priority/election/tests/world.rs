@@ -665,7 +665,10 @@ impl World {
                 if resync {
                     self.request_sync(to);
                 }
-                self.handle(to, ElectionEvent::Link(id(from), LinkEvent::Connected));
+                self.handle(
+                    to,
+                    ElectionEvent::Link(id(from), LinkEvent::Connected(incarnation)),
+                );
             }
             Packet::Disconnected(event) => {
                 node.standbys &= !(1 << from);
