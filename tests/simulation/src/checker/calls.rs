@@ -45,6 +45,11 @@ impl Calls {
         }
     }
 
+    /// A grant can expire before it is sent, if its node is paused in between.
+    pub(super) fn found_stale(&mut self, token: Token) {
+        self.offers.remove(&token);
+    }
+
     pub(super) fn completed(&mut self, lease: Millis) {
         self.granted.insert(lease);
         self.offers.retain(|_, (offered, _)| *offered != lease);

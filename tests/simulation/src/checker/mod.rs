@@ -516,7 +516,9 @@ impl Checker {
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
                 self.coverage.hit(Case::StaleReply);
-                self.endings.record(now, request.token.expect("a renewal"));
+                let token = request.token.expect("a renewal");
+                self.endings.record(now, token);
+                self.calls.found_stale(token);
                 self.denied(now, request, |hold| {
                     hold.key.as_ref() == key && Some(hold.token) == request.token
                 });
