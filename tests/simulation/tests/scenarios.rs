@@ -155,6 +155,26 @@ fn remembered_release_needs_key_and_permission() -> Result {
 }
 
 #[test]
+fn merge_does_not_give_held_key_to_waiter() -> Result {
+    let world = &mut pair()?;
+    split(world)?;
+    let holder = acquire(world, 0)?;
+    let request = format!("H 1 id={:032x}\nA key 60 0 #1", 1);
+    let waiter = world.connect(0);
+    world.send(waiter, &request);
+    world.receive(waiter, SECOND)?.expect("a hello");
+    // The client has followed a redirect with the same attempt, and has not seen this grant.
+    assert!(world.request(1, &request)?.starts_with("A key "));
+
+    heal(world)?;
+    assert_eq!(world.receive(waiter, MS)?, None, "granted a held key");
+    release(world, 0, holder)?;
+    let grant = world.receive(waiter, SECOND)?.expect("a grant");
+    assert!(grant.starts_with("A key "), "{grant}");
+    Ok(())
+}
+
+#[test]
 fn merged_release_waits_for_new_term() -> Result {
     let world = &mut pair()?;
     let first = acquire(world, 0)?;
