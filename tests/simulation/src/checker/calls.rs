@@ -27,6 +27,8 @@ pub(super) struct Calls {
     offers: BTreeMap<Token, (Millis, Micros)>,
     /// When a notification, a redirect or a status last named each address as active.
     named_at: BTreeMap<String, Micros>,
+    /// The end of the last pause of any client.
+    resumed_at: Micros,
 }
 
 impl Calls {
@@ -36,6 +38,11 @@ impl Calls {
 
     pub(super) fn named(&mut self, now: Micros, address: &str) {
         self.named_at.insert(address.to_owned(), now);
+    }
+
+    /// A paused client reads the replies that name a node only when it resumes.
+    pub(super) fn delay_rumours(&mut self, until: Micros) {
+        self.resumed_at = self.resumed_at.max(until);
     }
 
     pub(super) fn granted(&mut self, now: Micros, lease: Millis, token: Token) {
@@ -71,7 +78,9 @@ impl Calls {
         let token = request.token.expect("a release");
         let own = node_address(request.node);
         let seems_replaced = |since: Micros| {
-            (self.named_at.iter()).any(|(address, at)| *address != own && at + RUMOUR > since)
+            let is_recent = |at: Micros| at.max(self.resumed_at) + RUMOUR > since;
+            let mut named = self.named_at.iter();
+            named.any(|(address, at)| *address != own && is_recent(*at))
         };
         match self.offers.get(&token) {
             Some((lease, sent_at))

@@ -414,6 +414,10 @@ impl Checker {
         }
     }
 
+    pub(crate) fn client_paused(&mut self, until: Micros) {
+        self.calls.delay_rumours(until);
+    }
+
     /// Records the end of the acquire that asked for `lease`.
     pub(crate) fn completed(&mut self, now: Micros, lease: Millis, timed_out: bool) {
         self.calls.completed(lease);
