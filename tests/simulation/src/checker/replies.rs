@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 /// How long a settled cluster may take to reply, in addition to the replication lag.
 const REPLY_TIMEOUT: Micros = SECOND;
+/// Behind this many unanswered requests, a request may have to wait for its connection's next turn.
+const BACKLOG: usize = 32;
 
 /// Identifies an acquire across its retries.
 pub(super) type AcquireId = (ClientId, u64);
@@ -183,7 +185,7 @@ impl Replies {
                 tag,
                 node: connection.node,
                 read_at: now,
-                backpressured: stream.backpressured,
+                backpressured: stream.backpressured || stream.pending.len() >= BACKLOG,
                 deferred,
                 sequence: self.sequence,
                 acquire,
