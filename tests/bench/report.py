@@ -46,7 +46,7 @@ def table(rows):
 
 def throughput_chart(groups):
     """Returns an SVG image. Each group is a peer and fairlock's ratios to it, and has two bars."""
-    width, height, left = 680, 50 + 60 * len(groups), 190
+    width, height, left = 710, 50 + 60 * len(groups), 190
     scale = 310 / max(1, *(median(ratios) for _, ratios in groups.values()))
     title = "Pairs per second, relative to the faster of Redis and Valkey"
     lines = [f'<text x="16" y="26" font-weight="bold">{title}</text>']
