@@ -16,7 +16,7 @@ use bytes::Bytes;
 use fairlock_engine::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -451,17 +451,19 @@ impl RaftNode {
                 let request = AppendEntriesRequest::from(request);
                 let (term, committed) = (request.vote.leader_id.term, request.leader_commit);
                 let response = self.raft.append_entries(request).await?;
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, Err(AppendError::HigherVote(_))) {
                     self.record_leader(header.from, header.advertise, term, committed);
                 }
                 encode(&wire::AppendResponse::from(response))
             }
             RaftCall::PreVote(request) => {
-                let response = self.raft.pre_vote(request.into()).await?;
+                let request = request.into_request(self.metrics().vote);
+                let response = self.raft.pre_vote(request).await?;
                 encode(&wire::VoteResponse::from(response))
             }
             RaftCall::Vote(request) => {
-                let response = self.raft.vote(request.into()).await?;
+                let request = request.into_request(self.metrics().vote);
+                let response = self.raft.vote(request).await?;
                 encode(&wire::VoteResponse::from(response))
             }
             RaftCall::Transfer(request) => {
@@ -521,7 +523,7 @@ fn openraft_config(config: &ReplicaConfig) -> openraft::Config {
         snapshot_policy: SnapshotPolicy::Never,
         // The log is purged by size, too.
         max_in_snapshot_log_to_keep: u64::MAX,
-        backoff: format!("5ms ...{heartbeat}ms"),
+        backoff: Some(format!("5ms ...{heartbeat}ms")),
         ..openraft::Config::default()
     }
 }

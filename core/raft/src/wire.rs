@@ -8,7 +8,8 @@ use crate::types::{
 };
 use openraft::EntryPayload;
 use openraft::raft::{
-    self, AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    self, AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError,
+    TransferLeaderRequest,
 };
 use openraft::vote::leader_id_adv::LeaderId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -188,27 +189,34 @@ pub(crate) enum AppendResponse {
     HigherVote(WireVote),
 }
 
-impl From<AppendEntriesResponse<Types>> for AppendResponse {
-    fn from(response: AppendEntriesResponse<Types>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(last) => {
-                Self::PartialSuccess(last.map(Into::into))
-            }
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<Types>> for AppendResponse {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            // Without the hint, the leader finds the matching entry by binary search.
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendResponse> for AppendEntriesResponse<Types> {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::PartialSuccess(last) => Self::PartialSuccess(last.map(Into::into)),
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
-        }
+impl AppendResponse {
+    /// Returns the result of a request for the entries after `previous`, up to `last`. Returns
+    /// `None` if the response is impossible: the start of the log cannot conflict.
+    pub(crate) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<Types>> {
+        Some(match self {
+            Self::Success => Ok(last),
+            Self::PartialSuccess(accepted) => Ok(accepted.map(Into::into)),
+            Self::Conflict => Err(AppendError::Conflict {
+                log_id: previous?,
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
+        })
     }
 }
 
@@ -225,17 +233,22 @@ impl From<raft::VoteRequest<Types>> for VoteRequest {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),
-            is_transfer: request.leadership_transfer,
+            is_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteRequest> for raft::VoteRequest<Types> {
-    fn from(request: VoteRequest) -> Self {
-        Self {
-            vote: request.vote.into(),
-            last_log_id: request.last.map(Into::into),
-            leadership_transfer: request.is_transfer,
+impl VoteRequest {
+    /// Converts the request for a node whose vote is `current`.
+    ///
+    /// A transfer overrides only the lease of the leader that asked for it. The message does not
+    /// name that leader, but its term precedes the candidate's.
+    pub(crate) fn into_request(self, current: Vote) -> raft::VoteRequest<Types> {
+        let overrides_lease = self.is_transfer && current.leader_id.term < self.vote.term;
+        raft::VoteRequest {
+            vote: self.vote.into(),
+            last_log_id: self.last.map(Into::into),
+            leadership_transfer_from: overrides_lease.then_some(current),
         }
     }
 }

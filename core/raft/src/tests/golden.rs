@@ -155,7 +155,7 @@ fn messages_and_records_are_unchanged() {
     ]);
 
     let append = AppendEntriesRequest { vote, prev_log_id: Some(log_id(9)), leader_commit: last, entries: entries() };
-    let request = |leadership_transfer| VoteRequest { vote, last_log_id: last, leadership_transfer };
+    let request = |is_transfer: bool| VoteRequest { vote, last_log_id: last, leadership_transfer_from: is_transfer.then_some(vote) };
     samples.add_enum("Call", [
         RaftCall::Append(append.into()),
         RaftCall::PreVote(request(false).into()),
