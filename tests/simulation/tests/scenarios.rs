@@ -285,7 +285,7 @@ fn synced_renewal_survives_power_loss() -> Result {
 fn reboot_just_before_failover_causes_no_split_brain() -> Result {
     for downtime in (500..1100).step_by(20) {
         let world = &mut with_journal_sync(2)?;
-        // Only node 0's journal gets this grant, so its next process outranks the standby.
+        // Only node 0's journal gets this grant, so its next process has the newest state.
         world.inject(Fault::Cut(Host::Node(0), Host::Node(1)));
         acquire(world, 0)?;
         world.inject(Fault::Crash(0, Crash::PowerLoss));

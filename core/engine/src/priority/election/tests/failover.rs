@@ -189,12 +189,12 @@ fn converges_after_random_faults() {
 }
 
 #[test]
-fn newer_journal_beats_stale_standby() {
+fn synced_standby_beats_newer_journal() {
     let mut s = lagging_standby();
     s.world.journals = true;
     s.node(Crash, 0);
     s.reboot(2);
     s.step(Step::Heal);
     assert!(s.until(|s| !s.world.serving().is_empty()) <= 1000);
-    assert_eq!(s.promotions()[1..], [(2, PromotionReason::Restart)]);
+    assert_eq!(s.promotions()[1..], [(1, PromotionReason::Failover)]);
 }

@@ -74,7 +74,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
     Ok(())
 }
 
-/// A handoff loses no entry, and an unsynced node needs a newer journal to beat a synced one.
+/// A handoff loses no entry, and an unsynced node never beats a synced one.
 fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), String> {
     let NewTerm { node, replica, .. } = *new;
     if new.reason == Some(PromotionReason::Handoff) {
@@ -96,10 +96,8 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
                 && before
                     .view(node, other)
                     .is_some_and(|status| status.eligible);
-            let newer_journal =
-                new.reason == Some(PromotionReason::Restart) && replica.position > peer.last();
             ensure!(
-                !(peer.synced && standby && known) || newer_journal,
+                !(peer.synced && standby && known),
                 "unsynced node {node} is promoted instead of {other}"
             );
         }
