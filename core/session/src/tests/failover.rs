@@ -379,26 +379,23 @@ fn duplicate_grant_is_released_only_if_unused() {
 }
 
 #[test]
-fn superseded_grant_is_never_used() {
-    let mut h = cluster();
-    h.reply(2, "N a:1");
-    let call = h.acquire("k", Wait::Forever);
-    h.line(0);
-    h.reply(2, "N b:1");
-    assert_eq!(h.line(1), "A k 30 0 #1.1");
-    h.reply(0, "A k 150 #1");
-    let (_, line) = h.all_lines().pop().expect("a release");
-    assert!(line.starts_with("R k 150 #"), "{line}");
-    // The grant was replicated, so the new node repeats it.
-    h.reply(1, "A k 150 #1.1");
-    assert_eq!(h.result(call), None);
-    let (index, line) = h.all_lines().pop().expect("a new request");
-    assert!(
-        line.starts_with("A k 30 0 #") && !line.ends_with("#1.2"),
-        "{line}"
-    );
-    h.reply(index, &format!("A k 160 {}", tag(&line)));
-    assert_eq!(h.grant(call).token, token(160));
+fn late_grant_of_replaced_node_waits_for_the_retry() {
+    // The new node repeats the grant if it was replicated, and otherwise makes another.
+    for (granted, releases) in [(150, 0), (160, 1)] {
+        let mut h = cluster();
+        h.reply(2, "N a:1");
+        let call = h.acquire("k", Wait::Forever);
+        h.line(0);
+        h.reply(2, "N b:1");
+        assert_eq!(h.line(1), "A k 30 0 #1.1");
+        h.reply(0, "A k 150 #1");
+        assert_eq!((h.all_lines(), h.result(call)), (vec![], None));
+        h.reply(1, &format!("A k {granted} #1.1"));
+        assert_eq!(h.grant(call).token, token(granted));
+        let lines = h.all_lines();
+        assert_eq!(lines.len(), releases, "{lines:?}");
+        assert!(lines.iter().all(|(_, line)| line.starts_with("R k 150 #")));
+    }
 }
 
 #[test]
