@@ -104,6 +104,12 @@ impl ElectionContext {
         term
     }
 
+    /// Returns the term for a promotion, and starts persisting it if necessary.
+    pub(super) fn prepare_promotion(&mut self) -> Option<u32> {
+        let spare = self.terms.spare(self.wall);
+        spare.or_else(|| self.write_next_term())
+    }
+
     /// Returns a heartbeat that names no active node.
     pub(super) fn heartbeat(&self, state: NodeState) -> Heartbeat {
         Heartbeat {

@@ -130,18 +130,19 @@ impl IncomingHandoff {
         if !is_synced_with(cx, from) || !cx.disk.is_healthy() {
             return None;
         }
-        let term = cx.write_next_term()?;
-        Some(Self {
+        let mut handoff = Self {
             from,
             round,
-            term,
+            term: cx.prepare_promotion()?,
             persisted: false,
             last: None,
-        })
+        };
+        handoff.reply_if_persisted(cx);
+        Some(handoff)
     }
 
-    pub(super) fn handle_term_written(&mut self, cx: &mut ElectionContext, term: u32) {
-        if term == self.term && !self.persisted {
+    pub(super) fn reply_if_persisted(&mut self, cx: &mut ElectionContext) {
+        if cx.terms.persisted() >= self.term && !self.persisted {
             self.persisted = true;
             cx.send_handoff(self.from, self.round, HandoffStep::Ready);
         }

@@ -10,6 +10,9 @@ use fairlock_protocol::Millis;
 
 const DISK_RETRY_INTERVAL: Millis = Millis(1000);
 
+/// How many seconds a written term may fall behind the wall clock before its use (Fencing tokens 3).
+const MAX_TERM_AGE: u32 = 30;
+
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Terms {
     /// The highest term in which tokens may have been issued.
@@ -51,6 +54,13 @@ impl Terms {
     /// Returns whether a promotion may use `term`.
     pub(super) fn is_fresh(&self, term: u32) -> bool {
         term > self.used_anywhere.max(self.reported)
+    }
+
+    /// Returns the persisted term if a promotion can still use it. On a slow disk, every write
+    /// completes after the attempt that started it has timed out.
+    pub(super) fn spare(&self, wall: u32) -> Option<u32> {
+        let is_recent = self.persisted >= wall.saturating_sub(MAX_TERM_AGE);
+        (is_recent && self.is_fresh(self.persisted)).then_some(self.persisted)
     }
 
     /// Returns the next term, or `None` if terms are exhausted. Using the wall clock as a lower

@@ -57,3 +57,44 @@ fn failover_exceeds_a_term_started_for_more_tokens() {
     s.until_serving(1);
     assert!(s.term(1) > first + 1);
 }
+
+/// Completes each term write of `node` only after it has timed out, until `done` holds.
+#[track_caller]
+fn write_slowly(s: &mut Scenario, node: usize, done: impl Fn(&Scenario) -> bool) {
+    s.world.hosts[node].disk = Disk::Hung;
+    s.until(|s| !s.world.node(node).expect("up").writes.is_empty());
+    s.run(4000);
+    s.step(Step::FinishWrite(node));
+    s.run(0);
+    assert!(done(s), "{}", s.world);
+}
+
+#[test]
+fn late_write_completes_a_start_and_an_advance() {
+    let mut s = Scenario::new(1);
+    s.node(Start, 0);
+    write_slowly(&mut s, 0, |s| s.world.serving() == [0]);
+    s.inject(0, ElectionEvent::TermSeen(1000));
+    write_slowly(&mut s, 0, |s| s.world.serving() == [0] && s.term(0) == 1001);
+}
+
+#[test]
+fn late_write_completes_a_failover_and_a_preemption() {
+    let mut s = Scenario::converged(2);
+    s.node(Crash, 0);
+    write_slowly(&mut s, 1, |s| s.world.serving() == [1]);
+    s.node(Start, 0);
+    write_slowly(&mut s, 0, |s| s.world.serving() == [0]);
+}
+
+#[test]
+fn term_far_behind_the_wall_clock_is_not_used() {
+    let mut s = Scenario::new(1);
+    s.world.hosts[0].disk = Disk::Failing;
+    s.node(Start, 0);
+    s.run(500);
+    // The node tests its disk by writing term 1.
+    s.step(Step::RepairDisk(0));
+    s.until_serving(0);
+    assert!(s.term(0) >= 100);
+}
