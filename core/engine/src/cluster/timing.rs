@@ -9,8 +9,8 @@ pub struct Timing {
     pub heartbeat_interval: Millis,
     /// How long a peer may be silent before it is considered failed. Default: 1 s.
     pub failure_timeout: Millis,
-    /// How long to wait for unreachable peers if no replica is synced. Default: three times
-    /// `failure_timeout`.
+    /// How long to wait for unreachable peers if no replica is synced. Default: 30 s, because
+    /// the network of a host that has just booted can take that long to pass packets.
     pub discovery_timeout: Millis,
     /// How long a higher-priority node must be synced before it gets a handoff. Default: twice
     /// `failure_timeout`.
@@ -32,13 +32,18 @@ impl Timing {
         Timing {
             heartbeat_interval: Millis(failure_timeout.0 / 4),
             failure_timeout,
-            discovery_timeout: Millis(failure_timeout.0 * 3),
+            discovery_timeout: Millis(30_000),
             preempt_delay: Millis(failure_timeout.0 * 2).min(preempt_delay_max),
             preempt_delay_max,
             backoff_reset_after: Millis(600_000),
             drain_timeout: Millis(2000),
             preempt: true,
         }
+    }
+
+    /// Returns how long a node with an empty journal waits for peers that refuse connections.
+    pub(crate) fn new_cluster_timeout(&self) -> Millis {
+        Millis(self.failure_timeout.0 * 3)
     }
 
     /// Returns how long a request waits for a node to become active.

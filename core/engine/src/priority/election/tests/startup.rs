@@ -31,7 +31,10 @@ fn waits_for_silent_peer() {
     let mut s = Scenario::new(2);
     s.node(Isolate, 1);
     s.node(Start, 1);
-    assert_eq!(s.until_serving(1), 3000);
+    s.run(1000);
+    let (peers, end) = s.election(1).discovery().expect("waiting");
+    assert!(peers.contains(id(0)) && end.since(s.world.now).0 == 29_000);
+    assert_eq!(s.until_serving(1), 29_000);
 }
 
 #[test]
@@ -54,6 +57,21 @@ fn newest_journal_wins() {
     s.node(Start, 1);
     s.until_serving(1);
     assert_eq!(s.promotions()[2..], [(1, PromotionReason::Restart)]);
+}
+
+#[test]
+fn waits_for_newer_journal_of_leaving_peer() {
+    let mut s = Scenario::converged(2);
+    s.world.journals = true;
+    s.node(Crash, 1);
+    s.run(0);
+    s.node(Grant, 0);
+    s.node(Shutdown, 0);
+    s.node(Start, 1);
+    s.always(20_000, |s| s.world.serving().is_empty());
+    s.node(Start, 0);
+    s.assert_converges();
+    assert_eq!(s.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
 #[test]
