@@ -194,12 +194,6 @@ pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes>
 }
 
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
-    // A leader that has removed itself remains the leader until its successor takes over, but
-    // openraft does not expect another change from it.
-    let membership = node.metrics().membership_config;
-    if membership.get_node(&node.network.id).is_none() {
-        return Err(ChangeError::Interrupted);
-    }
     let commit = async {
         let entry = Some(node.raft.change_membership(changes, false).await?.log_id);
         // The status comes from the metrics, which can lag behind the response.

@@ -3,8 +3,9 @@
 //! A connection carries one call at a time. Requests and responses are postcard values in the
 //! journal's checksummed frames. A damaged frame closes the connection, and openraft repeats the
 //! call on a new one. Heartbeats, entries and snapshots use separate connections.
-//! Votes and transfers share the connection of the probes, if it works: openraft allows them half
-//! of `failure_timeout`, which a distant peer's TCP, TLS and peer handshakes can exceed.
+//! Votes and transfers share the connection of the probes, if it works: openraft may start another
+//! election after half of `failure_timeout`, which a distant peer's TCP, TLS and peer handshakes
+//! can exceed.
 //!
 //! While a request is incomplete, the server acknowledges each read with a zero byte. A call times
 //! out only if it makes no progress, so a large one can cross a slow link.
@@ -235,54 +236,21 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, member: &RaftMember) -> PeerClient {
-        let (jobs, receiver) = mpsc::channel(1);
-        tokio::spawn(run_jobs(
-            self.host.clone(),
-            member.address.clone(),
-            receiver,
-        ));
         PeerClient {
             network: self.clone(),
             target,
-            jobs,
+            address: member.address.clone(),
+            idle: Mutex::default(),
         }
-    }
-}
-
-struct PendingCall {
-    request: Vec<u8>,
-    timeout: Duration,
-    response: oneshot::Sender<io::Result<Vec<u8>>>,
-}
-
-/// Owns a client's connection. Openraft abandons a heartbeat after one interval, which must not
-/// cancel a dial that takes longer.
-async fn run_jobs(host: Arc<dyn Host>, address: String, mut jobs: mpsc::Receiver<PendingCall>) {
-    let mut idle: Option<(Instant, PeerConnection)> = None;
-    while let Some(job) = jobs.recv().await {
-        if job.response.is_closed() {
-            continue;
-        }
-        let call = async {
-            let mut connection = match idle.take() {
-                Some((since, connection)) if since.elapsed() < IDLE_TIMEOUT / 2 => connection,
-                _ => {
-                    PeerConnection::new(time::timeout(job.timeout, host.connect(&address)).await??)
-                }
-            };
-            let response = connection.exchange(&job.request, job.timeout).await?;
-            idle = Some((Instant::now(), connection));
-            Ok(response)
-        };
-        let result = call.await;
-        let _ = job.response.send(result);
     }
 }
 
 pub(crate) struct PeerClient {
     network: Network,
     target: u64,
-    jobs: mpsc::Sender<PendingCall>,
+    address: String,
+    /// The connection between calls. A call that fails or is cancelled closes it.
+    idle: Mutex<Option<(Instant, PeerConnection)>>,
 }
 
 impl PeerClient {
@@ -327,19 +295,20 @@ impl PeerClient {
     ) -> Result<T, Unreachable<Types>> {
         let write_time = Duration::from_secs_f64(request.len() as f64 / MIN_DISK_RATE);
         let timeout = self.network.config.failure_timeout * 2 + write_time + extra_time;
-        let (response, result) = oneshot::channel();
-        let _ = self
-            .jobs
-            .send(PendingCall {
-                request,
-                timeout,
-                response,
-            })
-            .await;
-        let result = result.await.map_err(Unreachable::from_string)?;
-        result
-            .and_then(|body| decode(&body))
-            .map_err(Unreachable::from_string)
+        let call = async {
+            let idle = lock(&self.idle).take();
+            let mut connection = match idle {
+                Some((since, connection)) if since.elapsed() < IDLE_TIMEOUT / 2 => connection,
+                _ => {
+                    let connecting = self.network.host.connect(&self.address);
+                    PeerConnection::new(time::timeout(timeout, connecting).await??)
+                }
+            };
+            let response = connection.exchange(&request, timeout).await?;
+            *lock(&self.idle) = Some((Instant::now(), connection));
+            decode(&response)
+        };
+        call.await.map_err(Unreachable::from_string)
     }
 }
 

@@ -516,7 +516,7 @@ fn openraft_config(config: &ReplicaConfig) -> openraft::Config {
         enable_pre_vote: Some(true),
         // A leader that can send but not receive must let its followers elect another.
         quorum_loss_probe_interval: Some(failure * 2),
-        // Restoring would require a persistent commit index.
+        // A restarted leader would start an election without a pre-vote (Raft mode 6).
         enable_leader_restore: Some(false),
         removed_leader_step_down: StepDownPolicy::After(failure),
         // Compaction is triggered by size.

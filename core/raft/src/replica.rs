@@ -154,7 +154,7 @@ impl Replica {
     }
 
     /// Stops sending heartbeats, so that the followers elect another leader. A transfer would fail,
-    /// because no follower has the stalled entry, and could not be undone if none can win.
+    /// because no follower has the stalled entry.
     async fn resign(&mut self) -> io::Result<()> {
         tracing::warn!("cannot commit, giving up the leadership");
         let node = self.node.clone();
@@ -326,7 +326,7 @@ impl Replica {
                 .get(&member.id)
                 .is_some_and(|since| since.elapsed() >= delay)
             {
-                // Openraft cannot cancel a transfer, so check that the target is still running.
+                // A failed transfer costs an election, so check that the target is still running.
                 match network.identify_member(member.id, &member.address).await {
                     Ok(identity) if identity.id == member.id && !identity.unavailable => {
                         return Some(member.clone());
@@ -436,7 +436,7 @@ impl Replica {
         let limit = node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
         let yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
         node.abstain(|reasons| reasons.yielding = yielding);
-        // A slow leader still commits, but a slow follower acknowledges too late to count.
+        // If the majority needs this node, its slow disk would also delay another leader's commits.
         let tolerated = node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
             .then(|| self.faulty_since.unwrap_or_else(Instant::now));
