@@ -184,6 +184,7 @@ impl From<AppendRequest> for AppendEntriesRequest<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
+    /// Part of the format, although this version never sends it.
     PartialSuccess(Option<WireLogId>),
     Conflict,
     HigherVote(WireVote),

@@ -5,7 +5,7 @@ use crate::network::{PeerConnection, skip_commit_notices};
 use crate::types::{Entry, LogCommand, RaftMember, Types, Vote, decode, encode};
 use crate::wire;
 use futures_util::{StreamExt, stream};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 use std::io;
@@ -87,6 +87,16 @@ async fn damaged_frame_is_never_delivered() {
         frame[bit / 8] ^= 1 << (bit % 8);
         assert!(deliver(&frame).await.is_err(), "bit {bit}");
     }
+}
+
+#[test]
+fn delayed_transfer_does_not_override_the_lease_of_a_later_leader() {
+    let (leader, later_leader) = (Vote::new_committed(1, 1), Vote::new_committed(2, 2));
+    let mut request = VoteRequest::new(Vote::new(2, 3), None);
+    request.leadership_transfer_from = Some(leader);
+    let received = |vote| wire::VoteRequest::from(request.clone()).into_request(vote);
+    assert_eq!(received(leader), request);
+    assert_eq!(received(later_leader).leadership_transfer_from, None);
 }
 
 /// A change to these bytes needs a new version of the peer handshake and of the files.
