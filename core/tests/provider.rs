@@ -21,6 +21,7 @@ fn application_chooses_the_provider() {
     let error = build_error();
     assert!(error.contains(expected), "{error}");
 
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let unusable = CryptoProvider {
         cipher_suites: Vec::new(),
         ..rustls::crypto::ring::default_provider()

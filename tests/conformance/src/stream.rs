@@ -27,6 +27,7 @@ impl Certificates {
         let file = |extension| self.directory().join(name).with_extension(extension);
         let certificate = CertificateDer::from_pem_file(file("pem")).expect("a known certificate");
         let key = PrivateKeyDer::from_pem_file(file("key")).expect("a key");
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let builder = ServerConfig::builder().with_no_client_auth();
         let config = builder.with_single_cert(vec![certificate], key);
         Arc::new(config.expect("the key matches"))
