@@ -90,7 +90,6 @@ impl Client {
         self.paused_until = cx.now + duration;
         self.next_step = self.paused_until;
         self.workload.excuse_delays_until(self.paused_until);
-        cx.checker.client_paused(self.paused_until);
     }
 
     /// Lets the pending calls complete, releases all locks, and ends the session.

@@ -1,11 +1,11 @@
 //! Counts the situations that runs reach, so that a test fails if the seeds stop covering one.
 
-use crate::plan::ClusterMode;
+use crate::plan::{ClusterMode, Faults};
 use std::fmt;
 
 macro_rules! cases {
     ($($modes:tt { $($case:ident)+ })+) => {
-        #[derive(Clone, Copy, Debug)]
+        #[derive(Clone, Copy, PartialEq, Debug)]
         pub(crate) enum Case { $($($case),+),+ }
         /// Each case, with the modes whose seeds must reach it.
         const CASES: &[(Case, &[ClusterMode])] = {
@@ -59,9 +59,26 @@ cases! {
         // Checks that applied
         SurvivedPartition TokenOrderAcrossTerms
     }
-    // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
-    [] { ExcusedDuplicate }
+    [] {
+        // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
+        ExcusedDuplicate
+        // Only in ordinary operations
+        LateNetwork SlowDisk Overload StopDuringStart
+    }
 }
+
+/// The cases that ordinary operations must reach in both modes.
+const ORDINARY_CASES: &[Case] = {
+    use Case::*;
+    &[
+        LateNetwork,
+        SlowDisk,
+        Overload,
+        StopDuringStart,
+        PowerLoss,
+        SurvivedOutage,
+    ]
+};
 
 /// How often each situation occurred. Displays as a table.
 #[derive(Clone, Debug)]
@@ -92,9 +109,12 @@ impl Coverage {
         }
     }
 
-    /// Returns the names of the situations that `mode` requires and that never occurred.
-    pub fn missing(&self, mode: ClusterMode) -> Vec<String> {
-        let required = CASES.iter().filter(|(_, modes)| modes.contains(&mode));
+    /// Returns the names of the situations that a search requires and that never occurred.
+    pub fn missing(&self, mode: ClusterMode, faults: Faults) -> Vec<String> {
+        let required = CASES.iter().filter(|(case, modes)| match faults {
+            Faults::Mixed => modes.contains(&mode),
+            Faults::Ordinary => ORDINARY_CASES.contains(case),
+        });
         let missing = required.filter(|(case, _)| self.count(*case) == 0);
         missing.map(|(case, _)| format!("{case:?}")).collect()
     }

@@ -10,6 +10,8 @@ use fairlock_engine::journal;
 pub enum Fault {
     /// Starts a node from its disk.
     Start(usize),
+    /// Starts a node on a host that has just booted, and passes no packets for this long.
+    Boot(usize, Micros),
     /// Starts a node with a `peers` list that is rotated left by this many entries.
     StartMisconfigured(usize, usize),
     /// SIGTERM.
@@ -24,6 +26,10 @@ pub enum Fault {
     Pause(usize, Micros),
     /// Breaks or repairs a disk.
     Disk(usize, DiskState),
+    /// Adds this time to every fsync.
+    SlowDisk(usize, Micros),
+    /// Starts or ends a node's overload with TLS handshakes.
+    Overload(usize, bool),
     /// Empties the disk of a stopped node. Priority mode only.
     WipeDisk(usize),
     /// Restores the disk of a stopped node to its state at the previous start. Priority mode only.
@@ -61,7 +67,12 @@ impl Fault {
     pub(crate) fn is_repair(self) -> bool {
         matches!(
             self,
-            Self::Start(_) | Self::Disk(_, DiskState::Healthy) | Self::HealLink(..) | Self::Heal
+            Self::Start(_)
+                | Self::Disk(_, DiskState::Healthy)
+                | Self::SlowDisk(_, 0)
+                | Self::Overload(_, false)
+                | Self::HealLink(..)
+                | Self::Heal
         )
     }
 }

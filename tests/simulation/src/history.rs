@@ -15,6 +15,11 @@ pub(crate) enum FaultEvent {
         journal: Position,
         wall: u32,
     },
+    /// The host of a node that is about to start passes no packets until then.
+    Offline {
+        node: usize,
+        until: Micros,
+    },
     HandoffRequested,
     Stopping(usize),
     Stopped(usize),
@@ -23,6 +28,8 @@ pub(crate) enum FaultEvent {
     Resumed(usize),
     DiskFailed(usize),
     DiskRepaired(usize),
+    /// Every fsync takes this long from now on.
+    DiskSlowed(usize, Micros),
     DiskReplaced(usize),
     WallClockStepped(usize),
     /// A link between two nodes was cut or slowed down.

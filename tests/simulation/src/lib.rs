@@ -26,7 +26,7 @@ pub use checker::{Property, Violation};
 pub use coverage::Coverage;
 pub use fault::{Crash, DiskState, Fault};
 pub use network::{Host, Path, Socket};
-pub use plan::{ClusterMode, Plan};
+pub use plan::{ClusterMode, Faults, Plan};
 pub use run::{Run, run_seed};
 pub use search::{Report, run_seeds};
 pub use time::{MS, Micros, SECOND};

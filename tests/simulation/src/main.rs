@@ -1,13 +1,13 @@
 //! Replays one seed with a trace, or searches a range of seeds.
 
-use fairlock_simulation::{ClusterMode, print_trace, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, Faults, print_trace, run_seed, run_seeds};
 use std::num::NonZeroUsize;
 use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: simulate [--raft] SEED                      replay one seed and print its trace
-       simulate [--raft] FIRST..END [--threads N]  run many seeds (default: one thread per core)";
+usage: simulate [--raft] [--ordinary] SEED                      replay one seed with a trace
+       simulate [--raft] [--ordinary] FIRST..END [--threads N]  run many seeds, by default on all cores";
 const PROGRESS_INTERVAL: u64 = 1000;
 
 fn main() -> ExitCode {
@@ -25,11 +25,16 @@ fn execute(arguments: &[String]) -> Option<bool> {
         [flag, rest @ ..] if flag == "--raft" => (ClusterMode::Raft, rest),
         _ => (ClusterMode::Priority, arguments),
     };
+    let (faults, arguments) = match arguments {
+        [flag, rest @ ..] if flag == "--ordinary" => (Faults::Ordinary, rest),
+        _ => (Faults::Mixed, arguments),
+    };
     match arguments {
-        [seed] if !seed.contains("..") => Some(replay(mode, seed.parse().ok()?)),
-        [seeds] => Some(search(mode, parse_seeds(seeds)?, None)),
+        [seed] if !seed.contains("..") => Some(replay(mode, faults, seed.parse().ok()?)),
+        [seeds] => Some(search(mode, faults, parse_seeds(seeds)?, None)),
         [seeds, flag, threads] if flag == "--threads" => Some(search(
             mode,
+            faults,
             parse_seeds(seeds)?,
             Some(threads.parse().ok()?),
         )),
@@ -42,16 +47,21 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
     Some(first.parse().ok()?..end.parse().ok()?)
 }
 
-fn replay(mode: ClusterMode, seed: u64) -> bool {
+fn replay(mode: ClusterMode, faults: Faults, seed: u64) -> bool {
     let _trace = print_trace();
-    let result = run_seed(mode, seed).result;
+    let result = run_seed(mode, faults, seed).result;
     result
         .inspect_err(|violation| println!("{violation}"))
         .is_ok()
 }
 
-fn search(mode: ClusterMode, seeds: Range<u64>, threads: Option<NonZeroUsize>) -> bool {
-    let report = run_seeds(mode, seeds, threads, |seed, report| {
+fn search(
+    mode: ClusterMode,
+    faults: Faults,
+    seeds: Range<u64>,
+    threads: Option<NonZeroUsize>,
+) -> bool {
+    let report = run_seeds(mode, faults, seeds, threads, |seed, report| {
         if let Some(violation) = report.failures.get(&seed) {
             println!("seed {seed}: {violation}");
         }

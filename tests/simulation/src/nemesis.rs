@@ -50,6 +50,7 @@ impl<'a> Nemesis<'a> {
                 Profile::Outages => self.outage()?,
                 Profile::Chaos => self.any_fault()?,
                 Profile::SlowPaths => self.slow_episode()?,
+                Profile::Ordinary => self.ordinary_operations()?,
             }
             match profile {
                 Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
@@ -60,6 +61,9 @@ impl<'a> Nemesis<'a> {
         self.world.inject(Fault::Heal);
         for node in 0..self.nodes {
             self.world.inject(Fault::Disk(node, DiskState::Healthy));
+            // A lease that is shorter than an fsync can never be granted.
+            self.world.inject(Fault::SlowDisk(node, 0));
+            self.world.inject(Fault::Overload(node, false));
         }
         self.world.set_light_load(true);
         Ok(())
@@ -84,6 +88,64 @@ impl<'a> Nemesis<'a> {
         let fault = self
             .stopped_node()
             .map_or(Fault::Stop(self.target()), Fault::Start);
+        self.world.inject(fault);
+        Ok(())
+    }
+
+    /// Does what operators and their hosts do, in any order and without waiting for the cluster.
+    fn ordinary_operations(&mut self) -> Result {
+        if one_in(&mut self.rng, 3) {
+            let slowest = self.rng.u64(100 * MS..=2 * SECOND);
+            for node in 0..self.nodes {
+                let other = self.rng.u64(..slowest);
+                let time = pick(&mut self.rng, &[0, other, slowest, slowest]);
+                self.world.inject(Fault::SlowDisk(node, time));
+            }
+        }
+        for _ in 0..self.rng.u8(2..16) {
+            self.ordinary_operation()?;
+            match pick(&mut self.rng, &[0, 0, 300 * MS, 1500 * MS, 5 * SECOND]) {
+                0 => self.wait_round_trips()?,
+                longest => self.wait(0..longest)?,
+            }
+        }
+        if !one_in(&mut self.rng, 8) {
+            self.start_all()?;
+        }
+        Ok(())
+    }
+
+    fn ordinary_operation(&mut self) -> Result {
+        let node = self.target();
+        let fault = match (self.rng.u8(..16), self.stopped_node()) {
+            (..4, Some(stopped)) => Fault::Start(stopped),
+            (4..6, Some(stopped)) => Fault::Boot(stopped, self.rng.u64(..=20 * SECOND)),
+            // A restart that does not wait for the previous node to sync.
+            (6..9, Some(stopped)) => {
+                self.world.hit(Case::StopDuringStart);
+                let mut faults = [Fault::Start(stopped), Fault::Stop(node)];
+                self.rng.shuffle(&mut faults);
+                self.world.inject(faults[0]);
+                self.wait_round_trips()?;
+                faults[1]
+            }
+            (..3 | 9..11, _) => Fault::Stop(node),
+            (..6 | 11, _) => return self.crash(node),
+            // A reboot that may be over before the peers notice it.
+            (6 | 12, _) => {
+                self.world.inject(Fault::Crash(node, Crash::PowerLoss));
+                self.wait(0..1500 * MS)?;
+                Fault::Start(node)
+            }
+            (7 | 13, _) => Fault::Overload(node, !one_in(&mut self.rng, 3)),
+            // A busy client reads its replies from both nodes of a handoff in any order.
+            _ => {
+                let client = self.rng.usize(..self.world.plan().clients);
+                self.world.inject(Fault::PauseClient(client, 400 * MS));
+                self.wait(0..300 * MS)?;
+                return self.hand_off();
+            }
+        };
         self.world.inject(fault);
         Ok(())
     }
@@ -509,7 +571,12 @@ impl<'a> Nemesis<'a> {
     /// Waits until all guarantees apply again.
     fn settle(&mut self) -> Result {
         let start = self.world.now();
-        let deadline = start + 20 * SECOND;
+        let limit = if self.world.plan().is_ordinary() {
+            80
+        } else {
+            20
+        };
+        let deadline = start + limit * SECOND;
         while !self.world.checker().is_settled() && self.world.now() < deadline {
             let running = (0..self.nodes).filter_map(|node| self.world.node(node));
             if running.count() < self.world.plan().quorum() {

@@ -103,6 +103,7 @@ pub(crate) struct Network {
     timers: BinaryHeap<Reverse<(Micros, Socket)>>,
     listening: BTreeSet<Host>,
     powered: BTreeSet<Host>,
+    offline_until: BTreeMap<Host, Micros>,
     /// The extra delay of each impaired direction, or `NEVER` if it is cut.
     impaired: BTreeMap<(Host, Host), Micros>,
     slow_paths: BTreeMap<Host, Path>,
@@ -122,6 +123,7 @@ impl Network {
             timers: BinaryHeap::new(),
             listening: BTreeSet::new(),
             powered: BTreeSet::new(),
+            offline_until: BTreeMap::new(),
             impaired: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
             ready: Vec::new(),
@@ -235,6 +237,17 @@ impl Network {
             end.in_flight
                 .truncate(self.rng.usize(..=end.in_flight.len()));
         }
+    }
+
+    /// Drops all packets from and to a host until the given time.
+    pub(crate) fn set_offline(&mut self, host: Host, until: Micros) {
+        self.offline_until.insert(host, until);
+    }
+
+    pub(crate) fn is_online(&self, now: Micros, host: Host) -> bool {
+        self.offline_until
+            .get(&host)
+            .is_none_or(|until| now >= *until)
     }
 
     /// Resets both ends, as a firewall would.
@@ -357,6 +370,8 @@ impl Network {
         self.unblock(socket);
         let (from, to) = self.route(socket);
         let reachable = self.powered.contains(&to)
+            && self.is_online(now, from)
+            && self.is_online(now, to)
             && self.impairment(from, to) != NEVER
             && !self.endpoints[socket.0].silenced;
         while let Some(&(due, _)) = self.endpoints[socket.0].in_flight.front() {

@@ -3,6 +3,7 @@
 use crate::coverage::{Case, Coverage};
 use crate::time::{MS, Micros};
 use fairlock_engine::Config;
+use fairlock_engine::cluster::Timing;
 use fairlock_engine::journal::{Durability, JournalConfig};
 use fairlock_protocol::Millis;
 use fastrand::Rng;
@@ -19,6 +20,15 @@ pub enum ClusterMode {
     Priority,
     /// Raft mode, on three or five nodes and a model of the log.
     Raft,
+}
+
+/// The faults of a search.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Faults {
+    /// The seed selects any profile except that of ordinary operations.
+    Mixed,
+    /// Only ordinary operations, which excuse almost nothing.
+    Ordinary,
 }
 
 /// The kinds of fault in a run. The milder they are, the more guarantees apply.
@@ -38,6 +48,9 @@ pub(crate) enum Profile {
     Chaos,
     /// Slow and lossy paths between the clients and healthy nodes, within the limit of Clients 4.
     SlowPaths,
+    /// Restarts, crashes and reboots in any order, with slow disks, late networks and overload. No
+    /// node is paused or partitioned.
+    Ordinary,
 }
 
 /// The cluster, its environment and its workload.
@@ -64,10 +77,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns a plan with default settings, exact clocks and no clients.
+    /// Returns a plan with exact clocks and no clients.
     pub fn scripted(nodes: usize) -> Self {
         Self {
-            config: Config::default(),
+            config: base_config(),
             journal: JournalConfig::default(),
             profile: Profile::Chaos,
             nodes,
@@ -110,7 +123,7 @@ impl Plan {
 
         let mut config = Config {
             backlog_bytes: pick(rng, &[1 << 10, 8 << 10, 1 << 20]),
-            ..Config::default()
+            ..base_config()
         };
         config.engine.cleanup_batch_size = pick(rng, &[2, 1024]);
         config.engine.dedup_retention = Millis(30_000);
@@ -176,6 +189,23 @@ impl Plan {
         }
     }
 
+    /// Replaces the faults, and restores the timeout that a late network needs. These runs are
+    /// long, so they have few clients.
+    pub(crate) fn with_ordinary_operations(mut self) -> Self {
+        self.config.cluster.timing.discovery_timeout = Timing::default().discovery_timeout;
+        Self {
+            profile: Profile::Ordinary,
+            extra_peer: false,
+            latency: self.latency.start..self.latency.end.min(10 * MS),
+            clients: self.clients.min(3),
+            ..self
+        }
+    }
+
+    pub(crate) fn is_ordinary(&self) -> bool {
+        self.profile == Profile::Ordinary
+    }
+
     /// Returns how many nodes must run for the cluster to serve.
     pub(crate) fn quorum(&self) -> usize {
         match self.config.raft {
@@ -197,6 +227,13 @@ impl Plan {
             Durability::Fsync => JournalSync,
         });
     }
+}
+
+/// Returns the default settings, except for a `discovery_timeout` that keeps runs short.
+fn base_config() -> Config {
+    let mut config = Config::default();
+    config.cluster.timing.discovery_timeout = Millis(3_000);
+    config
 }
 
 pub(crate) fn pick<T: Clone>(rng: &mut Rng, choices: &[T]) -> T {

@@ -6,7 +6,7 @@ use crate::coverage::Coverage;
 use crate::fault::Fault;
 use crate::nemesis::Nemesis;
 use crate::network::node_address;
-use crate::plan::{ClusterMode, Plan, one_in};
+use crate::plan::{ClusterMode, Faults, Plan, one_in};
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::is_long;
 use crate::world::World;
@@ -34,10 +34,12 @@ pub struct Run {
 }
 
 /// Runs one seed. A panic counts as a violation.
-pub fn run_seed(mode: ClusterMode, seed: u64) -> Run {
+pub fn run_seed(mode: ClusterMode, faults: Faults, seed: u64) -> Run {
     let mut rng = Rng::with_seed(seed);
     let mut plan = Plan::random(&mut rng, mode);
-    if seed % SLOW_PATHS_EVERY == SLOW_PATHS_EVERY - 1 {
+    if faults == Faults::Ordinary {
+        plan = plan.with_ordinary_operations();
+    } else if seed % SLOW_PATHS_EVERY == SLOW_PATHS_EVERY - 1 {
         plan = plan.with_slow_paths();
     }
     tracing::info!("{plan:?}");

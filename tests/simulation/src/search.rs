@@ -2,7 +2,7 @@
 
 use crate::checker::Violation;
 use crate::coverage::{Case, Coverage};
-use crate::plan::ClusterMode;
+use crate::plan::{ClusterMode, Faults};
 use crate::run::run_seed;
 use crate::time::{Micros, SECOND};
 use std::collections::BTreeMap;
@@ -28,6 +28,7 @@ pub struct Report {
 /// `progress` receives each finished seed and the totals so far, and can end the search.
 pub fn run_seeds(
     mode: ClusterMode,
+    faults: Faults,
     seeds: Range<u64>,
     threads: Option<NonZeroUsize>,
     progress: impl Fn(u64, &Report) -> ControlFlow<()> + Sync,
@@ -36,7 +37,7 @@ pub fn run_seeds(
     let next_seed = || seeds.lock().expect("not poisoned").next();
     let work = || {
         while let Some(seed) = next_seed() {
-            let run = run_seed(mode, seed);
+            let run = run_seed(mode, faults, seed);
             let mut report = report.lock().expect("not poisoned");
             report.runs += 1;
             report.duration += run.duration;

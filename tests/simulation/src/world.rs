@@ -107,6 +107,7 @@ impl World {
         }
         match fault {
             Fault::Start(node) => servers[node].start(cx, 0),
+            Fault::Boot(node, delay) => servers[node].boot(cx, delay),
             Fault::StartMisconfigured(node, rotation) => servers[node].start(cx, rotation),
             Fault::Stop(node) => servers[node].stop(cx),
             Fault::Handoff(node, target) => {
@@ -119,6 +120,8 @@ impl World {
             Fault::CrashAfter(node, crash, outputs) => servers[node].crash_after(crash, outputs),
             Fault::Pause(node, duration) => servers[node].pause(cx, duration),
             Fault::Disk(node, state) => servers[node].set_disk(cx, state),
+            Fault::SlowDisk(node, time) => servers[node].slow_disk(cx, time),
+            Fault::Overload(node, overloaded) => servers[node].set_overloaded(cx, overloaded),
             Fault::WipeDisk(node) => servers[node].replace_disk(cx, false),
             Fault::RestoreDisk(node) => servers[node].replace_disk(cx, true),
             Fault::StepWallClock(node, seconds) => servers[node].step_wall_clock(cx, seconds),
@@ -263,13 +266,13 @@ impl World {
         self.cx.raft.expected_table(node)
     }
 
-    /// Compares the history with the table of a settled cluster's active node, or with that of the
-    /// latest Raft leader at any time.
+    /// Compares the history with the table of a settled cluster's active node, or at any time with
+    /// that of the latest Raft leader or, during ordinary operations, of any serving node.
     pub(crate) fn audit(&mut self) {
         let mut serving = self.serving();
         serving.retain(|node| match self.cx.plan.config.raft {
             true => self.cx.raft.is_current(*node),
-            false => self.cx.checker.is_settled(),
+            false => self.cx.checker.is_settled() || self.cx.plan.is_ordinary(),
         });
         if let [active] = serving[..]
             && let Some(node) = self.servers[active].node()
@@ -321,13 +324,15 @@ impl World {
                 self.servers[node].step(&mut self.cx);
                 if !was_serving && self.servers[node].is_serving() {
                     let serving = self.serving();
-                    if self.cx.plan.config.raft {
-                        self.cx.coverage.add(Case::StaleLeader, serving.len() > 1);
-                        self.audit();
-                    } else {
-                        self.cx.coverage.add(Case::SplitBrain, serving.len() > 1);
-                    }
+                    let rivalry = match self.cx.plan.config.raft {
+                        true => Case::StaleLeader,
+                        false => Case::SplitBrain,
+                    };
+                    self.cx.coverage.add(rivalry, serving.len() > 1);
                     self.cx.checker.serving(now, &serving);
+                    if self.cx.plan.config.raft || self.cx.plan.is_ordinary() {
+                        self.audit();
+                    }
                 }
                 if let Some((demoted_at, to)) = self.servers[node].poll_redirect()
                     && let (Some(from), Some(target)) =

@@ -113,6 +113,14 @@ impl MemoryDisk {
         self.jobs.contains_key(&queue)
     }
 
+    /// Returns whether the next operation of the queue's job is an fsync.
+    pub fn is_syncing(&self, queue: DiskQueue) -> bool {
+        matches!(
+            self.jobs.get(&queue).and_then(VecDeque::front),
+            Some(FileOperation::Sync(_) | FileOperation::SyncDirectory(_))
+        )
+    }
+
     /// Executes one operation of the queue's job, and returns the completion if that ends the job.
     pub fn step(&mut self, queue: DiskQueue) -> Option<DiskCompletion> {
         let mut operations = self.jobs.remove(&queue)?;

@@ -7,15 +7,11 @@
 //! with the same lease can only excuse each other.
 
 use super::replies::Pending;
-use crate::network::node_address;
-use crate::time::{MS, Micros, SECOND};
-use fairlock_engine::locks::{node_of, term_of};
+use crate::time::{MS, Micros};
+use fairlock_engine::locks::LockTable;
+use fairlock_engine::time::Time;
 use fairlock_protocol::{Millis, Token};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How long a client may believe a node that has named the wrong one as active: until it finds
-/// that one stalled (Clients 4).
-const RUMOUR: Micros = 2 * SECOND + 100 * MS;
 
 #[derive(Default)]
 pub(super) struct Calls {
@@ -25,24 +21,11 @@ pub(super) struct Calls {
     granted: BTreeSet<Millis>,
     /// The first grant of each pending call, with its lease and the time when it was sent.
     offers: BTreeMap<Token, (Millis, Micros)>,
-    /// When a notification, a redirect or a status last named each address as active.
-    named_at: BTreeMap<String, Micros>,
-    /// The end of the last pause of any client.
-    resumed_at: Micros,
 }
 
 impl Calls {
     pub(super) fn found_busy(&mut self, lease: Millis) {
         self.answered.insert(lease);
-    }
-
-    pub(super) fn named(&mut self, now: Micros, address: &str) {
-        self.named_at.insert(address.to_owned(), now);
-    }
-
-    /// A paused client reads the replies that name a node only when it resumes.
-    pub(super) fn delay_rumours(&mut self, until: Micros) {
-        self.resumed_at = self.resumed_at.max(until);
     }
 
     pub(super) fn granted(&mut self, now: Micros, lease: Millis, token: Token) {
@@ -72,21 +55,14 @@ impl Calls {
         }
     }
 
-    /// Checks a release that a serving node has read in `term`. A call that still waits may give a
-    /// grant back only if its node was said to be replaced, or if it could not be confirmed in time.
-    pub(super) fn check_release(&self, request: Pending, term: u32) -> Result<(), String> {
+    /// Checks a release that a serving node has read. A call that still waits may give a grant back
+    /// only if the node has lost it, or if it could not be confirmed in time.
+    pub(super) fn check_release(&self, request: Pending, table: &LockTable) -> Result<(), String> {
         let token = request.token.expect("a release");
-        let own = node_address(request.node);
-        let seems_replaced = |since: Micros| {
-            let is_recent = |at: Micros| at.max(self.resumed_at) + RUMOUR > since;
-            let mut named = self.named_at.iter();
-            named.any(|(address, at)| *address != own && is_recent(*at))
-        };
         match self.offers.get(&token) {
             Some((lease, sent_at))
-                if (usize::from(node_of(token)), term_of(token)) == (request.node, term)
-                    && request.read_at < sent_at + lease.0 * MS / 2
-                    && !seems_replaced(*sent_at) =>
+                if request.read_at < sent_at + lease.0 * MS / 2
+                    && table.grants(Time(0)).any(|grant| grant.token == token) =>
             {
                 Err(format!("a waiting call gave back the valid grant {token}"))
             }

@@ -88,7 +88,7 @@ pub enum Property {
     /// Clients end waits and report lost locks on time.
     Deadlines,
     /// No call fails in a rolling restart, no unlimited wait or lock ends because of a slow path,
-    /// and no node with a healthy disk exits by itself.
+    /// no node with a healthy disk exits by itself, and ordinary operations cause no long outage.
     Availability,
     /// At most one node serves.
     SingleActive,
@@ -138,6 +138,7 @@ pub(crate) struct Checker {
     calls: Calls,
     counters: Counters,
     rivals_since: BTreeMap<[usize; 2], Micros>,
+    last_served: Micros,
     ever_settled: bool,
     coverage: Coverage,
     violation: Option<Violation>,
@@ -155,12 +156,13 @@ impl Checker {
             grants: Durability::new(plan),
             holders: Holders::default(),
             unsent_releases: BTreeSet::new(),
-            survivors: Survivors::new(ephemeral),
+            survivors: Survivors::new(ephemeral, plan.is_ordinary() && !ephemeral),
             endings: Endings::default(),
             attaches: Attaches::default(),
             calls: Calls::default(),
             counters: Counters::default(),
             rivals_since: BTreeMap::new(),
+            last_served: 0,
             ever_settled: false,
             coverage: Coverage::default(),
             violation: None,
@@ -249,6 +251,16 @@ impl Checker {
 
     pub(crate) fn serving(&mut self, now: Micros, nodes: &[usize]) {
         self.fifo.serving(now, nodes);
+        let outage = now - self.last_served;
+        if let Some(&node) = nodes.first() {
+            if self.model.may_stop_waiting(node, outage) {
+                self.survivors.discard_journals();
+            }
+            self.last_served = now;
+        } else if self.model.must_have_served(now, self.last_served) {
+            let message = format!("no node has served for {:.1} s", seconds(outage));
+            self.fail(now, Property::Availability, message);
+        }
         if nodes.len() > 1 && !self.model.allowed().split_brain {
             self.fail(
                 now,
@@ -295,13 +307,18 @@ impl Checker {
                 "lost"
             };
             if expiry >= self.holders.valid_until(&hold) {
-                self.grants.confirmed(now, index, token, &mut self.coverage);
+                if self.model.is_raft() || self.model.is_settled() {
+                    self.grants.confirmed(now, index, token, &mut self.coverage);
+                }
                 self.survivors.confirmed(token, node.log().last());
             } else if self.grants.is_guaranteed_since(token, now) {
                 self.fail(now, Property::Durability, format!("{problem} {hold:?}"));
             } else if let Some(survivor) = self.survivors.of_grant(token) {
                 let message = format!("{problem} {hold:?}, which node {survivor} knew");
                 self.fail(now, Property::MergeKeepsGrants, message);
+            } else if let Some(issuer) = self.survivors.journal_with(token) {
+                let message = format!("{problem} {hold:?}, although node {issuer} shut down");
+                self.fail(now, Property::Durability, message);
             }
         }
         for grant in table.grants(clock).filter(|grant| grant.retained.is_none()) {
@@ -414,10 +431,6 @@ impl Checker {
         }
     }
 
-    pub(crate) fn client_paused(&mut self, until: Micros) {
-        self.calls.delay_rumours(until);
-    }
-
     /// Records the end of the acquire that asked for `lease`.
     pub(crate) fn completed(&mut self, now: Micros, lease: Millis, timed_out: bool) {
         self.calls.completed(lease);
@@ -466,7 +479,7 @@ impl Checker {
                     // A client cannot tell which of two active nodes will remain.
                     let is_sole_active = self.model.is_raft() || !self.model.allowed().split_brain;
                     if request.opcode == Opcode::Release && !deferred && is_sole_active {
-                        let result = self.calls.check_release(request, node.engine().term());
+                        let result = self.calls.check_release(request, node.engine().table());
                         self.check(now, Property::KeepsGrant, result);
                     }
                     if let Some(acquire) = request.acquire {
@@ -484,15 +497,6 @@ impl Checker {
                 {
                     tracing::debug!("{:?} < {}", connection.socket, line.escape_ascii());
                     let reply = Reply::parse(line).expect("a valid reply");
-                    if let Reply::ActiveChanged { address } | Reply::Redirect { address, .. } =
-                        reply
-                    {
-                        self.calls.named(now, address);
-                    } else if let Reply::Status(status) = &reply
-                        && let Some(address) = status.active
-                    {
-                        self.calls.named(now, address);
-                    }
                     match self.replies.reply(now, connection, &reply) {
                         Ok(Some(request)) => self.reply(now, request, reply, node),
                         result => self.check(now, Property::Replies, result.map(drop)),

@@ -12,7 +12,13 @@ use fairlock_engine::log::Position;
 
 /// After this long without faults, one node is active and all other running nodes are synced.
 const SETTLE_TIME: Micros = 4 * SECOND;
-/// The same for nodes that start together with empty disks.
+/// How much a slow disk adds to that, in fsyncs: a failover, a resync and a preemption.
+const SETTLE_FSYNCS: u64 = 8;
+/// The longest outage that ordinary operations may cause, and how many fsyncs it may take in addition.
+const OUTAGE: (Micros, u64) = (4 * SECOND, 4);
+/// How long a node with an empty journal waits for peers that refuse connections (Clustering 3).
+const NEW_CLUSTER_TIMEOUT: Micros = 3 * SECOND;
+/// The settle time for nodes that start together with empty disks.
 const STARTUP_TIME: Micros = SECOND;
 /// How long a journal may stay failed after its disk is repaired (Durability 6).
 const JOURNAL_RETRY: Micros = 6 * SECOND;
@@ -39,6 +45,7 @@ pub(super) struct NodeModel {
     /// Whether it has run without interruption since the cluster last settled.
     pub(super) synced: bool,
     pub(super) started_at: Micros,
+    online_at: Micros,
     pub(super) recovered: Position,
     pub(super) journal_healthy_at: Micros,
 }
@@ -46,7 +53,10 @@ pub(super) struct NodeModel {
 pub(super) struct Model {
     nodes: Vec<NodeModel>,
     raft: bool,
+    ordinary: bool,
     quorum: usize,
+    discovery_timeout: Micros,
+    slowest_fsync: Micros,
     durability: Durability,
     replication_lag: Micros,
     partitioned: bool,
@@ -56,6 +66,7 @@ pub(super) struct Model {
     settled_since: Micros,
     continuous_since: Micros,
     last_exit: Micros,
+    last_fault: Micros,
 }
 
 /// One value for each node.
@@ -66,7 +77,10 @@ impl Model {
         Self {
             nodes: vec![NodeModel::default(); plan.nodes],
             raft: plan.config.raft,
+            ordinary: plan.is_ordinary(),
             quorum: plan.quorum(),
+            discovery_timeout: plan.config.cluster.timing.discovery_timeout.0 * MS,
+            slowest_fsync: 0,
             durability: plan.journal.durability,
             replication_lag: 200 * MS + 20 * (plan.latency.end + plan.disk_latency.end),
             partitioned: false,
@@ -76,6 +90,7 @@ impl Model {
             settled_since: NEVER,
             continuous_since: if plan.config.raft { 0 } else { NEVER },
             last_exit: 0,
+            last_fault: 0,
         }
     }
 
@@ -107,7 +122,36 @@ impl Model {
 
     /// Returns how long a settled cluster may take to get a change into every node's journal.
     pub(super) fn replication_lag(&self) -> Micros {
-        self.replication_lag
+        // A compaction adds fsyncs to the one in progress and the change's own.
+        self.replication_lag + 5 * self.slowest_fsync
+    }
+
+    /// Returns whether ordinary operations have left the cluster enough time to serve since `time`.
+    pub(super) fn must_have_served(&self, now: Micros, time: Micros) -> bool {
+        let is_up = |node: &&NodeModel| node.running && !node.stopping && node.online_at <= now;
+        let up = || self.nodes.iter().filter(is_up);
+        let since = up().fold(time.max(self.last_fault), |at, node| at.max(node.online_at));
+        let limit = OUTAGE.0 + OUTAGE.1 * self.slowest_fsync + self.discovery_time(up());
+        self.ordinary && up().count() >= self.quorum && now > since + limit
+    }
+
+    /// Returns whether `node` may have given up on its peers after an outage of this length.
+    pub(super) fn may_stop_waiting(&self, node: usize, outage: Micros) -> bool {
+        let timeout = match self.nodes[node].recovered == Position::default() {
+            true => NEW_CLUSTER_TIMEOUT,
+            false => self.discovery_timeout,
+        };
+        // The node's clock may run fast.
+        outage > timeout * 97 / 100
+    }
+
+    /// Returns how long the nodes that are `up` may wait for the others (Clustering 3).
+    fn discovery_time<'a>(&self, up: impl Iterator<Item = &'a NodeModel> + Clone) -> Micros {
+        let is_complete = up.clone().count() == self.nodes.len();
+        match self.raft || is_complete || up.into_iter().any(|node| node.synced) {
+            true => 0,
+            false => self.discovery_timeout * 103 / 100,
+        }
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -143,11 +187,15 @@ impl Model {
 
     pub(super) fn apply(&mut self, now: Micros, event: FaultEvent) {
         use FaultEvent::*;
+        if let DiskSlowed(_, time) = event {
+            return self.slowest_fsync = self.slowest_fsync.max(time);
+        }
         if matches!(event, WallClockStepped(_)) || (matches!(event, Healed) && !self.partitioned) {
             return;
         }
+        self.last_fault = now;
         if self.raft {
-            self.allowed.split_brain = true;
+            self.allowed.split_brain = !self.ordinary;
         } else {
             self.allowed.split_brain |= self.may_split(event);
             self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
@@ -160,7 +208,7 @@ impl Model {
         self.settled_since = NEVER;
         self.settles_at = self.settles_at.max(match event {
             Started { .. } if now == 0 => STARTUP_TIME,
-            PeerLinkStalled { until } => until + SETTLE_TIME,
+            PeerLinkStalled { until } | Offline { until, .. } => until + SETTLE_TIME,
             _ => now + SETTLE_TIME,
         });
         match event {
@@ -168,6 +216,7 @@ impl Model {
                 let node = &mut self.nodes[node];
                 (node.running, node.started_at, node.recovered) = (true, now, journal);
             }
+            Offline { node, until } => self.nodes[node].online_at = until,
             Stopping(node) => self.nodes[node].stopping = true,
             Stopped(node) | Crashed(node, _) => {
                 let node = &mut self.nodes[node];
@@ -190,6 +239,7 @@ impl Model {
             Partitioned => self.partitioned = true,
             Healed => self.partitioned = false,
             PeerLinkStalled { .. }
+            | DiskSlowed(..)
             | DiskReplaced(_)
             | ForcedElection(_)
             | HandoffRequested
@@ -202,7 +252,12 @@ impl Model {
     pub(super) fn is_quiet(&self, now: Micros) -> bool {
         let faulty =
             |node: &NodeModel| node.paused || node.stopping || now < node.journal_healthy_at;
-        now >= self.settles_at + self.replication_lag && !self.nodes.iter().any(faulty)
+        let mut delay = self.replication_lag + SETTLE_FSYNCS * self.slowest_fsync;
+        // The other profiles have a `discovery_timeout` that fits into `SETTLE_TIME`.
+        if self.ordinary {
+            delay += self.discovery_time(self.nodes.iter().filter(|node| node.running));
+        }
+        now >= self.settles_at + delay && !self.nodes.iter().any(faulty)
     }
 
     pub(super) fn tick(&mut self, now: Micros) {

@@ -16,6 +16,7 @@ struct Process {
     recovered: Position,
     /// The last position that it reached in each term.
     reached: Vec<Position>,
+    stopping: bool,
     lost_term_file: bool,
 }
 
@@ -31,10 +32,13 @@ pub(super) struct Survivors {
     processes: PerNode<Process>,
     leases: BTreeMap<Token, Lease>,
     releases: BTreeMap<Token, Vec<Position>>,
+    /// The ends of the terms in which nodes served before they stopped gracefully. `None` if the
+    /// run's faults can destroy a journal.
+    journals: Option<Vec<Position>>,
 }
 
 impl Survivors {
-    pub(super) fn new(ephemeral: bool) -> Self {
+    pub(super) fn new(ephemeral: bool, journals_last: bool) -> Self {
         Self {
             processes: std::array::from_fn(|_| Process {
                 lost_term_file: ephemeral,
@@ -42,6 +46,7 @@ impl Survivors {
             }),
             leases: BTreeMap::new(),
             releases: BTreeMap::new(),
+            journals: journals_last.then(Vec::new),
         }
     }
 
@@ -49,8 +54,13 @@ impl Survivors {
         match event {
             FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
+            FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
-                self.processes[node].reached.clear()
+                self.processes[node].stopping = false;
+                let reached = self.processes[node].reached.drain(..);
+                if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals) {
+                    journals.extend(reached.filter(|end| usize::from(end.node) == node));
+                }
             }
             _ => {}
         }
@@ -117,6 +127,18 @@ impl Survivors {
         self.find(&self.leases.get(&token)?.positions)
     }
 
+    /// Returns a node that had the grant and its latest renewal while active, and stopped gracefully.
+    pub(super) fn journal_with(&self, token: Token) -> Option<u8> {
+        let changes = &self.leases.get(&token)?.positions;
+        let has_change = |end: &&Position| changes.iter().any(|change| includes(**end, *change));
+        Some(self.journals.as_ref()?.iter().find(has_change)?.node)
+    }
+
+    /// Records that a node may have become active without the others' journals (Durability 7).
+    pub(super) fn discard_journals(&mut self) {
+        self.journals.iter_mut().for_each(Vec::clear);
+    }
+
     /// Returns a running node that has known a release of the grant.
     pub(super) fn of_release(&self, token: Token) -> Option<usize> {
         self.find(self.releases.get(&token)?)
@@ -126,7 +148,7 @@ impl Survivors {
         let has_change = |end: &Position| changes.iter().any(|change| includes(*end, *change));
         self.processes
             .iter()
-            .position(|process| process.reached.iter().any(has_change))
+            .position(|process| !process.stopping && process.reached.iter().any(has_change))
     }
 }
 

@@ -53,6 +53,7 @@ impl RaftModel {
             term: 0,
             copy: LogCopy::default(),
             disk_failed: false,
+            fsync_time: 0,
             thread: Thread::default(),
         });
     }
@@ -102,6 +103,7 @@ impl RaftModel {
             FaultEvent::Resumed(node) => self.wake(node),
             FaultEvent::DiskFailed(node) => self.replicas[node].disk_failed = true,
             FaultEvent::DiskRepaired(node) => self.replicas[node].disk_failed = false,
+            FaultEvent::DiskSlowed(node, time) => self.replicas[node].fsync_time = time,
             FaultEvent::ForcedElection(node) => self.force_election(node, now),
             _ => {}
         }
@@ -155,6 +157,8 @@ impl RaftModel {
                 self.replicas[node].thread.leaving = true;
                 self.wake(node);
             }
+            // Any node can win the model's elections, overloaded or not.
+            (RaftRequest::Overloaded(_), _) => {}
             (request, _) => unreachable!("{request:?} is not simulated"),
         }
     }
@@ -283,7 +287,7 @@ impl RaftModel {
     }
 
     fn start_write(&mut self, network: &Network, node: usize) {
-        let due = self.now + self.delay(network, node);
+        let due = self.now + self.delay(network, node) + self.replicas[node].fsync_time;
         let thread = &mut self.replicas[node].thread;
         let committed = None;
         thread.write = Some(Write { due, committed });
@@ -482,7 +486,9 @@ impl RaftModel {
     fn extra_delay(&self, network: &Network, node: usize, peer: usize) -> Option<Micros> {
         let works = |node: usize| {
             let replica = &self.replicas[node];
-            replica.thread.awake && !replica.disk_failed
+            replica.thread.awake
+                && !replica.disk_failed
+                && network.is_online(self.now, Host::Node(node))
         };
         let [from, to] = [node, peer].map(Host::Node);
         let delay = (network.impairment(from, to)).saturating_add(network.impairment(to, from));

@@ -16,6 +16,7 @@ pub(super) struct Replica {
     pub(super) term: u64,
     pub(super) copy: LogCopy,
     pub(super) disk_failed: bool,
+    pub(super) fsync_time: Micros,
     pub(super) thread: Thread,
 }
 

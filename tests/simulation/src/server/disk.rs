@@ -10,6 +10,8 @@ pub(super) struct Disk {
     contents: MemoryDisk,
     backup: MemoryDisk,
     fault: Option<DiskState>,
+    /// What an fsync takes beyond the latency of every operation.
+    pub(super) fsync_time: Micros,
     /// When each busy queue finishes its next operation.
     busy: Vec<(Micros, DiskQueue)>,
 }
@@ -41,10 +43,12 @@ impl Disk {
     }
 
     pub(super) fn submit(&mut self, cx: &mut Context, job: DiskJob) -> Option<DiskCompletion> {
-        if job.queue != DiskQueue::Inline {
-            self.schedule(cx, job.queue);
+        let queue = job.queue;
+        let completion = self.contents.submit(job);
+        if queue != DiskQueue::Inline {
+            self.schedule(cx, queue);
         }
-        self.contents.submit(job)
+        completion
     }
 
     /// Executes part of a job, possibly ending in the middle of a write.
@@ -81,8 +85,11 @@ impl Disk {
     }
 
     fn schedule(&mut self, cx: &mut Context, queue: DiskQueue) {
-        self.busy
-            .push((cx.now + cx.rng.u64(cx.plan.disk_latency.clone()), queue));
+        let mut latency = cx.rng.u64(cx.plan.disk_latency.clone());
+        if self.contents.is_syncing(queue) {
+            latency += self.fsync_time;
+        }
+        self.busy.push((cx.now + latency, queue));
         self.busy.sort_by(|a, b| b.cmp(a));
     }
 }

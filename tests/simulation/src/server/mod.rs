@@ -16,7 +16,7 @@ use fairlock_engine::log::Position;
 use fairlock_engine::metrics::Limit;
 use fairlock_engine::priority::ServingMode;
 use fairlock_engine::time::{Now, Time};
-use fairlock_engine::{Node, journal};
+use fairlock_engine::{Input, Node, journal};
 use process::{Exit, Process};
 
 /// The true wall clock at the start of a run, in seconds since 2026.
@@ -115,10 +115,28 @@ impl Server {
         self.wake(cx);
     }
 
+    pub(crate) fn boot(&mut self, cx: &mut Context, network_delay: Micros) {
+        if self.process.is_none() {
+            let (node, until) = (self.index, cx.now + network_delay);
+            cx.coverage.hit(Case::LateNetwork);
+            cx.network.set_offline(Host::Node(node), until);
+            cx.record(FaultEvent::Offline { node, until });
+            self.start(cx, 0);
+        }
+    }
+
+    pub(crate) fn set_overloaded(&mut self, cx: &mut Context, overloaded: bool) {
+        if let Some(process) = &mut self.process {
+            cx.coverage.add(Case::Overload, overloaded);
+            process.signal(Input::Overloaded(overloaded));
+            self.wake(cx);
+        }
+    }
+
     pub(crate) fn stop(&mut self, cx: &mut Context) {
         if let Some(process) = &mut self.process {
             cx.record(FaultEvent::Stopping(self.index));
-            process.request_shutdown();
+            process.signal(Input::Shutdown);
             self.wake(cx);
         }
     }
@@ -156,6 +174,12 @@ impl Server {
             });
             self.wake(cx);
         }
+    }
+
+    pub(crate) fn slow_disk(&mut self, cx: &mut Context, fsync_time: Micros) {
+        cx.coverage.add(Case::SlowDisk, fsync_time > 0);
+        cx.record(FaultEvent::DiskSlowed(self.index, fsync_time));
+        self.disk.fsync_time = fsync_time;
     }
 
     pub(crate) fn replace_disk(&mut self, cx: &mut Context, from_backup: bool) {

@@ -31,7 +31,8 @@ pub(super) struct Process {
     node: Node,
     streams: BTreeMap<Socket, Stream>,
     sockets: BTreeMap<SocketId, Socket>,
-    shutdown_pending: bool,
+    /// The inputs that come from neither a socket nor the disk.
+    signals: Vec<Input<'static>>,
     /// A pending crash, and the number of outputs before it.
     crash: Option<(Crash, u32)>,
 }
@@ -43,7 +44,7 @@ impl Process {
             node,
             streams: BTreeMap::new(),
             sockets: BTreeMap::new(),
-            shutdown_pending: false,
+            signals: Vec::new(),
             crash: None,
         }
     }
@@ -52,8 +53,8 @@ impl Process {
         &self.node
     }
 
-    pub(super) fn request_shutdown(&mut self) {
-        self.shutdown_pending = true;
+    pub(super) fn signal(&mut self, input: Input<'static>) {
+        self.signals.push(input);
     }
 
     pub(super) fn crash_after(&mut self, crash: Crash, outputs: u32) {
@@ -83,8 +84,8 @@ impl Process {
         if timed_out && !timer_first {
             self.node.handle(now, Input::Timeout);
         }
-        if std::mem::take(&mut self.shutdown_pending) {
-            self.node.handle(now, Input::Shutdown);
+        for input in self.signals.drain(..) {
+            self.node.handle(now, input);
         }
         for _ in 0..MAX_OUTPUTS_PER_STEP {
             let Some(output) = self.node.poll_output(now) else {
