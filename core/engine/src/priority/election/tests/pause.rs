@@ -57,7 +57,8 @@ fn earlier_refusal_is_discarded() {
     s.until(|s| s.election(0).node_state() == NodeState::Candidate);
     s.node(Pause, 0);
     s.node(Start, 1);
-    s.run(4000);
+    s.until_serving(1);
+    s.run(1000);
     s.link(Reset, 0, 1);
     s.step(Step::Resume(0));
     s.always(500, |s| s.world.serving() == [1]);
@@ -80,7 +81,8 @@ fn probes_peers_that_were_down() {
     s.run(1000);
     s.node(Pause, 0);
     s.node(Start, 1);
-    s.run(4000);
+    s.until_serving(1);
+    s.run(1000);
     s.link(Reset, 0, 1);
     s.step(Step::Resume(0));
     s.always(500, |s| s.world.serving() == [1]);
