@@ -354,9 +354,9 @@ fn term_is_not_reused_after_journal_loses_it() -> Result {
         world.inject(Fault::Crash(0, Crash::PowerLoss));
         world.inject(Fault::Start(0));
         world.run_for(20 * SECOND)?;
-        let after = acquire(world, 0)?;
+        // A longer lease could return if the next power loss destroyed its release.
+        let after = token(&world.request(0, "A key 1 5")?);
         assert!(term_of(after) > term_of(before), "the term was reused");
-        release(world, 0, after)?;
     }
     Ok(())
 }
