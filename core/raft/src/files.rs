@@ -51,7 +51,7 @@ struct FramePosition {
 }
 
 pub(crate) struct Files {
-    disk: Arc<dyn RaftDisk>,
+    pub(crate) disk: Arc<dyn RaftDisk>,
     /// The first write error.
     failure: OnceLock<String>,
     fsync_times: Mutex<Histogram>,
@@ -194,7 +194,7 @@ impl Files {
 
 /// Writes the log. Each write is fsynced. The writer must not be used after an error.
 pub(crate) struct RaftLogWriter {
-    files: Arc<Files>,
+    pub(crate) files: Arc<Files>,
     log: Box<dyn File>,
     synced: Box<dyn File>,
     /// The number of the log's last frame.

@@ -21,10 +21,10 @@ pub(crate) struct ProbeReport {
     pub(crate) advertise: String,
     /// Whether its own probes reach a majority.
     pub(crate) connected: bool,
-    /// Whether it must not be chosen as a successor, because it failed as one or as the leader, or
-    /// because its disk is slow.
+    /// Whether it must not be chosen as a successor, because it failed as one or as the leader.
     pub(crate) backing_off: bool,
-    /// Whether it is behind with TLS handshakes, which makes it the last choice of successor.
+    /// Whether it is behind with TLS handshakes or with writes to its log, which makes it the last
+    /// choice of successor.
     pub(crate) overloaded: bool,
     /// Its committed membership, if that lacks the receiver.
     pub(crate) excludes_receiver: Option<Version>,

@@ -10,7 +10,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 const MAX_PENDING_JOBS: usize = 256;
 /// A replication message has several entries only if they fit in this size.
@@ -31,6 +31,11 @@ pub(crate) struct RaftLog {
     jobs: mpsc::Sender<WriteJob>,
     /// When the running write counts as slow, or the time since which every write has been.
     slow_from: Arc<Mutex<Option<Instant>>>,
+    slow_after: Duration,
+    /// Until when the last vote counts as in progress, or `None` while it is being written.
+    voting_until: Arc<Mutex<Option<Instant>>>,
+    /// A vote that is written with the next entries.
+    deferred_vote: Option<Write>,
 }
 
 impl RaftLog {
@@ -44,12 +49,21 @@ impl RaftLog {
             contents,
             jobs,
             slow_from,
+            slow_after,
+            voting_until: Arc::new(Mutex::new(Some(Instant::now()))),
+            deferred_vote: None,
         }
     }
 
     /// Returns whether a write is or was slow, and no later one has finished in time.
     pub(crate) fn is_slow(&self) -> bool {
         lock(&self.slow_from).is_some_and(|time| time <= Instant::now())
+    }
+
+    /// Returns whether a vote is being written, or the winner has had too little time since to
+    /// announce itself. Openraft's election timer runs during the write, and may have expired.
+    pub(crate) fn is_voting(&self) -> bool {
+        lock(&self.voting_until).is_none_or(|time| Instant::now() < time)
     }
 
     /// Returns once a write has failed.
@@ -119,9 +133,13 @@ async fn write_jobs(
 ) {
     let (mut jobs, mut was_slow) = (Vec::new(), false);
     loop {
-        // Without jobs, an empty write shows whether a slow disk has recovered.
-        let probes = was_slow && receiver.is_empty() && !receiver.is_closed();
-        if !probes && receiver.recv_many(&mut jobs, MAX_PENDING_JOBS).await == 0 {
+        let receive = receiver.recv_many(&mut jobs, MAX_PENDING_JOBS);
+        let received = match was_slow {
+            // Without jobs, an empty write shows whether a slow disk has recovered.
+            true => timeout(slow_after, receive).await.ok(),
+            false => Some(receive.await),
+        };
+        if received == Some(0) {
             return;
         }
         // A replacement includes all earlier writes.
@@ -130,6 +148,12 @@ async fn write_jobs(
         let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
         let deadline = Instant::now() + slow_after;
         lock(&slow_from).get_or_insert(deadline);
+        #[cfg(test)]
+        (writer
+            .files
+            .disk
+            .simulate_fsyncs(replacement.map_or(1, |_| 2)))
+        .await;
         let task = tokio::task::spawn_blocking(move || match replacement {
             Some(_) => writer.replace(&writes).map(|()| writer),
             None => writer.append(&writes).map(|()| writer),
@@ -185,14 +209,28 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.write(Write::Vote((*vote).into())).await
+        let write = Write::Vote((*vote).into());
+        // Openraft saves a vote again when its candidate has won, and handles no message meanwhile.
+        // Only the term and the candidate must be durable, and they are already.
+        let previous = lock(&self.contents).vote.replace(*vote);
+        if previous.is_some_and(|previous| previous.leader_id == vote.leader_id) {
+            self.deferred_vote = Some(write);
+            return Ok(());
+        }
+        self.deferred_vote = None;
+        let start = Instant::now();
+        *lock(&self.voting_until) = None;
+        let result = self.write(write).await;
+        *lock(&self.voting_until) = Some(Instant::now() + start.elapsed().min(self.slow_after));
+        result
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + Send,
     {
-        let writes = entries.into_iter().map(Write::entry).collect();
+        let mut writes = Vec::from_iter(self.deferred_vote.take());
+        writes.extend(entries.into_iter().map(Write::entry));
         let done = Box::new(|result| callback.io_completed(result));
         self.submit(writes, done).await
     }

@@ -212,6 +212,8 @@ impl Machine {
             .and_then(|stored| stored.meta.last_log_id);
         if snapshot.meta.last_log_id >= current {
             let (files, copy) = (guard.clone(), snapshot.clone());
+            #[cfg(test)]
+            files.disk.simulate_fsyncs(2).await;
             spawn_blocking(move || write_snapshot(&files, &copy)).await??;
             lock(&self.state).set_snapshot(Instant::now(), snapshot);
         }

@@ -2,6 +2,7 @@
 
 use crate::network::NodeIdentity;
 use crate::node::RaftNode;
+use crate::replica::COMMIT_TIMEOUT_FACTOR;
 use crate::types::{ClusterIdentity, RaftMember, Types, lock};
 use fairlock_engine::cluster::ChangeError;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftStatus};
@@ -203,7 +204,8 @@ pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), Chan
         wait.metrics(is_current, "committed membership").await?;
         Ok::<_, Box<dyn Error + Send + Sync>>(())
     };
-    let error = match timeout(node.config().failure_timeout * 4, commit).await {
+    let limit = node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
+    let error = match timeout(limit, commit).await {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some("timed out waiting for the commit".to_owned()),

@@ -7,8 +7,9 @@
 //! election after half of `failure_timeout`, which a distant peer's TCP, TLS and peer handshakes
 //! can exceed.
 //!
-//! While a request is incomplete, the server acknowledges each read with a zero byte. A call times
-//! out only if it makes no progress, so a large one can cross a slow link.
+//! The server sends a zero byte after each read of an incomplete request, and at intervals while it
+//! handles a call. A call times out only if the server is silent, so it can cross a slow link and
+//! wait for a slow disk.
 
 use crate::api::{Host, ReplicaConfig, Stream};
 use crate::health::Probe;
@@ -31,6 +32,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -43,8 +45,6 @@ const MAX_FRAME_BYTES: usize = 1 << 30;
 const MIN_READ_BYTES: usize = 1 << 10;
 const MAX_READ_BYTES: usize = 1 << 20;
 const PROGRESS: u8 = 0;
-/// The slowest supported disk, in bytes per second. It extends the timeout of large calls.
-const MIN_DISK_RATE: f64 = 1e6;
 /// How long a new commit index waits for entries to travel with.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
@@ -115,6 +115,21 @@ impl PeerConnection {
             };
             if let Some(body) = time::timeout(IDLE_TIMEOUT, step).await?? {
                 return Ok(body);
+            }
+        }
+    }
+
+    /// Runs `work`, and reports progress to the client after every `interval`.
+    pub(crate) async fn keep_alive<T>(
+        &mut self,
+        interval: Duration,
+        work: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        let mut work = pin!(work);
+        loop {
+            match time::timeout(interval, &mut work).await {
+                Ok(output) => return Ok(output),
+                Err(_) => send(&mut self.0, &[PROGRESS]).await?,
             }
         }
     }
@@ -255,7 +270,7 @@ pub(crate) struct PeerClient {
 
 impl PeerClient {
     async fn call<T: DeserializeOwned>(&self, call: RaftCall) -> Result<T, Unreachable<Types>> {
-        self.send(self.encode(call), Duration::ZERO).await
+        self.send(self.encode(call)).await
     }
 
     /// Avoids a dial if possible. The call must be idempotent, because it may be sent twice.
@@ -267,7 +282,7 @@ impl PeerClient {
         if let Some(response) = self.network.call_shared(self.target, request.clone()).await {
             return Ok(response);
         }
-        self.send(request, Duration::ZERO).await
+        self.send(request).await
     }
 
     fn encode(&self, call: RaftCall) -> Vec<u8> {
@@ -288,13 +303,8 @@ impl PeerClient {
         encode(&PeerMessage::Call(header, Box::new(call)))
     }
 
-    async fn send<T: DeserializeOwned>(
-        &self,
-        request: Vec<u8>,
-        extra_time: Duration,
-    ) -> Result<T, Unreachable<Types>> {
-        let write_time = Duration::from_secs_f64(request.len() as f64 / MIN_DISK_RATE);
-        let timeout = self.network.config.failure_timeout * 2 + write_time + extra_time;
+    async fn send<T: DeserializeOwned>(&self, request: Vec<u8>) -> Result<T, Unreachable<Types>> {
+        let timeout = self.network.config.failure_timeout * 2;
         let call = async {
             let idle = lock(&self.idle).take();
             let mut connection = match idle {
@@ -399,8 +409,7 @@ impl RaftNetworkV2<Types> for PeerClient {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData { epoch, chunks } = snapshot;
-        let (count, bytes) = (chunks.len(), chunks.iter().map(Bytes::len).sum::<usize>());
-        let write_time = Duration::from_secs_f64(bytes as f64 / MIN_DISK_RATE);
+        let count = chunks.len();
         let send = async {
             for (index, data) in chunks.into_iter().enumerate() {
                 self.call::<()>(RaftCall::SnapshotChunk { index, data })
@@ -412,8 +421,7 @@ impl RaftNetworkV2<Types> for PeerClient {
                 epoch,
                 count,
             };
-            self.send::<wire::WireVote>(self.encode(end), write_time)
-                .await
+            self.call::<wire::WireVote>(end).await
         };
         tokio::select! {
             vote = send => Ok(SnapshotResponse::new(vote?.into())),

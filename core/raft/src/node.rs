@@ -16,7 +16,7 @@ use bytes::Bytes;
 use fairlock_engine::raft::{MemberStatus, RaftStatus};
 use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteResponse};
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -56,7 +56,8 @@ pub(crate) struct Abstention {
     pub(crate) resigning: bool,
     /// Its application does not respond.
     pub(crate) stalled: bool,
-    /// It is overloaded, and the others have not yet had their chance to win an election.
+    /// An election is in progress. Or it is overloaded, and the others have not yet had their
+    /// chance to win one.
     pub(crate) yielding: bool,
 }
 
@@ -85,6 +86,8 @@ pub(crate) struct RaftNode {
     commits: Mutex<CommitSamples>,
     /// When a misdirected message was last logged.
     warned_at: Mutex<Option<Instant>>,
+    /// When a leader last announced a transfer.
+    transfer_began_at: Mutex<Option<Instant>>,
     abstention: Mutex<Abstention>,
 }
 
@@ -144,6 +147,7 @@ impl RaftNode {
                 sampled_at: Instant::now(),
             }),
             warned_at: Mutex::default(),
+            transfer_began_at: Mutex::default(),
             abstention: Mutex::default(),
         })
     }
@@ -177,6 +181,14 @@ impl RaftNode {
 
     pub(crate) fn is_overloaded(&self) -> bool {
         self.overloaded.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether an election is waiting for disks. This node then neither starts nor supports
+    /// another, which would discard the votes and be just as slow (Raft mode 6).
+    pub(crate) fn is_electing(&self) -> bool {
+        // A successor writes its own vote before it contacts anyone.
+        let is_recent = |time: Instant| time.elapsed() < self.config().failure_timeout;
+        self.log.is_voting() || lock(&self.transfer_began_at).is_some_and(is_recent)
     }
 
     pub(crate) fn identity(&self) -> NodeIdentity {
@@ -360,8 +372,8 @@ impl RaftNode {
             id: self.network.id,
             advertise: self.config().advertise.clone(),
             connected,
-            backing_off: lock(&self.backoff).is_active() || self.log.is_slow(),
-            overloaded: self.is_overloaded(),
+            backing_off: lock(&self.backoff).is_active(),
+            overloaded: self.is_overloaded() || self.log.is_slow(),
             excludes_receiver: version(committed)
                 .filter(|_| committed.get_node(&receiver).is_none()),
             applied: lock(&self.applied_at)
@@ -412,7 +424,10 @@ impl RaftNode {
                 }
                 PeerMessage::Probe(request) => encode(&self.answer_probe(request)),
                 PeerMessage::Call(header, call) => {
-                    let response = self.handle(header, *call, &mut chunks).await;
+                    let response = self.handle(header, *call, &mut chunks);
+                    let response =
+                        connection.keep_alive(self.config().heartbeat_interval, response);
+                    let response = timeout(IDLE_TIMEOUT, response).await??;
                     response.map_err(io::Error::other)?
                 }
             };
@@ -450,6 +465,19 @@ impl RaftNode {
             RaftCall::Append(request) => {
                 let request = AppendEntriesRequest::from(request);
                 let (term, committed) = (request.vote.leader_id.term, request.leader_commit);
+                // Openraft would answer a new leader's first heartbeat only after it has fsynced
+                // these entries, unless it knows that leader already.
+                if !request.entries.is_empty()
+                    && self.raft.metrics().borrow_watched().vote != request.vote
+                {
+                    let announcement = AppendEntriesRequest {
+                        vote: request.vote,
+                        prev_log_id: None,
+                        leader_commit: None,
+                        entries: Vec::new(),
+                    };
+                    let _ = self.raft.append_entries(announcement).await?;
+                }
                 let response = self.raft.append_entries(request).await?;
                 if !matches!(response, Err(AppendError::HigherVote(_))) {
                     self.record_leader(header.from, header.advertise, term, committed);
@@ -458,7 +486,10 @@ impl RaftNode {
             }
             RaftCall::PreVote(request) => {
                 let request = request.into_request(self.metrics().vote);
-                let response = self.raft.pre_vote(request).await?;
+                let response = match self.is_electing() {
+                    true => VoteResponse::new(self.metrics().vote, None, false),
+                    false => self.raft.pre_vote(request).await?,
+                };
                 encode(&wire::VoteResponse::from(response))
             }
             RaftCall::Vote(request) => {
@@ -468,6 +499,7 @@ impl RaftNode {
             }
             RaftCall::Transfer(request) => {
                 let request = TransferLeaderRequest::from(request);
+                *lock(&self.transfer_began_at) = Some(Instant::now());
                 if *request.to_node_id() == self.network.id {
                     lock(&self.backoff).nominate();
                 }

@@ -37,9 +37,11 @@ const TICKS_PER_HEARTBEAT: u32 = 5;
 /// How often a new leader checks for the first acknowledgement of a majority.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A leader resigns if a commit takes this many failure timeouts although heartbeats succeed.
-const COMMIT_TIMEOUT_FACTOR: u32 = 10;
+pub(crate) const COMMIT_TIMEOUT_FACTOR: u32 = 10;
 /// A leader gives up its role after a fault has lasted this many failure timeouts.
 const FAULT_TIMEOUT_FACTOR: u32 = 2;
+/// A transfer may take this many failure timeouts, because it waits for two fsyncs in a row.
+const TRANSFER_TIMEOUT_FACTOR: u32 = 2;
 /// A resigning leader is silent for this many failure timeouts, enough for a few elections.
 const RESIGN_TIMEOUT_FACTOR: u32 = 4;
 /// An overloaded node starts no election for this many failure timeouts after it has lost its
@@ -299,15 +301,11 @@ impl Replica {
             true => Duration::ZERO,
             false => config.preempt_delay.filter(|_| !self.pinned)?,
         };
-        let is_overloaded = |member: &MemberStatus| {
-            let probes = lock(&self.node.probes);
-            probes.report(member.id).is_some_and(|peer| peer.overloaded)
-        };
         let (overloaded, others): (Vec<_>, Vec<_>) = self
             .status
             .members
             .iter()
-            .partition(|member| is_overloaded(member));
+            .partition(|member| self.is_overloaded(member.id));
         let last_resort = overloaded.into_iter().filter(|_| must_leave);
         for member in others.into_iter().chain(last_resort) {
             match requested {
@@ -342,8 +340,8 @@ impl Replica {
     /// Returns whether that is `successor`.
     async fn transfer(&mut self, successor: MemberStatus) -> io::Result<bool> {
         let node = self.node.clone();
-        let timeout = node.config().failure_timeout;
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + node.config().failure_timeout * TRANSFER_TIMEOUT_FACTOR;
+        let term = self.status.term;
         tracing::debug!(peer = successor.address, "transferring the leadership");
         let started = node.raft.trigger().transfer_leader(successor.id).await;
         started.map_err(io::Error::other)?;
@@ -357,7 +355,11 @@ impl Replica {
                 None,
             );
         }
-        while self.status.leader.is_none() && Instant::now() < deadline {
+        // This node wins the next election itself if the transfer fails.
+        let has_ended = |status: &RaftStatus| {
+            status.leader.is_some() || (status.has_quorum && status.term > term)
+        };
+        while !has_ended(&self.status) && Instant::now() < deadline {
             self.next_request().await?;
         }
         let mut members = self.status.members.iter();
@@ -435,8 +437,8 @@ impl Replica {
         }
         let limit = node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
         let yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
-        node.abstain(|reasons| reasons.yielding = yielding);
-        // If the majority needs this node, its slow disk would also delay another leader's commits.
+        node.abstain(|reasons| reasons.yielding = yielding || node.is_electing());
+        // A slow leader still commits, and another would be no faster unless a majority is.
         let tolerated = node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
             .then(|| self.faulty_since.unwrap_or_else(Instant::now));
@@ -474,15 +476,16 @@ impl Replica {
         self.status.has_quorum && self.status.leader.is_none()
     }
 
+    fn is_overloaded(&self, id: u64) -> bool {
+        let probes = lock(&self.node.probes);
+        probes.report(id).is_some_and(|peer| peer.overloaded)
+    }
+
+    /// Returns whether the other voters that are fit to lead are a majority.
     fn others_form_majority(&self) -> bool {
-        let voters = || {
-            self.status
-                .members
-                .iter()
-                .filter(|member| member.is_voter())
-        };
-        let synced = voters().filter(|member| !member.is_self && member.is_synced());
-        synced.count() * 2 > voters().count()
+        let synced = self.synced_since.keys();
+        let fit = synced.filter(|id| !self.is_overloaded(**id)).count() as u64;
+        fit * 2 > self.status.voters()
     }
 
     fn is_unfit(&self) -> bool {

@@ -214,27 +214,21 @@ async fn unfit_leader_hands_off() {
 #[tokio::test(start_paused = true)]
 async fn hanging_fsync_is_a_fault() {
     let mut world = World::running(1, 0).await;
-    world.nodes[0].files.set_hanging(true);
-    // Virtual time does not advance by itself during a write.
-    let clock = tokio::spawn(async {
-        loop {
-            tokio::time::advance(Duration::from_millis(5)).await;
-        }
-    });
+    let forever = Duration::from_secs(3600);
+    world.nodes[0].files.set_fsync_time(forever);
     world.run_for(2000).await;
     let fault = world.nodes[0].app.status.fault;
-    clock.abort();
-    world.nodes[0].files.set_hanging(false);
+    world.nodes[0].files.set_fsync_time(Duration::ZERO);
     assert_eq!(
         fault,
         Some("writes to the Raft log are slow or have stalled")
     );
     world.settle(0, 1).await;
+    world.run_for(100).await;
     assert_eq!(world.nodes[0].app.status.fault, None);
 }
 
-// Virtual time does not advance during a write, so these two tests use real time.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_with_slow_disk_hands_off_until_it_recovers() {
     let mut world = World::running(3, 0).await;
@@ -255,7 +249,7 @@ async fn leader_with_slow_disk_hands_off_until_it_recovers() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_leader_stays_if_the_majority_needs_it() {
     let mut world = World::running(3, 0).await;
     let (epoch, length) = (world.nodes[0].app.epoch, world.committed.len());

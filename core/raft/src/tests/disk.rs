@@ -3,10 +3,13 @@
 use crate::disk::{File, RaftDisk};
 use crate::types::lock;
 use fastrand::Rng;
+use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 pub(super) type Contents = BTreeMap<String, Vec<u8>>;
 
@@ -44,8 +47,7 @@ struct State {
     remaining: Option<usize>,
     failing_file: Option<&'static str>,
     uncreatable_file: Option<&'static str>,
-    hanging: bool,
-    fsync_time: Duration,
+    fsync_time: watch::Sender<Duration>,
 }
 
 #[derive(Clone, Default)]
@@ -81,14 +83,10 @@ impl MemoryDisk {
         lock(&self.0).uncreatable_file = Some(name);
     }
 
-    /// Makes fsyncs block, or lets them continue.
-    pub(super) fn set_hanging(&self, hanging: bool) {
-        lock(&self.0).hanging = hanging;
-    }
-
-    /// Makes every fsync take this much real time.
-    pub(super) fn set_fsync_time(&self, time: Duration) {
-        lock(&self.0).fsync_time = time;
+    /// Sets the duration of a running replica's fsyncs, and returns the previous one. Those in
+    /// progress end at once.
+    pub(super) fn set_fsync_time(&self, time: Duration) -> Duration {
+        lock(&self.0).fsync_time.send_replace(time)
     }
 
     /// Makes all writes fail after this many more operations, as if the process had been killed.
@@ -158,6 +156,16 @@ impl RaftDisk for MemoryDisk {
             Ok(())
         })
     }
+
+    fn simulate_fsyncs(&self, count: u32) -> BoxFuture<'_, ()> {
+        let mut setting = lock(&self.0).fsync_time.subscribe();
+        let time = *setting.borrow() * count;
+        Box::pin(async move {
+            if !time.is_zero() {
+                let _ = timeout(time, setting.changed()).await;
+            }
+        })
+    }
 }
 
 struct MemoryFile(MemoryDisk, usize);
@@ -181,11 +189,6 @@ impl File for MemoryFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let fsync_time = lock(&self.0.0).fsync_time;
-        std::thread::sleep(fsync_time);
-        while lock(&self.0.0).hanging {
-            std::thread::sleep(Duration::from_millis(1));
-        }
         self.0.execute(|state| {
             let inode = &mut state.inodes[self.1];
             if (state.failing_file).is_some_and(|name| inode.name.starts_with(name)) {

@@ -187,6 +187,8 @@ pub(super) struct World {
     pub(super) rng: fastrand::Rng,
     /// The longest list that any node has seen committed.
     pub(super) committed: Vec<u64>,
+    /// By default, a node compacts its log after about ten entries.
+    pub(super) compaction_bytes: usize,
 }
 
 impl World {
@@ -197,6 +199,7 @@ impl World {
             network: Arc::default(),
             rng: fastrand::Rng::with_seed(seed),
             committed: Vec::new(),
+            compaction_bytes: 5000,
         };
         (0..size).for_each(|_| world.add_node());
         world
@@ -226,7 +229,7 @@ impl World {
             heartbeat_interval: Duration::from_millis(250),
             failure_timeout: Duration::from_secs(1),
             preempt_delay: Some(Duration::from_secs(2)),
-            compaction_bytes: 5000,
+            compaction_bytes: self.compaction_bytes,
             retained_bytes: 1200,
         };
         let node = &mut self.nodes[index];
@@ -260,12 +263,15 @@ impl World {
     pub(super) async fn kill(&mut self, index: usize) {
         lock(&self.network).listeners.remove(&index);
         self.nodes[index].app = Application::default();
+        // No write of this process may remain when the next one starts.
+        let fsync_time = self.nodes[index].files.set_fsync_time(Duration::ZERO);
         if let Some(process) = self.nodes[index].process.take() {
             drop(process.events);
             process.task.await.unwrap().unwrap();
         }
         // Virtual time advances only after the pending writes.
         sleep(Duration::from_millis(1)).await;
+        self.nodes[index].files.set_fsync_time(fsync_time);
     }
 
     /// Waits for a node to stop with an error.
@@ -297,6 +303,13 @@ impl World {
     pub(super) fn request(&self, index: usize, request: RaftRequest) {
         let process = self.nodes[index].process.as_ref().unwrap();
         process.requests.send(request).unwrap();
+    }
+
+    /// Tells a node whether it is overloaded, if it is running. A restart ends the overload.
+    pub(super) fn set_overloaded(&self, index: usize, overloaded: bool) {
+        if self.nodes[index].process.is_some() {
+            self.request(index, RaftRequest::Overloaded(overloaded));
+        }
     }
 
     pub(super) async fn change(
@@ -343,6 +356,12 @@ impl World {
             world.leader() == Some(leader) && synced.count() == voters && current.count() >= voters
         })
         .await;
+    }
+
+    /// Waits for `count` more commits.
+    pub(super) async fn commit(&mut self, count: usize) {
+        let length = self.committed.len() + count;
+        self.until(|world| world.committed.len() >= length).await;
     }
 
     pub(super) async fn run_for(&mut self, millis: u64) {

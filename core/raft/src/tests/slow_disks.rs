@@ -1,0 +1,136 @@
+//! Clusters whose disks are slow but work.
+
+use super::world::World;
+use fairlock_engine::raft::{MembershipChange, RaftRequest};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The duration of each node's fsyncs, in milliseconds.
+const DISKS: [&[u64]; 7] = [
+    &[600; 3],
+    &[1000; 3],
+    &[2000; 3],
+    &[0, 0, 2000],
+    &[0, 2000, 2000],
+    &[2000, 600, 1000],
+    &[0, 0, 2000, 2000, 2000],
+];
+
+/// Starts a cluster whose compactions are too rare to compete for the disks.
+fn start(disks: &[u64], seed: u64) -> World {
+    let mut world = World::new(disks.len(), seed);
+    world.compaction_bytes = 8 << 20;
+    for (index, &millis) in disks.iter().enumerate() {
+        let time = Duration::from_millis(millis);
+        world.nodes[index].files.set_fsync_time(time);
+        world.start(index);
+    }
+    world
+}
+
+/// Waits for a leader that commits, and checks that it then keeps its epoch under load.
+async fn await_stable_leader(world: &mut World, event: &str) -> usize {
+    let start = Instant::now();
+    world.until(|world| world.leader().is_some()).await;
+    println!("{event}: a leader after {:?}", start.elapsed());
+    assert!(start.elapsed().as_secs() < 30);
+    // Leaves time for a preemption.
+    world.run_for(15_000).await;
+    let leader = world.leader().expect(event);
+    let epoch = world.nodes[leader].app.epoch;
+    world.run_for(10_000).await;
+    world.commit(2).await;
+    assert_eq!(world.nodes[leader].app.epoch, epoch, "{event}");
+    leader
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn cluster_forms_fails_over_and_restarts() {
+    for (seed, disks) in fairlock_test_seeds::seeds(0..7).zip(DISKS.iter().cycle()) {
+        println!("disks {disks:?}");
+        let mut world = start(disks, seed);
+        let leader = await_stable_leader(&mut world, "bootstrap").await;
+
+        world.kill(leader).await;
+        await_stable_leader(&mut world, "crash").await;
+        world.start(leader);
+        let leader = await_stable_leader(&mut world, "return").await;
+
+        world.request(leader, RaftRequest::Leave);
+        world.until(|world| world.leader() != Some(leader)).await;
+        world.kill(leader).await;
+        await_stable_leader(&mut world, "graceful stop").await;
+
+        for index in 0..disks.len() {
+            world.kill(index).await;
+        }
+        (0..disks.len()).for_each(|index| world.start(index));
+        await_stable_leader(&mut world, "restart").await;
+        for index in 0..disks.len() {
+            world.kill(index).await;
+        }
+    }
+}
+
+/// Returns a cluster of three whose disks have just become slow.
+async fn slow_cluster(millis: u64) -> World {
+    let mut world = start(&[0; 3], 0);
+    world.settle(0, 3).await;
+    for node in &world.nodes {
+        node.files.set_fsync_time(Duration::from_millis(millis));
+    }
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_stays_if_every_disk_is_slow() {
+    let mut world = slow_cluster(2000).await;
+    let (epoch, start) = (world.nodes[0].app.epoch, Instant::now());
+    world.commit(10).await;
+    assert_eq!(world.nodes[0].app.epoch, epoch);
+    // Each commit waits for one fsync.
+    assert!(start.elapsed().as_secs() < 25, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_outlasts_the_writes_of_its_votes() {
+    let mut world = slow_cluster(2000).await;
+    let term = world.nodes[0].app.status.term;
+    world.kill(0).await;
+    world.until(|world| world.leader().is_some()).await;
+    assert_eq!(world.nodes[1].app.status.term, term + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handoff_outlasts_the_writes_of_its_votes() {
+    let mut world = slow_cluster(800).await;
+    let term = world.nodes[0].app.status.term;
+    assert_eq!(world.hand_off(2).await, None);
+    world.until(|world| world.leader().is_some()).await;
+    assert_eq!(world.leader(), Some(2));
+    assert_eq!(world.nodes[2].app.status.term, term + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_leader_hands_off_to_a_slow_node() {
+    let mut world = slow_cluster(2000).await;
+    world.commit(3).await;
+    world.request(0, RaftRequest::Leave);
+    world.until(|world| world.leader() > Some(0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_change() {
+    let mut world = slow_cluster(2000).await;
+    world.add_node();
+    world.nodes[3].files.set_fsync_time(Duration::from_secs(2));
+    world.start(3);
+    let add = MembershipChange::Add("3".into());
+    world.change(0, add).await.unwrap();
+    world
+        .until(|world| world.nodes[0].app.status.voters() == 4)
+        .await;
+    let remove = MembershipChange::Remove("1".into());
+    world.change(0, remove).await.unwrap();
+}
