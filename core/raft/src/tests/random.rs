@@ -1,14 +1,16 @@
 //! Clusters under seeded faults, membership changes and handoffs.
 //!
-//! [`World`] checks at every step that all nodes see prefixes of one committed list. This adds two
+//! [`World`] checks at every step that all nodes see prefixes of one committed list. This adds three
 //! checks of liveness, each of which fails by timing out.
 
 use super::world::World;
 use crate::types::lock;
 use Fault::*;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
+use std::time::Duration;
 
 const FAULTS: usize = 20;
+const MAX_FSYNC_MILLIS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -21,11 +23,15 @@ enum Fault {
     HandOff,
     Remove,
     Add,
+    /// Slows down some disks and overloads some nodes, and ends this for the others.
+    Strain,
+    EndStrain,
+    /// Ends every fault except for the strain.
     EndAll,
 }
 
 /// Some are repeated, which makes them more likely.
-const CHOICES: [Fault; 16] = [
+const CHOICES: [Fault; 19] = [
     Kill,
     Restart,
     Isolate,
@@ -38,6 +44,9 @@ const CHOICES: [Fault; 16] = [
     Remove,
     Add,
     Add,
+    Strain,
+    EndStrain,
+    EndStrain,
     EndAll,
     EndAll,
     EndAll,
@@ -65,6 +74,9 @@ async fn run(seed: u64) {
         let millis = world.rng.u64(..limit);
         world.run_for(millis).await;
     }
+    // Slow disks and overload delay an election, but do not prevent it.
+    end_faults(&mut world);
+    world.commit(3).await;
     repair(&mut world).await;
     survive_loss_of_leader(&mut world).await;
 }
@@ -74,7 +86,7 @@ async fn inject(world: &mut World) {
     let (node, other) = (world.rng.usize(..size), world.rng.usize(..size));
     let leader = world.leader();
     let victim = leader.filter(|_| world.rng.bool()).unwrap_or(node);
-    let fault = CHOICES[usize::from(world.rng.u8(..16))];
+    let fault = CHOICES[usize::from(world.rng.u8(..CHOICES.len() as u8))];
     println!("{fault:?}: node {node}, other {other}, leader {leader:?}, victim {victim}");
     match (fault, leader) {
         (Kill, _) => world.kill(victim).await,
@@ -107,7 +119,32 @@ async fn inject(world: &mut World) {
             let change = MembershipChange::Add(outsider(world, leader).unwrap_or(node).to_string());
             world.request(leader, RaftRequest::Change(change));
         }
+        (Strain, _) => strain(world),
+        (EndStrain, _) => end_strain(world),
         _ => end_faults(world),
+    }
+}
+
+fn strain(world: &mut World) {
+    // The shares of the nodes that are affected, in thirds.
+    let (slow, overloaded) = (world.rng.u8(..=3), world.rng.u8(..=3));
+    for index in 0..world.nodes.len() {
+        let millis = match world.rng.u8(..3) < slow {
+            true => world.rng.u64(..=MAX_FSYNC_MILLIS),
+            false => 0,
+        };
+        let is_overloaded = world.rng.u8(..3) < overloaded;
+        println!("node {index}: fsyncs take {millis} ms, overloaded: {is_overloaded}");
+        let time = Duration::from_millis(millis);
+        world.nodes[index].files.set_fsync_time(time);
+        world.set_overloaded(index, is_overloaded);
+    }
+}
+
+fn end_strain(world: &World) {
+    for (index, node) in world.nodes.iter().enumerate() {
+        node.files.set_fsync_time(Duration::ZERO);
+        world.set_overloaded(index, false);
     }
 }
 
@@ -128,7 +165,7 @@ fn outsider(world: &World, leader: usize) -> Option<usize> {
 
 /// Once all faults have ended, the cluster commits again, and every node can become a voter.
 async fn repair(world: &mut World) {
-    end_faults(world);
+    end_strain(world);
     // Lets the requests of the last faults finish.
     world.run_for(6000).await;
     for _ in 0..5 * world.nodes.len() {
@@ -155,14 +192,14 @@ async fn repair(world: &mut World) {
         .await;
 }
 
-/// As soon as the leader reports all voters, the others can do without it.
+/// As soon as the leader reports all voters, the others can do without it, even under strain.
 async fn survive_loss_of_leader(world: &mut World) {
     let leader = world.leader().unwrap();
+    strain(world);
     if world.rng.bool() {
         world.kill(leader).await;
     } else {
         world.nodes[leader].app.stalled = true;
     }
-    let length = world.committed.len() + 2;
-    world.until(|world| world.committed.len() > length).await;
+    world.commit(3).await;
 }
