@@ -92,37 +92,11 @@ fn verifies_host_name() {
 #[test]
 fn rejects_expired_certificate() {
     let fixture = Fixture::new();
-    let address = foreign_server(&fixture, "expired");
+    let address = fixture.foreign_server("expired");
     let client = Client::builder()
         .servers(&address)
         .ca_file(fixture.dir.join("ca.pem"));
     assert_message(&refused(client), "certificate: expired ");
-}
-
-fn foreign_server(fixture: &Fixture, identity: &str) -> String {
-    use rustls::pki_types::pem::PemObject;
-    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-    let [certificate, key] = fixture.identity(identity);
-    let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
-    let key = PrivateKeyDer::from_pem_file(key).unwrap();
-    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .unwrap();
-    let config = std::sync::Arc::new(config);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for socket in listener.incoming().map_while(Result::ok) {
-            let connection = rustls::ServerConnection::new(config.clone()).unwrap();
-            let mut stream = rustls::StreamOwned::new(connection, socket);
-            let _ = stream.read(&mut [0; 100]);
-        }
-    });
-    address
 }
 
 #[test]

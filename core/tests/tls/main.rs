@@ -4,6 +4,7 @@
 
 mod support;
 
+mod chains;
 mod files;
 mod handshakes;
 mod peers;

@@ -3,7 +3,10 @@
 use fairlock::__internal::Block;
 use fairlock::{Client, ClientBuilder, Error, Server, ServerBuilder, ServerError};
 use fairlock_test_support::{RawClient, TIMEOUT, TempDir, certificates};
-use std::net::TcpStream;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -50,7 +53,7 @@ impl Fixture {
     }
 
     pub(crate) fn peer(&self, server: &Server, ca: &str) -> std::io::Result<RawClient<TlsStream>> {
-        let mut stream = self.dial(server, ca)?;
+        let mut stream = self.dial(server, ca, None)?;
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
         }
@@ -59,29 +62,70 @@ impl Fixture {
 
     /// Sends a ClientHello, and waits for the answer without reading it.
     pub(crate) fn answered(&self, server: &Server) -> TlsStream {
-        let mut stream = self.dial(server, "ca.pem").unwrap();
+        let mut stream = self.dial(server, "ca.pem", None).unwrap();
         stream.conn.write_tls(&mut stream.sock).unwrap();
         assert_eq!(stream.sock.peek(&mut [0]).unwrap(), 1);
         stream
     }
 
-    fn dial(&self, server: &Server, ca: &str) -> std::io::Result<TlsStream> {
-        use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
+    fn read_identity(&self, name: &str) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+        let [certificate, key] = self.identity(name);
+        let chain = CertificateDer::pem_file_iter(certificate).unwrap();
+        let key = PrivateKeyDer::from_pem_file(key).unwrap();
+        (chain.map(Result::unwrap).collect(), key)
+    }
+
+    /// Starts a server that does not check its own certificate, and returns its address.
+    pub(crate) fn foreign_server(&self, identity: &str) -> String {
+        let (chain, key) = self.read_identity(identity);
+        let config = rustls::ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .unwrap();
+        let config = Arc::new(config);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            for socket in listener.incoming().map_while(Result::ok) {
+                let connection = rustls::ServerConnection::new(config.clone()).unwrap();
+                let mut stream = rustls::StreamOwned::new(connection, socket);
+                let _ = stream.read(&mut [0; 100]);
+            }
+        });
+        address
+    }
+
+    /// Connects without starting the handshake, and without checking its own certificate.
+    pub(crate) fn dial(
+        &self,
+        server: &Server,
+        ca: &str,
+        identity: Option<&str>,
+    ) -> std::io::Result<TlsStream> {
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(self.dir.join(ca)).unwrap();
         roots.add(ca).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
+        let config = rustls::ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_root_certificates(roots);
+        let config = match identity.map(|name| self.read_identity(name)) {
+            Some((chain, key)) => config.with_client_auth_cert(chain, key).unwrap(),
+            None => config.with_no_client_auth(),
+        };
         let name = ServerName::try_from("localhost").unwrap();
         let connection = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
         let socket = TcpStream::connect(server.address())?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(rustls::StreamOwned::new(connection, socket))
     }
+}
+
+#[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {

@@ -13,6 +13,8 @@ use std::time::{Duration, SystemTime};
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
+    /// The certificates that follow those that it issues.
+    intermediates: String,
 }
 
 /// The contents of a certificate.
@@ -45,12 +47,25 @@ impl Authority {
     /// Generates a self-signed authority.
     pub fn new(name: &str) -> Authority {
         let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let params = authority_params(name);
         let pem = params.self_signed(&key).unwrap().pem();
         Authority {
             issuer: Issuer::new(params, key),
+            pem,
+            intermediates: String::new(),
+        }
+    }
+
+    /// Generates an authority below this one, which expires at the start of `expiry_year`.
+    #[must_use]
+    pub fn intermediate(&self, name: &str, expiry_year: i32) -> Authority {
+        let key = KeyPair::generate().unwrap();
+        let mut params = authority_params(name);
+        params.not_after = date_time_ymd(expiry_year, 1, 1);
+        let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
+        Authority {
+            issuer: Issuer::new(params, key),
+            intermediates: pem.clone() + &self.intermediates,
             pem,
         }
     }
@@ -60,7 +75,7 @@ impl Authority {
         fs::write(path, &self.pem).unwrap();
     }
 
-    /// Writes a new key and its certificate.
+    /// Writes a new key and its certificate chain.
     pub fn issue(&self, options: CertOptions, certificate: &Path, key: &Path) {
         let own = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(options.names).unwrap();
@@ -74,9 +89,16 @@ impl Authority {
             params.not_after = date_time_ymd(options.expiry_year, 1, 1);
         }
         let signed = params.signed_by(&own, &self.issuer).unwrap();
-        fs::write(certificate, signed.pem()).unwrap();
+        fs::write(certificate, signed.pem() + &self.intermediates).unwrap();
         fs::write(key, own.serialize_pem()).unwrap();
     }
+}
+
+fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
 }
 
 /// Writes an RSA key and a self-signed certificate for 127.0.0.1, which also serves as its CA file.

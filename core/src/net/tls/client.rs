@@ -1,11 +1,12 @@
 //! TLS for outgoing connections.
 
 use super::pem::{self, CertUsage, ConfigError};
+use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::sys::socket::Socket;
 use fairlock_session::option_name::option;
 use rustls::ClientConfig;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
@@ -29,10 +30,15 @@ pub(crate) struct ClientFiles {
 
 impl ClientFiles {
     fn load(&self) -> Result<Arc<ClientConfig>, ConfigError> {
+        let roots = Arc::new(pem::trusted_roots(self.root_certs.as_deref())?);
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
+            .build()
+            .expect("there is a root, and no revocation list");
         let builder = ClientConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
             .map_err(ConfigError::UnusableProvider)?
-            .with_root_certificates(pem::trusted_roots(self.root_certs.as_deref())?);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Bounded(verifier)));
         let mut config = match &self.identity {
             Some((certificate, key)) => {
                 let identity = pem::identity(certificate, key, CertUsage::Client)?;

@@ -1,5 +1,6 @@
 //! Translates rustls errors into messages that point to the misconfiguration.
 
+use super::verifier::ChainError;
 use fairlock_session::option_name::option;
 use fairlock_session::text::format_duration;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
@@ -82,6 +83,7 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "wrong extended key usage".to_owned()
         }
+        CertificateError::Other(inner) if inner.0.is::<ChainError>() => inner.0.to_string(),
         // rustls does not re-export this webpki error.
         CertificateError::Other(inner) if format!("{inner:?}").contains("CaUsedAsEndEntity") => {
             "found a CA certificate, expected one with CA:FALSE".to_owned()

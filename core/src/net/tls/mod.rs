@@ -8,6 +8,7 @@ mod diagnostics;
 mod pem;
 #[cfg(feature = "server")]
 mod server;
+mod verifier;
 
 pub(crate) use client::{ClientFiles, ClientTls, Connector};
 pub(crate) use diagnostics::describe_client_error;

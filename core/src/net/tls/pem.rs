@@ -1,6 +1,7 @@
 //! Loads and validates certificates and private keys.
 
 use super::diagnostics::describe_certificate_error;
+use super::verifier::check_intermediates;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
@@ -95,6 +96,7 @@ pub(super) fn identity(
     check_leaf(&chain[0], usage).map_err(|problem| {
         ConfigError::file(certificate, format!("invalid certificate: {problem}"))
     })?;
+    check_intermediates(&chain[1..]).map_err(|error| ConfigError::file(certificate, error))?;
     CertifiedKey::from_der(chain, private_key(key)?, &*provider()?).map_err(|error| {
         let problem = match error {
             Error::InconsistentKeys(_) => format!(

@@ -3,6 +3,7 @@
 use super::client::server_name;
 use super::diagnostics::describe_certificate_error;
 use super::pem::{self, CertUsage, ConfigError};
+use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -94,9 +95,10 @@ impl ClientVerification {
         if !self.required {
             builder = builder.allow_unauthenticated();
         }
-        builder
-            .build()
-            .map_err(|error| ConfigError::file(&self.root_certs, error))
+        match builder.build() {
+            Ok(verifier) => Ok(Arc::new(Bounded(verifier))),
+            Err(error) => Err(ConfigError::file(&self.root_certs, error)),
+        }
     }
 }
 

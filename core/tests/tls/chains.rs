@@ -1,0 +1,91 @@
+//! The limits on certificate chains (Limits 9).
+
+use crate::support::{Fixture, refused, start};
+use fairlock::__internal::Block;
+use fairlock::Client;
+use fairlock::server::ClientAuth;
+use fairlock_test_support::certificates::{Authority, CertOptions};
+use std::io::{Read, Write};
+
+/// The subjects of intermediates, and the error that they cause.
+const EXCESSIVE: [(&[&str], &str); 3] = [
+    (&["a", "b", "c", "d", "e"], "5 intermediates, at most 4"),
+    (
+        &["a", "a", "b", "a"],
+        "3 intermediates that share a subject, at most 2",
+    ),
+    (&["a", "a", "b", "b"], "4 intermediates that share"),
+];
+
+/// Replaces the CA and the server's identity, and adds the valid identity `chain`.
+fn with_chain(subjects: &[&str]) -> Fixture {
+    let fixture = Fixture::new();
+    let issue = |authority: &Authority, name| {
+        let [certificate, key] = fixture.identity(name);
+        authority.issue(CertOptions::default(), &certificate, &key);
+    };
+    let mut authority = Authority::new("root");
+    authority.write(&fixture.dir.join("ca.pem"));
+    issue(&authority, "server");
+    for subject in subjects {
+        authority = authority.intermediate(subject, 4096);
+    }
+    issue(&authority, "chain");
+    fixture
+}
+
+#[test]
+fn accepts_a_chain_at_the_limits() {
+    let fixture = with_chain(&["a", "a", "b", "c"]);
+    let builder = fixture.builder("chain");
+    let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
+    let [certificate, key] = fixture.identity("chain");
+    let client = fixture
+        .options(&server)
+        .cert_file(certificate)
+        .key_file(key);
+    client.build().unwrap().connected().block().unwrap();
+}
+
+#[test]
+fn client_rejects_an_excessive_chain() {
+    for (subjects, expected) in EXCESSIVE {
+        let fixture = with_chain(subjects);
+        let client = Client::builder().servers(fixture.foreign_server("chain"));
+        let error = refused(client.ca_file(fixture.dir.join("ca.pem")));
+        let expected = format!("invalid server certificate: the chain has {expected}");
+        assert!(error.to_string().contains(&expected), "{error}");
+    }
+}
+
+#[test]
+fn server_rejects_an_excessive_chain() {
+    for (subjects, _) in EXCESSIVE {
+        let fixture = with_chain(subjects);
+        for auth in [ClientAuth::Optional, ClientAuth::Required] {
+            let builder = fixture.builder("server").tls_client_auth(auth);
+            let server = start(builder.tls_client_ca(fixture.dir.join("ca.pem"))).unwrap();
+            let mut stream = fixture.dial(&server, "ca.pem", Some("chain")).unwrap();
+            let sent = stream.write_all(b"P\n");
+            let error = sent.and_then(|()| stream.read(&mut [0])).unwrap_err();
+            assert!(error.to_string().contains("CertificateUnknown"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn own_excessive_chain_fails_at_startup() {
+    for (subjects, expected) in EXCESSIVE {
+        let fixture = with_chain(subjects);
+        let [certificate, key] = fixture.identity("chain");
+        let client = fixture.options(&fixture.server());
+        let client = client.cert_file(certificate).key_file(key).build();
+        for error in [
+            start(fixture.builder("chain")).unwrap_err().to_string(),
+            client.unwrap_err().to_string(),
+        ] {
+            let expected = format!("chain.pem: the chain has {expected}");
+            assert!(error.contains(&expected), "{error}");
+        }
+    }
+}
