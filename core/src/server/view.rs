@@ -128,7 +128,7 @@ impl ServerView {
         self.started.elapsed()
     }
 
-    /// Returns the expiry of the server's TLS certificate, in Unix seconds.
+    /// Returns the earliest expiry in the server's TLS certificate chain, in Unix seconds.
     pub fn certificate_expiry(&self) -> Option<u64> {
         self.credentials.acceptor.as_ref()?.not_after()
     }

@@ -91,6 +91,10 @@ fn reports_certificate_expiry() {
     Authority::new("another").issue(options, &certificate, &key);
     server.reload();
     eventually("the new certificate", || end() == Some(2_208_988_800));
+    let issuer = Authority::new("root").intermediate("issuer", 2039);
+    issuer.issue(CertOptions::default(), &certificate, &key);
+    server.reload();
+    eventually("the intermediate", || end() == Some(2_177_452_800));
 }
 
 #[test]

@@ -111,10 +111,10 @@ pub(super) fn identity(
 
 /// Returns a certificate's expiry time in seconds since the Unix epoch.
 #[cfg(feature = "server")]
-pub(super) fn not_after(leaf: &CertificateDer<'_>) -> Option<u64> {
+pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
     // rustls exposes this field only in the error for an expired certificate.
     let far_future = UnixTime::since_unix_epoch(std::time::Duration::MAX);
-    match verify_without_roots(leaf, far_future) {
+    match verify_without_roots(certificate, far_future) {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
             Some(not_after.as_secs())
         }

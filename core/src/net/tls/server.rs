@@ -32,7 +32,7 @@ impl ServerFiles {
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let identity = pem::identity(&self.certificate, &self.key, CertUsage::Server)?;
-        let not_after = identity.cert.first().and_then(pem::not_after);
+        let not_after = identity.cert.iter().filter_map(pem::not_after).min();
         let mut config = ServerConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
             .map_err(ConfigError::UnusableProvider)?
@@ -144,7 +144,7 @@ impl Acceptor {
         self.tls.status()
     }
 
-    /// Returns the certificate's expiry time in seconds since the Unix epoch.
+    /// Returns the earliest expiry time in the certificate chain, in seconds since the Unix epoch.
     pub(crate) fn not_after(&self) -> Option<u64> {
         self.tls.get().not_after
     }
