@@ -119,7 +119,6 @@ fn absolute(path: &Path) -> PathBuf {
 fn load_tls(options: &fairlock_session::config::TlsOptions) -> Result<ClientTls, Error> {
     let path = |path: &Option<PathBuf>| path.as_deref().map(absolute);
     let files = ClientFiles {
-        protocol: None,
         root_certs: path(&options.ca_file),
         identity: path(&options.cert_file).zip(path(&options.key_file)),
     };

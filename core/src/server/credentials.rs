@@ -2,7 +2,7 @@
 
 use super::error::ServerError;
 use super::settings::Settings;
-use super::tls;
+use super::tls::{self, PeerAlpn};
 use super::users::{self, ServerSecrets};
 use crate::net::tls::{Acceptor, ConfigError, Connector};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
@@ -23,6 +23,9 @@ pub(super) struct Credentials {
     settings: Settings,
     pub(super) secrets: Arc<Reloader<Vec<Secret>>>,
     cluster_secrets: Arc<Reloader<Vec<Secret>>>,
+    /// One of the two above.
+    peer_secrets: Arc<Reloader<Vec<Secret>>>,
+    pub(super) peer_alpn: Arc<PeerAlpn>,
     pub(super) admin_secrets: Arc<Reloader<Vec<Secret>>>,
     pub(super) users: Arc<Reloader<Option<Vec<User>>>>,
     pub(super) acceptor: Option<Arc<Acceptor>>,
@@ -40,6 +43,12 @@ impl Credentials {
         };
         let secrets = load(&settings.secret, &settings.secret_file)?;
         let cluster_secrets = load(&settings.cluster_secret, &settings.cluster_secret_file)?;
+        // Peers use the shared secret only if there is no cluster secret.
+        let peer_secrets = match cluster_secrets.get().is_empty() {
+            true => secrets.clone(),
+            false => cluster_secrets.clone(),
+        };
+        let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
         let acceptor = tls::acceptor(settings)?;
         let users = Loaded::read(&settings.users_file, || {
             let secrets = || server_secrets(&secrets, &cluster_secrets);
@@ -50,10 +59,12 @@ impl Credentials {
             settings: settings.clone(),
             secrets,
             cluster_secrets,
+            peer_secrets,
+            peer_alpn: peer_alpn.clone(),
             admin_secrets: load(&settings.admin_secret, &settings.admin_secret_file)?,
             users: Arc::new(Reloader::new(users)),
             acceptor,
-            connector: tls::connector(settings)?.map(Arc::new),
+            connector: tls::connector(settings, peer_alpn)?.map(Arc::new),
         };
         credentials.check_permissions();
         Ok(credentials)
@@ -61,10 +72,7 @@ impl Credentials {
 
     /// Returns the secrets that authenticate peers. This node presents the first.
     pub(super) fn peer_secrets(&self) -> Vec<Secret> {
-        match self.cluster_secrets.get() {
-            secrets if secrets.is_empty() => self.secrets.get(),
-            secrets => secrets,
-        }
+        self.peer_secrets.get()
     }
 
     /// Reads the files that changed, or all with `force`.
@@ -73,15 +81,14 @@ impl Credentials {
     pub(super) async fn reload(self: &Arc<Self>, force: bool) {
         let (settings, timeout) = (&self.settings, RELOAD_TIMEOUT);
         let has_peers = settings.peers.is_some();
-        // Peers use the shared secret only if there is no cluster secret.
-        let is_shared = self.cluster_secrets.get().is_empty();
-        for (secrets, path, for_peers) in [
-            (&self.secrets, &settings.secret_file, is_shared),
-            (&self.cluster_secrets, &settings.cluster_secret_file, true),
+        for (secrets, path) in [
+            (&self.secrets, &settings.secret_file),
+            (&self.cluster_secrets, &settings.cluster_secret_file),
         ] {
             if let Some(path) = path.clone() {
                 let this = self.clone();
-                let read = move || this.read_checked(&path, has_peers && for_peers);
+                let for_peers = has_peers && Arc::ptr_eq(secrets, &self.peer_secrets);
+                let read = move || this.read_checked(&path, for_peers);
                 secrets.reload_in_background(force, timeout, read).await;
             }
         }

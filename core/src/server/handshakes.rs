@@ -80,7 +80,7 @@ impl Handshakes {
         if let Some(socket) = self.ready.pop_front() {
             return Some(socket);
         }
-        // Anyone can claim to be a peer, so peers alternate with clients instead of preceding them.
+        // An observer can replay a peer's dial, so peers do not simply precede clients.
         self.is_peers_turn = !self.is_peers_turn;
         let (first, second) = match self.is_peers_turn {
             true => (&mut self.waiting_peers, &mut self.waiting_clients),

@@ -89,6 +89,7 @@ async fn open(
     let resources = Resources {
         listener: Some(listener),
         acceptor: credentials.acceptor.clone(),
+        peer_alpn: credentials.peer_alpn.clone(),
         dialer,
         timer: Timer::new()?,
         passwords: PasswordWorkers::new(channels.sender.clone()),

@@ -3,12 +3,16 @@
 use super::clock;
 use super::connection::{ConnectOutcome, PendingConnection};
 use super::settings::Settings;
+use crate::net::Address;
 use crate::net::tls::{
-    Acceptor, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector, ServerFiles,
-    describe_server_error,
+    Acceptor, Alpn, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector,
+    ServerFiles, describe_server_error,
 };
+use crate::reload::Reloader;
 use crate::sys::socket::Socket;
+use fairlock_engine::cluster::auth::alpn_name;
 use fairlock_engine::log_rate_limited;
+use fairlock_engine::secret::Secret;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,14 +24,47 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// The time for each of the client's two steps. The wait for the server's answer does not count.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Peers offer this with ALPN, so that their dials do not queue behind those of clients. The server
-/// never selects it, and it proves nothing.
-const PEER_PROTOCOL: &[u8] = b"fairlock-peer";
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 1 << 20;
 /// The first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 const PLAINTEXT_REPLY: &[u8] = b"E ? - syntax this port requires TLS\n";
+
+/// The ALPN names that keep the dials of peers from queueing behind those of clients and strangers.
+///
+/// The server never selects a name, so a wrong one affects only the queue. The names follow the
+/// secrets (Authorization 11): a node offers the first and accepts all.
+#[derive(Debug)]
+pub(super) struct PeerAlpn {
+    node: Option<Address>,
+    secrets: Arc<Reloader<Vec<Secret>>>,
+}
+
+impl PeerAlpn {
+    pub(super) fn new(settings: &Settings, secrets: Arc<Reloader<Vec<Secret>>>) -> Self {
+        let node = settings
+            .node
+            .as_deref()
+            .and_then(|node| Address::parse(node).ok());
+        Self { node, secrets }
+    }
+
+    fn accepts(&self, name: &[u8]) -> bool {
+        let Some(node) = &self.node else {
+            return false;
+        };
+        let matches = |secret| Secret::new(alpn_name(secret, node.as_str())).matches(name);
+        let secrets = self.secrets.get();
+        // A cluster without a secret also has a name.
+        matches(secrets.first()) || secrets.iter().skip(1).map(Some).any(matches)
+    }
+}
+
+impl Alpn for PeerAlpn {
+    fn name_for(&self, address: &str) -> Vec<u8> {
+        alpn_name(self.secrets.get().first(), address)
+    }
+}
 
 /// Loads the configuration for incoming connections, if TLS is enabled.
 pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, ConfigError> {
@@ -69,7 +106,10 @@ pub(super) fn check_own_certificate(settings: &Settings) -> Result<(), ConfigErr
 }
 
 /// Loads the configuration for dialing peers, which presents this node's own certificate.
-pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, ConfigError> {
+pub(super) fn connector(
+    settings: &Settings,
+    alpn: Arc<PeerAlpn>,
+) -> Result<Option<Connector>, ConfigError> {
     let identity = settings.tls_cert.clone().zip(settings.tls_key.clone());
     // A single node must not need the system's roots, but an explicit `tls_ca` is validated.
     if identity.is_none() || (settings.peers.is_none() && settings.tls_ca.is_none()) {
@@ -78,18 +118,20 @@ pub(super) fn connector(settings: &Settings) -> Result<Option<Connector>, Config
     let files = ClientFiles {
         root_certs: peer_roots(settings).map(Path::to_owned),
         identity,
-        protocol: Some(PEER_PROTOCOL),
     };
-    Ok(Some(Connector::new(ClientTls::load(files, None)?)))
+    let connector = Connector::new(ClientTls::load(files, None)?);
+    Ok(Some(connector.with_alpn(alpn)))
 }
 
 /// Starts the handshake on an accepted socket, which leads to [`ConnectOutcome::ClientHello`].
 pub(super) fn accept(
     acceptor: Arc<Acceptor>,
+    alpn: Arc<PeerAlpn>,
     socket: Socket,
     address: SocketAddr,
 ) -> PendingConnection {
-    Box::pin(with_timeout(address, read_hello(acceptor, socket, address)))
+    let hello = read_hello(acceptor, alpn, socket, address);
+    Box::pin(with_timeout(address, hello))
 }
 
 async fn with_timeout(
@@ -104,6 +146,7 @@ async fn with_timeout(
 
 async fn read_hello(
     acceptor: Arc<Acceptor>,
+    alpn: Arc<PeerAlpn>,
     socket: Socket,
     address: SocketAddr,
 ) -> ConnectOutcome {
@@ -121,8 +164,12 @@ async fn read_hello(
         Ok(hello) => hello,
         Err(error) => return rejected(address, &error, reader.take_io()),
     };
-    let protocols = hello.client_hello().alpn();
-    let is_peer = protocols.is_some_and(|mut names| names.any(|name| name == PEER_PROTOCOL));
+    // A peer offers one name. A stranger could offer thousands.
+    let name = hello
+        .client_hello()
+        .alpn()
+        .and_then(|mut names| names.next());
+    let is_peer = name.is_some_and(|name| alpn.accepts(name));
     let (turn, started) = oneshot::channel();
     let rest = Box::pin(async move {
         tokio::select! {
@@ -196,13 +243,27 @@ fn linger(mut socket: Socket, reply: &'static [u8]) -> PendingConnection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::{Address, Dialer};
+    use crate::net::{ConnectionError, Dialer, Transport};
+    use crate::reload::Loaded;
     use fairlock_test_support::{TempDir, certificates};
+    use std::convert::Infallible;
     use tokio::net::TcpListener;
     use tokio::task::JoinHandle;
 
-    /// Dials with a peer's configuration, and reads the ClientHello on the other side.
-    async fn dial() -> (JoinHandle<()>, ConnectOutcome) {
+    type Dial = JoinHandle<Result<Box<dyn Transport>, ConnectionError>>;
+
+    fn alpn(node: Option<&str>, secrets: &[&str]) -> Arc<PeerAlpn> {
+        let settings = Settings {
+            node: node.map(str::to_owned),
+            ..Settings::default()
+        };
+        let secrets = secrets.iter().copied().map(Secret::new).collect();
+        let Ok(secrets) = Loaded::read([], || Ok::<_, Infallible>(secrets));
+        Arc::new(PeerAlpn::new(&settings, Arc::new(Reloader::new(secrets))))
+    }
+
+    /// Dials from one node to another, which have these secrets, and reads the ClientHello.
+    async fn dial(from: &[&str], to: &[&str]) -> (Dial, ConnectOutcome) {
         let dir = TempDir::new("hello");
         certificates::write_all(dir.path());
         let settings = Settings {
@@ -213,22 +274,51 @@ mod tests {
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+        let (from, to) = (alpn(None, from), alpn(Some(address.as_str()), to));
         let dialer = Dialer::new(Duration::from_secs(60));
-        let dialer = dialer.with_tls(connector(&settings).unwrap().unwrap());
-        let dial = tokio::spawn(async move { drop(dialer.dial(&address, 0).await) });
+        let dialer = dialer.with_tls(connector(&settings, from).unwrap().unwrap());
+        let dial = tokio::spawn(async move { dialer.dial(&address, 0).await });
         let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
         let (socket, remote) = accepted.await.unwrap();
         let acceptor = acceptor(&settings).unwrap().unwrap();
-        (dial, accept(acceptor, socket, remote).await)
+        (dial, accept(acceptor, to, socket, remote).await)
     }
 
     #[tokio::test]
-    async fn recognizes_peers() {
-        let (_, outcome) = dial().await;
-        assert!(matches!(
-            outcome,
-            ConnectOutcome::ClientHello { is_peer: true, .. }
-        ));
+    async fn secret_selects_only_the_queue() {
+        let cases: [(&[&str], &[&str], bool); 8] = [
+            (&[], &[], true),
+            (&["old"], &["old", "new"], true),
+            (&["old", "new"], &["old"], true),
+            (&["old", "new"], &["new", "old"], true),
+            (&["new", "old"], &["new"], true),
+            (&["old"], &["new"], false),
+            (&[], &["old"], false),
+            (&["old"], &[], false),
+        ];
+        for (from, to, expected) in cases {
+            let (dial, outcome) = dial(from, to).await;
+            let ConnectOutcome::ClientHello {
+                is_peer,
+                turn,
+                rest,
+            } = outcome
+            else {
+                panic!("no ClientHello");
+            };
+            assert_eq!(is_peer, expected, "{from:?} to {to:?}");
+            drop(turn);
+            assert!(matches!(rest.await, ConnectOutcome::Connected(_)));
+            assert!(dial.await.unwrap().is_ok());
+        }
+    }
+
+    #[test]
+    fn name_is_valid_at_only_one_node() {
+        let name = alpn(None, &["secret"]).name_for("a:1");
+        assert!(alpn(Some("a:1"), &["secret"]).accepts(&name));
+        assert!(!alpn(Some("b:1"), &["secret"]).accepts(&name));
+        assert!(!alpn(None, &["secret"]).accepts(&name));
     }
 
     #[tokio::test]
@@ -238,7 +328,7 @@ mod tests {
             ConnectOutcome::ClientHello {
                 turn: _turn, rest, ..
             },
-        ) = dial().await
+        ) = dial(&[], &[]).await
         else {
             panic!("no ClientHello");
         };

@@ -97,9 +97,7 @@ impl Transcript {
             Direction::FromDialer => "fairlock dialer\n",
             Direction::FromListener => "fairlock listener\n",
         };
-        let mac = SimpleHmac::<Blake2s256>::new_from_slice(secret.map_or(&[], Secret::as_bytes))
-            .expect("HMAC accepts a key of any length")
-            .chain_update(label)
+        let mac = hmac(secret, label)
             .chain_update(&self.0)
             .chain_update("J ")
             .chain_update(fields);
@@ -132,6 +130,20 @@ fn fields(line: &[u8]) -> Option<&str> {
     let text = str::from_utf8(line).ok()?.strip_prefix("J ")?;
     let printable = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
     printable.then_some(text)
+}
+
+/// Returns the ALPN name that marks a TLS dial to `address` as a peer's (Limits 9). It is sent in
+/// the clear, so it differs for each node: a listener at a stale address learns no other node's.
+pub fn alpn_name(secret: Option<&Secret>, address: &str) -> Vec<u8> {
+    let mac = hmac(secret, "fairlock alpn\n").chain_update(address);
+    hex(&mac.finalize().into_bytes()).into_bytes()
+}
+
+/// Starts an HMAC. Each purpose has its own `label`.
+fn hmac(secret: Option<&Secret>, label: &str) -> SimpleHmac<Blake2s256> {
+    SimpleHmac::new_from_slice(secret.map_or(&[], Secret::as_bytes))
+        .expect("HMAC accepts a key of any length")
+        .chain_update(label)
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -10,6 +10,7 @@ use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
+use std::fmt::Debug;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,8 +25,6 @@ pub(crate) struct ClientFiles {
     pub(crate) root_certs: Option<PathBuf>,
     /// The client certificate and its private key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
-    /// The protocol to offer with ALPN.
-    pub(crate) protocol: Option<&'static [u8]>,
 }
 
 impl ClientFiles {
@@ -47,7 +46,6 @@ impl ClientFiles {
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
-        config.alpn_protocols.extend(self.protocol.map(Vec::from));
         Ok(Arc::new(config))
     }
 }
@@ -76,12 +74,18 @@ impl ClientTls {
     }
 }
 
+/// Chooses the protocol name that a dial offers with ALPN.
+pub(crate) trait Alpn: Debug + Send + Sync {
+    fn name_for(&self, address: &str) -> Vec<u8>;
+}
+
 /// Performs client handshakes with the most recent valid configuration.
 #[derive(Debug)]
 pub(crate) struct Connector {
     files: ClientFiles,
     server_name: Option<ServerName<'static>>,
     config: Arc<Reloader<Arc<ClientConfig>>>,
+    alpn: Option<Arc<dyn Alpn>>,
 }
 
 impl Connector {
@@ -90,7 +94,14 @@ impl Connector {
             files: tls.files,
             server_name: tls.server_name,
             config: Arc::new(Reloader::new(tls.config)),
+            alpn: None,
         }
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn with_alpn(mut self, alpn: Arc<dyn Alpn>) -> Self {
+        self.alpn = Some(alpn);
+        self
     }
 
     /// Reloads the files. They are used only if `check` also accepts them.
@@ -120,7 +131,11 @@ impl Connector {
             None => server_name(address)?,
         };
         let connector = TlsConnector::from(self.config.get());
-        connector.connect(name, socket).await
+        let protocols = self.alpn.iter().map(|alpn| alpn.name_for(address));
+        connector
+            .with_alpn(protocols.collect())
+            .connect(name, socket)
+            .await
     }
 
     /// Appends the last reload error to a handshake error message, as it is a likely cause.

@@ -14,6 +14,7 @@ pub(crate) use client::{ClientFiles, ClientTls, Connector};
 pub(crate) use diagnostics::describe_client_error;
 #[cfg(feature = "server")]
 pub(crate) use {
+    client::Alpn,
     diagnostics::describe_server_error,
     pem::ConfigError,
     server::{Acceptor, ClientVerification, ServerFiles},

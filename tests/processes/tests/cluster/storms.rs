@@ -1,13 +1,16 @@
-//! A TLS node restarts, and its clients dial faster than it can answer.
+//! Clients or strangers dial a TLS node faster than it can answer.
 
 use crate::Mode;
 use fairlock::__internal::Block;
 use fairlock::{Client, Lock};
 use fairlock_processes::event_loop_time;
 use fairlock_test_support::{
-    Cluster, Node, TIMEOUT, TempDir, certificates, eventually, free_address, serve,
+    Cluster, Node, TIMEOUT, TempDir, certificates, eventually, free_address, serve, wait_for,
 };
 use rustix::process::Signal;
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::sleep;
@@ -97,9 +100,9 @@ impl Fleet {
 }
 
 /// A large key makes a handshake expensive in any build, so that few clients are enough.
-fn tls_arguments(dir: &TempDir) -> Vec<String> {
+fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
     let (certificate, key) = (dir.file("rsa.pem"), dir.file("rsa.key"));
-    certificates::write_rsa(3072, certificate.as_ref(), key.as_ref());
+    certificates::write_rsa(bits, certificate.as_ref(), key.as_ref());
     vec![
         format!("--tls-cert={certificate}"),
         format!("--tls-key={key}"),
@@ -111,7 +114,7 @@ fn tls_arguments(dir: &TempDir) -> Vec<String> {
 #[test]
 fn single_node_recovers() {
     let dir = TempDir::new("storm");
-    let arguments = tls_arguments(&dir);
+    let arguments = tls_arguments(&dir, 3072);
     let address = free_address();
     let start = || {
         let mut command = serve();
@@ -136,7 +139,7 @@ fn single_node_recovers() {
 
 fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     let dir = TempDir::new("storm");
-    let tls = tls_arguments(&dir);
+    let tls = tls_arguments(&dir, 3072);
     let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
     arguments.push(mode.argument());
     let mut cluster = Cluster::stopped(3, &arguments);
@@ -170,4 +173,67 @@ fn restarted_node_takes_over_after_the_storm(mode: Mode) {
     for lock in locks {
         lock.renew().block().expect("still held");
     }
+}
+
+/// Replays `hello` at each target about a thousand times a second, until `is_done`.
+fn flood(targets: &[SocketAddr], hello: &[u8], is_done: impl Fn() -> bool) {
+    let mut open = VecDeque::new();
+    while !is_done() {
+        for target in targets.iter().cycle().take(4 * targets.len()) {
+            if let Ok(mut socket) = TcpStream::connect_timeout(target, Duration::from_millis(10)) {
+                // A reset leaves no port in `TIME_WAIT`.
+                let _ = rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO));
+                let _ = socket.write_all(hello);
+                open.push_back(socket);
+            }
+        }
+        open.drain(..open.len().saturating_sub(200));
+        sleep(Duration::from_millis(3));
+    }
+}
+
+/// The stranger replays a real peer's ClientHello, which it received at a stopped node's address.
+#[test]
+fn raft_elects_a_leader_during_a_flood() {
+    let dir = TempDir::new("flood");
+    let mut tls = tls_arguments(&dir, 4096);
+    let secret = dir.file("secret");
+    std::fs::write(&secret, "only for peers").expect("write the secret");
+    tls.push(format!("--cluster-secret-file={secret}"));
+    let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
+    arguments.push(Mode::Raft.argument());
+    let mut cluster = Cluster::stopped(3, &arguments);
+    let listener = TcpListener::bind(cluster.address(0)).expect("listen");
+    listener.set_nonblocking(true).expect("set socket option");
+    (1..3).for_each(|index| cluster.start_node(index));
+    let hello = wait_for("a ClientHello", || {
+        let (mut socket, _) = listener.accept().ok()?;
+        let mut hello = vec![0; 4096];
+        let len = socket.read(&mut hello).ok().filter(|len| *len > 0)?;
+        Some(hello[..len].to_vec())
+    });
+    drop(listener);
+    cluster.start_node(0);
+    cluster.until_logged(0, "to=active");
+    let builder = Client::builder().servers(cluster.servers());
+    let builder = builder.ca_file(dir.join("rsa.pem")).retry_for(TIMEOUT);
+    let client = builder.build().expect("a client");
+    let lock = client.acquire("k").lease(TIMEOUT).block().expect("free");
+
+    let targets = [cluster.address(1), cluster.address(2)];
+    std::thread::scope(|scope| {
+        // The flood also ends if an assertion fails.
+        let running = Arc::new(());
+        let watcher = Arc::downgrade(&running);
+        scope.spawn(move || flood(&targets, &hello, || watcher.strong_count() == 0));
+        for index in 1..3 {
+            cluster.until_logged(index, OVERLOADED);
+        }
+        cluster.kill(0);
+        let start = Instant::now();
+        lock.renew().block().expect("still held");
+        let elapsed = start.elapsed();
+        println!("renewed after {elapsed:?}");
+        assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+    });
 }
