@@ -19,18 +19,31 @@ pub(super) const RECONNECT_WINDOW: Millis = Millis(4000);
 /// Holds back the answer to a ClientHello until it is dropped.
 pub(super) type Turn = oneshot::Sender<Infallible>;
 
+/// The handshakes of either clients or peers that have work to do.
+#[derive(Default)]
+struct Queue {
+    /// The answered handshakes that can continue.
+    ready: VecDeque<SocketId>,
+    /// The unanswered handshakes whose ClientHello has arrived.
+    waiting: BTreeMap<SocketId, Turn>,
+}
+
+impl Queue {
+    fn has_work(&self) -> bool {
+        !(self.ready.is_empty() && self.waiting.is_empty())
+    }
+}
+
 /// The incoming handshakes. A higher socket ID is newer.
 #[derive(Default)]
 pub(super) struct Handshakes {
     /// Only these count against `max_handshakes`. An answered handshake may be on a slow path, and
     /// closing it would waste the signature.
     unanswered: BTreeSet<SocketId>,
-    answered: BTreeSet<SocketId>,
-    /// The answered handshakes that can continue.
-    ready: VecDeque<SocketId>,
-    /// The unanswered handshakes whose ClientHello has arrived.
-    waiting_clients: BTreeMap<SocketId, Turn>,
-    waiting_peers: BTreeMap<SocketId, Turn>,
+    /// Whether each is a peer's.
+    answered: BTreeMap<SocketId, bool>,
+    clients: Queue,
+    peers: Queue,
     is_peers_turn: bool,
     backlog_since: Option<Time>,
     overloaded_until: Time,
@@ -43,9 +56,9 @@ impl Handshakes {
 
     /// Returns whether `socket` was an incoming handshake.
     pub(super) fn remove(&mut self, socket: SocketId) -> bool {
-        self.waiting_clients.remove(&socket);
-        self.waiting_peers.remove(&socket);
-        self.unanswered.remove(&socket) || self.answered.remove(&socket)
+        self.clients.waiting.remove(&socket);
+        self.peers.waiting.remove(&socket);
+        self.unanswered.remove(&socket) || self.answered.remove(&socket).is_some()
     }
 
     /// Returns the oldest unanswered handshake, if there are at least `limit`.
@@ -56,39 +69,43 @@ impl Handshakes {
 
     /// Queues a handshake whose ClientHello has arrived.
     pub(super) fn enqueue(&mut self, socket: SocketId, is_peer: bool, turn: Turn) {
+        self.queue(is_peer).waiting.insert(socket, turn);
+    }
+
+    fn queue(&mut self, is_peer: bool) -> &mut Queue {
         match is_peer {
-            true => self.waiting_peers.insert(socket, turn),
-            false => self.waiting_clients.insert(socket, turn),
-        };
+            true => &mut self.peers,
+            false => &mut self.clients,
+        }
     }
 
     pub(super) fn is_answered(&self, socket: SocketId) -> bool {
-        self.answered.contains(&socket)
+        self.answered.contains_key(&socket)
     }
 
     /// Queues the next step of an answered handshake, which may verify a client's certificate.
     pub(super) fn resume(&mut self, socket: SocketId) {
-        self.ready.push_back(socket);
+        if let Some(&is_peer) = self.answered.get(&socket) {
+            self.queue(is_peer).ready.push_back(socket);
+        }
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !(self.ready.is_empty() && self.waiting_clients.is_empty() && self.waiting_peers.is_empty())
+        self.clients.has_work() || self.peers.has_work()
     }
 
     /// Returns the handshake to poll next.
     pub(super) fn pop(&mut self) -> Option<SocketId> {
-        if let Some(socket) = self.ready.pop_front() {
-            return Some(socket);
-        }
         // An observer can replay a peer's dial, so peers do not simply precede clients.
         self.is_peers_turn = !self.is_peers_turn;
-        let (first, second) = match self.is_peers_turn {
-            true => (&mut self.waiting_peers, &mut self.waiting_clients),
-            false => (&mut self.waiting_clients, &mut self.waiting_peers),
-        };
-        let (socket, _turn) = first.pop_last().or_else(|| second.pop_last())?;
+        let is_peer = self.peers.has_work() && (self.is_peers_turn || !self.clients.has_work());
+        let queue = self.queue(is_peer);
+        if let Some(socket) = queue.ready.pop_front() {
+            return Some(socket);
+        }
+        let (socket, _turn) = queue.waiting.pop_last()?;
         self.unanswered.remove(&socket);
-        self.answered.insert(socket);
+        self.answered.insert(socket, is_peer);
         Some(socket)
     }
 
@@ -134,6 +151,18 @@ mod tests {
     #[test]
     fn peers_alternate_with_clients() {
         assert_eq!(order(&mut waiting(&[3, 4, 5], &[1, 2])), [2, 5, 1, 4, 3]);
+    }
+
+    #[test]
+    fn answered_clients_do_not_hold_up_peers() {
+        let mut handshakes = waiting(&[1, 2, 3, 4], &[]);
+        for id in order(&mut handshakes) {
+            handshakes.resume(SocketId(id));
+        }
+        handshakes.enqueue(SocketId(5), true, oneshot::channel().0);
+        assert!([handshakes.pop(), handshakes.pop()].contains(&Some(SocketId(5))));
+        handshakes.resume(SocketId(5));
+        assert!([handshakes.pop(), handshakes.pop()].contains(&Some(SocketId(5))));
     }
 
     #[test]
