@@ -19,6 +19,13 @@ pub(super) trait ServerStream: AsyncRead + AsyncWrite + Send {
     fn max_write(&self) -> usize {
         usize::MAX
     }
+
+    /// See [`Socket::limit_reads`]. Only incoming TLS connections need it.
+    fn limit_reads(self: Pin<&mut Self>, _limit: Option<usize>) {}
+
+    fn is_at_read_limit(&self) -> bool {
+        false
+    }
 }
 
 impl ServerStream for Socket {}
@@ -30,6 +37,15 @@ impl ServerStream for TlsStream<Socket> {
     /// then revoke grants that the client has received.
     fn max_write(&self) -> usize {
         16 << 10
+    }
+
+    fn limit_reads(self: Pin<&mut Self>, limit: Option<usize>) {
+        let (socket, _) = Pin::into_inner(self).get_mut();
+        socket.limit_reads(limit);
+    }
+
+    fn is_at_read_limit(&self) -> bool {
+        self.get_ref().0.is_at_read_limit()
     }
 }
 
@@ -54,6 +70,7 @@ pub(super) enum ConnectOutcome {
 /// The reason that [`OpenConnection::read`] returned.
 pub(super) enum ReadStatus {
     WouldBlock,
+    /// The buffer is full, or as many bytes of TLS records have been read.
     BufferFull,
     Eof,
     Failed(io::Error),
@@ -103,10 +120,15 @@ impl OpenConnection {
     /// Reads as much as is available and fits. Reports the end of the stream only once.
     pub(super) fn read(&mut self, buffer: &mut ReadBuf<'_>) -> ReadStatus {
         let cx = &mut self.registration.context();
+        self.stream.as_mut().limit_reads(Some(buffer.remaining()));
         // After a short read, tokio registers the waker without another system call.
         while !self.eof && buffer.remaining() > 0 {
             let before = buffer.remaining();
             match self.stream.as_mut().poll_read(cx, buffer) {
+                Poll::Pending if self.stream.is_at_read_limit() => {
+                    self.registration.wake();
+                    return ReadStatus::BufferFull;
+                }
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
                     self.registration.wake();
@@ -178,7 +200,8 @@ impl OpenConnection {
     }
 
     /// Gives up the stream. There must be no queued output.
-    pub(super) fn into_stream(self) -> Pin<Box<dyn ServerStream>> {
+    pub(super) fn into_stream(mut self) -> Pin<Box<dyn ServerStream>> {
+        self.stream.as_mut().limit_reads(None);
         self.stream
     }
 

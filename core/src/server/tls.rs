@@ -245,6 +245,8 @@ mod tests {
     use super::*;
     use crate::net::{ConnectionError, Dialer, Transport};
     use crate::reload::Loaded;
+    use crate::server::connection::{OpenConnection, ReadStatus};
+    use crate::server::ready::{ReadyQueue, ReadySource};
     use fairlock_test_support::{TempDir, certificates};
     use std::convert::Infallible;
     use tokio::net::TcpListener;
@@ -310,6 +312,43 @@ mod tests {
             drop(turn);
             assert!(matches!(rest.await, ConnectOutcome::Connected(_)));
             assert!(dial.await.unwrap().is_ok());
+        }
+    }
+
+    #[tokio::test]
+    async fn read_is_bounded_by_the_size_of_the_records() {
+        let (dial, ConnectOutcome::ClientHello { turn, rest, .. }) = dial(&[], &[]).await else {
+            panic!("no ClientHello");
+        };
+        drop(turn);
+        let ConnectOutcome::Connected(stream) = rest.await else {
+            panic!("no connection");
+        };
+        let mut client = dial.await.unwrap().unwrap();
+        // Each record takes 23 bytes.
+        for _ in 0..1000 {
+            client.write_all(b"x").await.unwrap();
+        }
+        client.flush().await.unwrap();
+        let queue = ReadyQueue::default();
+        let mut connection =
+            OpenConnection::new(stream, queue.register(ReadySource::Control), false);
+        let mut received = 0;
+        while received < 1000 {
+            timeout(fairlock_test_support::TIMEOUT, queue.wait())
+                .await
+                .unwrap();
+            queue.drain_into(&mut Vec::new());
+            connection.registration().rearm();
+            let mut buffer = [0; 4096];
+            let mut buffer = io::ReadBuf::new(&mut buffer);
+            let status = connection.read(&mut buffer);
+            assert!(matches!(
+                status,
+                ReadStatus::WouldBlock | ReadStatus::BufferFull
+            ));
+            assert!(buffer.filled().len() < 500, "{}", buffer.filled().len());
+            received += buffer.filled().len();
         }
     }
 

@@ -18,6 +18,7 @@ pub struct Socket {
     // Declared first, so that it is dropped before the stream.
     _close_on_fork: CloseOnFork,
     stream: TcpStream,
+    read_limit: Option<usize>,
 }
 
 impl Socket {
@@ -28,6 +29,7 @@ impl Socket {
         let socket = Self {
             _close_on_fork,
             stream,
+            read_limit: None,
         };
         socket.stream.writable().await?;
         match socket.stream.take_error()? {
@@ -64,6 +66,7 @@ impl Socket {
         let socket = Self {
             _close_on_fork,
             stream,
+            read_limit: None,
         };
         Poll::Ready(Ok((socket, remote.expect("set with the stream"))))
     }
@@ -71,6 +74,19 @@ impl Socket {
     #[cfg(feature = "server")]
     pub(crate) fn stream(&self) -> &TcpStream {
         &self.stream
+    }
+
+    /// Once `limit` more bytes have been read, reads return `Pending` without registering a waker.
+    /// The last read may exceed the limit.
+    ///
+    /// A TLS stream reads for as long as records arrive, even if they contain no data.
+    #[cfg(feature = "server")]
+    pub(crate) fn limit_reads(&mut self, limit: Option<usize>) {
+        self.read_limit = limit;
+    }
+
+    pub(crate) fn is_at_read_limit(&self) -> bool {
+        self.read_limit == Some(0)
     }
 
     /// Makes `drop` reset the connection and discard unsent data.
@@ -101,7 +117,15 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        if self.is_at_read_limit() {
+            return Poll::Pending;
+        }
+        let before = buffer.remaining();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        if let Some(limit) = &mut self.read_limit {
+            *limit = limit.saturating_sub(before - buffer.remaining());
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
