@@ -41,6 +41,25 @@ fn reconnect_keeps_deadline() {
 }
 
 #[test]
+fn retry_ends_with_its_own_wait() {
+    for (retry, millis) in [(wait(100), 100), (Wait::No, 0)] {
+        let (mut f, [a, b]) = setup();
+        f.hold(a, "k");
+        // Recovery from a journal can move a deadline this far beyond the client's.
+        f.acquire(b, "k", LEASE, wait(2000), tag(1, 0));
+        f.disconnect(b, &[]);
+        let b = f.connect(2);
+        f.acquire(b, "k", LEASE, retry, tag(1, 1));
+        if millis > 0 {
+            f.advance(millis - 1);
+            assert_eq!(f.completions(), []);
+        }
+        f.advance(1);
+        assert_eq!(f.completions(), [(b, WaitOutcome::TimedOut)]);
+    }
+}
+
+#[test]
 fn unidentified_waiters_get_no_grace() {
     let (mut f, [a, b]) = setup();
     let anonymous = f.engine.connect("host:0");
