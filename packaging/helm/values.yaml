@@ -34,8 +34,7 @@ tls:
   requireClientCertificates: false
 
 # Further server settings from docs/configuration.md, such as `max_lease: 1h`. `max_memory` defaults
-# to a quarter of the memory limit, `max_connections` to one for each 256 KiB of that limit, and in
-# priority mode `discovery_timeout` to 30s.
+# to a quarter of the memory limit, and `max_connections` to one for each 256 KiB of that limit.
 settings: {}
 
 resources:

@@ -24,7 +24,6 @@ pub(crate) fn describe(setting: &str) -> Option<&'static str> {
         "data_dir" if cfg!(windows) => Some(r"`%LOCALAPPDATA%\fairlock`"),
         "data_dir" => Some("`$STATE_DIRECTORY`, or `$XDG_STATE_HOME/fairlock`"),
         "max_memory" => Some("a quarter of the cgroup limit or of physical memory"),
-        "discovery_timeout" => Some("three times `failure_timeout`"),
         _ => None,
     }
 }

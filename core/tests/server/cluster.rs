@@ -188,7 +188,7 @@ fn requests_are_deferred_during_discovery() {
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Some(Duration::from_millis(800));
+        settings.discovery_timeout = Duration::from_millis(800);
     });
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("A k 30 5 #1");
@@ -214,7 +214,7 @@ fn deferred_lists_keep_their_order() {
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Some(Duration::from_millis(800));
+        settings.discovery_timeout = Duration::from_millis(800);
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
     let lists = 1500;

@@ -193,7 +193,7 @@ fn priority_node_yields_to_raft_cluster() {
     fs::remove_dir_all(cluster.directory(0)).unwrap();
     let misconfigured = cluster.try_start(0, |settings| {
         settings.cluster_mode = ClusterMode::Priority;
-        settings.discovery_timeout = Some(Duration::from_millis(100));
+        settings.discovery_timeout = Duration::from_millis(100);
     });
     cluster.nodes[0] = Some(misconfigured.unwrap());
     let mut client = cluster.settle(0, 0);

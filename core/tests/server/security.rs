@@ -44,7 +44,7 @@ fn start_with_users(cluster: &mut Cluster, index: usize, users: &UsersFile, data
         settings.ephemeral = false;
         settings.data_dir = Some(data.join(&index.to_string()));
         settings.cluster_secret = Some(Secret::new("cluster"));
-        settings.discovery_timeout = Some(Duration::from_secs(1));
+        settings.discovery_timeout = Duration::from_secs(1);
     });
 }
 

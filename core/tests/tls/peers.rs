@@ -31,7 +31,7 @@ fn node_with(
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = settings.data_dir.is_none();
     settings.cluster_secret = Some(Secret::new("cluster"));
-    settings.discovery_timeout = Some(DISCOVERY);
+    settings.discovery_timeout = DISCOVERY;
     let [certificate, key] = fixture.identity(identity);
     Server::builder()
         .settings(settings)

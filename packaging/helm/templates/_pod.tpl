@@ -64,10 +64,6 @@ spec:
         - --tls-client-ca=/etc/fairlock/ca/ca.crt
         {{- end }}
         {{- $settings := omit (.Values.settings | default dict) "max_memory" }}
-        {{- /* After an outage, pods start as their volumes attach, and all journals should count. */}}
-        {{- if and (eq .Values.mode "priority") (not (hasKey $settings "discovery_timeout")) }}
-        {{- $_ := set $settings "discovery_timeout" "30s" }}
-        {{- end }}
         {{- /* A flooding connection buffers up to 64 KiB, which max_memory does not count. */}}
         {{- if not (hasKey $settings "max_connections") }}
         {{- $_ := set $settings "max_connections" (div (include "fairlock.memoryLimit" .) 262144) }}

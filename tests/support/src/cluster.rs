@@ -52,10 +52,16 @@ impl Cluster {
         arguments: &[&str],
         prefix: impl Fn(usize) -> Vec<String> + Send + Sync + 'static,
     ) -> Cluster {
+        let mut arguments = Vec::from_iter(arguments.iter().map(|text| (*text).to_owned()));
+        // Tests restart nodes whose peers stay down, and the default would outlast their timeouts.
+        let option = "--discovery-timeout";
+        if !arguments.iter().any(|text| text.starts_with(option)) {
+            arguments.push(format!("{option}=3"));
+        }
         Cluster {
             nodes: addresses.iter().map(|_| None).collect(),
             addresses,
-            arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
+            arguments,
             dir: TempDir::new("cluster"),
             prefix: Box::new(prefix),
         }

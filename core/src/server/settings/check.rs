@@ -122,16 +122,16 @@ impl Settings {
     fn check_durations(&self) -> Result<(), SettingError> {
         const HOUR_MS: u64 = 3_600_000;
         for (name, value, min, max) in [
-            ("max_lease", Some(self.max_lease), 1, limits::TIME_MAX_MS),
-            ("idle_timeout", Some(self.idle_timeout), 10, HOUR_MS),
-            ("reconnect_grace", Some(self.reconnect_grace), 0, HOUR_MS),
-            ("drain_timeout", Some(self.drain_timeout), 0, HOUR_MS),
-            ("failure_timeout", Some(self.failure_timeout), 50, 600_000),
+            ("max_lease", self.max_lease, 1, limits::TIME_MAX_MS),
+            ("idle_timeout", self.idle_timeout, 10, HOUR_MS),
+            ("reconnect_grace", self.reconnect_grace, 0, HOUR_MS),
+            ("drain_timeout", self.drain_timeout, 0, HOUR_MS),
+            ("failure_timeout", self.failure_timeout, 50, 600_000),
             ("discovery_timeout", self.discovery_timeout, 50, 600_000),
-            ("failover_grace", Some(self.failover_grace), 0, HOUR_MS),
+            ("failover_grace", self.failover_grace, 0, HOUR_MS),
         ] {
             let range = Duration::from_millis(min)..=Duration::from_millis(max);
-            if value.is_some_and(|value| !range.contains(&value)) {
+            if !range.contains(&value) {
                 let [min, max] = [range.start(), range.end()].map(Duration::as_secs_f64);
                 return Err(self.invalid(name, format!("must be between {min} and {max} seconds")));
             }
@@ -199,8 +199,7 @@ impl Settings {
     pub(crate) fn timing(&self) -> Timing {
         let derived = Timing::new(Millis::at_least(self.failure_timeout));
         Timing {
-            discovery_timeout: (self.discovery_timeout)
-                .map_or(derived.discovery_timeout, Millis::at_least),
+            discovery_timeout: Millis::at_least(self.discovery_timeout),
             drain_timeout: Millis::at_least(self.drain_timeout),
             preempt: self.preempt,
             // A restarted node cannot know that it is overloaded before its clients have dialed.

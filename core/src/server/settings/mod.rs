@@ -161,12 +161,12 @@ settings! {
     /// File containing `cluster_secret`, or several, one per line. The node presents the first and
     /// accepts all. Reloaded when it changes.
     cluster_secret_file: Option<PathBuf> = None,
-    /// Time without a heartbeat after which a peer is considered down. The cluster's other timers
-    /// are proportional to it. Use the same value on every node.
+    /// Time without a heartbeat after which a peer is considered down. Most of the cluster's other
+    /// timers are proportional to it. Use the same value on every node.
     failure_timeout: Duration = Timing::default().failure_timeout.duration(),
-    /// Time that a starting node waits for unresponsive peers before an election. Raise it if the
-    /// nodes boot at different speeds.
-    discovery_timeout: Option<Duration> = None,
+    /// Priority mode: time that a starting node waits for absent peers if it finds no active node.
+    /// It must exceed the time that the network or the other nodes may need after a reboot.
+    discovery_timeout: Duration = Timing::default().discovery_timeout.duration(),
     /// Hand the active role back to a higher-priority node once it is synced.
     preempt: bool = Timing::default().preempt,
     /// Time for waiters to reconnect after a failover before they lose their queue position.

@@ -36,15 +36,15 @@ fn timers_follow_failure_timeout() {
     };
     let mut settings = Settings::default();
     settings.set("failure_timeout", "4").expect("valid setting");
-    assert_eq!(timers(&settings), [1000, 8000, 12_000, 20_000]);
+    assert_eq!(timers(&settings), [1000, 8000, 30_000, 20_000]);
     settings
         .set("discovery_timeout", "1m")
         .expect("valid setting");
     assert_eq!(timers(&settings), [1000, 8000, 60_000, 20_000]);
     let mut settings = Settings::default();
-    assert_eq!(timers(&settings), [250, 2000, 3000, 5000]);
+    assert_eq!(timers(&settings), [250, 2000, 30_000, 5000]);
     settings.set("tls_cert", "node.pem").expect("valid setting");
-    assert_eq!(timers(&settings), [250, 4000, 3000, 5000]);
+    assert_eq!(timers(&settings), [250, 4000, 30_000, 5000]);
 }
 
 #[test]

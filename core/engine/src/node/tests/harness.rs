@@ -233,6 +233,7 @@ impl<const N: usize> Group<N> {
             let mut config = Config::default();
             config.cluster.membership = Membership::new(addresses, own).expect("membership");
             config.advertise = Some(own.to_owned());
+            config.cluster.timing.discovery_timeout = Millis(3000);
             configure(&mut config);
             let mut harness = Harness::new(config, durability);
             harness.advance(0);

@@ -5,7 +5,7 @@ use crate::cluster::{DialError, Membership, ServingState};
 use crate::journal::Durability;
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
-use fairlock_protocol::Role;
+use fairlock_protocol::{Millis, Role};
 use std::collections::BTreeMap;
 
 const STEP: u64 = 10;
@@ -44,6 +44,7 @@ impl Network {
         let mut config = Config::default();
         config.cluster.membership =
             Membership::new(list.iter().map(String::as_str), &address(node)).unwrap();
+        config.cluster.timing.discovery_timeout = Millis(3000);
         config.cluster_secrets = self.secret.as_slice().to_vec();
         self.starts += 1;
         let harness = Harness::with_seed(config, Durability::Write, self.starts);
