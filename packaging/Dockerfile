@@ -35,8 +35,9 @@ STOPSIGNAL SIGTERM
 # The check connects as a client and shares FAIRLOCK_SECRET_FILE with the server. With TLS, also set
 # FAIRLOCK_CA_FILE and FAIRLOCK_SERVER_NAME, and with mutual TLS, FAIRLOCK_CERT_FILE and
 # FAIRLOCK_KEY_FILE. If the server has only a users file, override the check with `fairlock status
-# --secret-file FILE`; that user needs no permissions.
-HEALTHCHECK --interval=10s --timeout=8s --start-period=10s --retries=3 \
+# --secret-file FILE`; that user needs no permissions. The start period outlasts
+# `discovery_timeout`, because the check fails while a node waits for absent peers.
+HEALTHCHECK --interval=10s --timeout=8s --start-period=40s --retries=3 \
     CMD ["/usr/bin/fairlock", "status"]
 ENTRYPOINT ["/usr/bin/fairlock"]
 CMD ["serve"]

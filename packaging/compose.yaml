@@ -33,7 +33,8 @@ x-node: &node
     interval: 5s
     timeout: 8s
     retries: 3
-    start_period: 10s
+    # The check fails while a node waits for absent peers, for up to `discovery_timeout`.
+    start_period: 40s
 
 x-environment: &environment
   FAIRLOCK_PEERS: node-1:7420,node-2:7420,node-3:7420

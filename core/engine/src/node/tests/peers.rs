@@ -133,7 +133,7 @@ impl Network {
     }
 
     #[track_caller]
-    fn assert_misconfigured(&mut self, host: char, text: &str) {
+    fn assert_blocked(&mut self, host: char, text: &str) {
         let host = self.host(host);
         let status = host.node.status();
         assert_ne!(status.role, Role::Active);
@@ -161,6 +161,24 @@ fn split_brain_ends_without_retransmission() {
 }
 
 #[test]
+fn long_discovery_is_reported() {
+    let mut network = Network {
+        partitioned: true,
+        ..Network::default()
+    };
+    network.start('b', 'b', "abc");
+    network.run(500);
+    let reason = network.host('b').node.status().not_ready;
+    assert_eq!(reason.unwrap(), "starting, no active node found yet");
+    network.run(1000);
+    network.assert_blocked('b', "waiting up to 2s more for a:1, c:1, which");
+    network.assert_blocked('b', "`discovery_timeout`");
+    network.run(1500);
+    assert_eq!(network.serving(), "b");
+    assert_eq!(network.host('b').node.status().not_ready, None);
+}
+
+#[test]
 fn receiver_reports_silent_connection() {
     let mut network = Network::cluster("ab", "ab");
     network.connections.retain(|[(from, _), _]| *from != 'a');
@@ -176,7 +194,7 @@ fn copied_name_does_not_disturb_cluster() {
         network.start(host, node, "abc");
         network.assert_keeps_serving("a");
         assert!(network.connections.starts_with(&connections));
-        network.assert_misconfigured(host, error);
+        network.assert_blocked(host, error);
         network.stop('a');
         network.run(100);
         assert!(network.serving().contains('c'));
@@ -200,7 +218,7 @@ fn unreachable_node_does_not_serve() {
     let mut network = Network::cluster("b", "ab");
     network.start('x', 'a', "ab");
     network.assert_keeps_serving("b");
-    network.assert_misconfigured('x', "cannot connect to this node at a:1");
+    network.assert_blocked('x', "cannot connect to this node at a:1");
 }
 
 #[test]
@@ -221,7 +239,7 @@ fn one_of_two_conflicting_nodes_stops() {
             network.partitioned = false;
             network.run(1000);
             network.assert_keeps_serving(&winner.to_string());
-            network.assert_misconfigured(loser, "peer");
+            network.assert_blocked(loser, "peer");
             network.stop(winner);
             network.run(500);
             assert_eq!(network.serving(), loser.to_string());
@@ -262,7 +280,7 @@ fn mistyped_secret_causes_no_split_brain() {
         network.secret = secret;
         network.start('a', 'a', "ab");
         network.assert_keeps_serving("b");
-        network.assert_misconfigured('a', "wrong or missing cluster secret");
+        network.assert_blocked('a', "wrong or missing cluster secret");
     }
 }
 
@@ -292,7 +310,7 @@ fn cluster_secret_rotates_without_failover() {
     network.stop('c');
     network.start('c', 'c', "abc");
     network.run(4000);
-    network.assert_misconfigured('c', "wrong or missing cluster secret");
+    network.assert_blocked('c', "wrong or missing cluster secret");
 }
 
 #[test]
@@ -319,5 +337,5 @@ fn rolling_changes_keep_locks() {
     }
     network.start('b', 'b', "abc");
     network.assert_keeps_serving("a");
-    network.assert_misconfigured('b', "incompatible peer lists");
+    network.assert_blocked('b', "incompatible peer lists");
 }
