@@ -216,7 +216,7 @@ func (h host) Xwaiter(
 func (h host) Xstatus(
 	clusterID, version, role, node, active int64, term int32,
 	held, waiting, connections, standbys, peers, voters int64,
-	preemptionSuspended int32, configError int64,
+	preemptionSuspended int32, problem int64,
 ) {
 	h.s.result.status = &Status{
 		ClusterID:           h.text(clusterID),
@@ -232,6 +232,6 @@ func (h host) Xstatus(
 		Peers:               h.list(peers),
 		Voters:              int(voters),
 		PreemptionSuspended: preemptionSuspended != 0,
-		ConfigError:         h.text(configError),
+		Problem:             h.text(problem),
 	}
 }

@@ -81,8 +81,8 @@ type Status struct {
 	Voters int
 	// PreemptionSuspended reports that a requested handoff keeps a lower-priority node active.
 	PreemptionSuspended bool
-	// ConfigError is the misconfiguration that keeps the node from serving, if any.
-	ConfigError string
+	// Problem describes the misconfiguration or absent peers that keep the node from serving, if any.
+	Problem string
 }
 
 // Locked reports whether any client holds key. The answer can be out of date when it arrives.

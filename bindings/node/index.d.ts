@@ -676,8 +676,8 @@ export interface Status {
   peers: string[]
   /** The number of voting members in Raft mode, or `null` in priority mode. */
   voters: number | null
-  /** The misconfiguration that keeps this node from serving, if any. */
-  configError: string | null
+  /** The misconfiguration or absent peers that keep this node from serving, if any. */
+  problem: string | null
   /** The ID of the node's cluster as 16 hex digits, or `null` until it has formed or joined one. */
   clusterId: string | null
   /** The node's software version, such as `0.1.0`. */

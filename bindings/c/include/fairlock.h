@@ -708,9 +708,9 @@ typedef struct fairlock_node_status {
    */
   uint64_t voters;
   /**
-   * The misconfiguration that keeps the node from serving, or NULL.
+   * The misconfiguration or absent peers that keep the node from serving, or NULL.
    */
-  const char *config_error;
+  const char *problem;
   /**
    * The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
    */

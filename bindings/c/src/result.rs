@@ -105,8 +105,8 @@ pub struct fairlock_node_status {
     pub connections: u64,
     /// The number of voting members in Raft mode, or 0 in priority mode.
     pub voters: u64,
-    /// The misconfiguration that keeps the node from serving, or NULL.
-    pub config_error: *const c_char,
+    /// The misconfiguration or absent peers that keep the node from serving, or NULL.
+    pub problem: *const c_char,
     /// The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
     pub cluster_id: *const c_char,
     /// The node's software version, such as "0.1.0".
@@ -191,8 +191,8 @@ impl fairlock_result {
             waiting: status.waiting,
             connections: status.connections,
             voters: status.voters.unwrap_or(0),
-            config_error: status
-                .config_error
+            problem: status
+                .problem
                 .map_or(ptr::null(), |error| self.store(error)),
             cluster_id: status.cluster_id.map_or(ptr::null(), |id| self.store(id)),
             version: self.store(status.version),

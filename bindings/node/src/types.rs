@@ -89,7 +89,7 @@ pub(crate) struct Status {
     pub standbys: Vec<String>,
     pub peers: Vec<String>,
     pub voters: Option<f64>,
-    pub config_error: Option<String>,
+    pub problem: Option<String>,
     pub cluster_id: Option<String>,
     pub version: String,
 }
@@ -197,7 +197,7 @@ impl From<fairlock::Status> for Status {
             standbys: status.standbys,
             peers: status.peers,
             voters: status.voters.map(|voters| voters as f64),
-            config_error: status.config_error,
+            problem: status.problem,
             cluster_id: status.cluster_id,
             version: status.version,
         }

@@ -75,7 +75,7 @@ pub(crate) fn status(status: Status) -> impl SendValue {
         status.peers,
         status.voters,
         // PyO3 converts tuples of at most 12.
-        (status.config_error, status.cluster_id, status.version),
+        (status.problem, status.cluster_id, status.version),
     )
 }
 

@@ -366,8 +366,8 @@ impl Replication {
     }
 
     /// Returns why this node is not part of its cluster, and what to change.
-    pub fn config_error(&self) -> Option<String> {
-        delegate!(self.config_error())
+    pub fn problem(&self) -> Option<String> {
+        delegate!(self.problem())
     }
 
     /// Returns a hash of the `peers` setting, if that defines the cluster.

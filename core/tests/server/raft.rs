@@ -113,7 +113,7 @@ fn restart_recovers_compacted_log() {
     cluster.start(0);
     cluster.start(1);
     let status = cluster.connect(1).request("S");
-    assert!(!status.contains("config_error"), "{status}");
+    assert!(!status.contains("problem"), "{status}");
     // Recovery, the transfer and the handoff each take seconds on a loaded machine.
     let held = format!(" held={count} ");
     let is_complete = |status: &str| status.contains(&held);

@@ -66,7 +66,7 @@ pub(crate) fn status(arguments: &StatusArgs) -> Result<u8, Failure> {
             let peers = peer_names(&responses);
             nodes.retain(|node| given.contains(&node.server) || peers.contains(&node.server));
         }
-        let mut warnings: Vec<_> = responses.iter().filter_map(config_warning).collect();
+        let mut warnings: Vec<_> = responses.iter().filter_map(problem_warning).collect();
         warnings.extend(clusters_warning(&responses).or_else(|| split_brain_warning(&responses)));
         warnings.extend(quorum_warning(&responses));
         let code = if warnings.is_empty() {
@@ -211,8 +211,8 @@ fn query_error(error: Error) -> QueryError {
     }
 }
 
-fn config_warning(response: &NodeResponse) -> Option<String> {
-    let error = response.result.as_ref().ok()?.config_error.as_ref()?;
+fn problem_warning(response: &NodeResponse) -> Option<String> {
+    let error = response.result.as_ref().ok()?.problem.as_ref()?;
     Some(format!("{} is not serving: {error}", response.server))
 }
 

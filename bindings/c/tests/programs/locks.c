@@ -410,7 +410,7 @@ static void queries(void)
     CHECK_STR(FAIRLOCK_VERSION, node->version);
     CHECK_STR("", node->standbys);
     CHECK_STR(node->node, node->peers);
-    CHECK(node->voters == 0 && node->config_error == NULL);
+    CHECK(node->voters == 0 && node->problem == NULL);
     CHECK(node->cluster_id != NULL && strlen(node->cluster_id) == 16);
     fairlock_result_free(result);
 

@@ -107,6 +107,6 @@ unsafe extern "C" {
         peers: Output<'_>,
         voters: u64,
         preemption_suspended: bool,
-        config_error: Output<'_>,
+        problem: Output<'_>,
     );
 }

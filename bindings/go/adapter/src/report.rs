@@ -158,6 +158,6 @@ fn status(status: &Status) {
         lend(&status.peers.join(",")),
         status.voters.unwrap_or(0),
         status.preemption_suspended,
-        lend_optional(status.config_error.as_ref()),
+        lend_optional(status.problem.as_ref()),
     );
 }

@@ -210,7 +210,7 @@ encode_as!(
     status.standbys,
     status.peers,
     status.voters,
-    status.config_error,
+    status.problem,
     status.cluster_id,
     status.version,
 );

@@ -179,8 +179,8 @@ class Status:
     """All nodes of the cluster in priority order, including this one."""
     voters: int | None
     """Number of voting members in Raft mode, or `None` in priority mode."""
-    config_error: str | None
-    """The misconfiguration that keeps this node from serving, if any."""
+    problem: str | None
+    """The misconfiguration or absent peers that keep this node from serving, if any."""
     cluster_id: str | None
     """ID of the node's cluster as 16 hex digits, or `None` until it has formed or joined one."""
     version: str

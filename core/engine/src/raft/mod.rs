@@ -399,7 +399,7 @@ impl Raft {
         }
     }
 
-    pub(crate) fn config_error(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         (self.status.needs_membership && self.state == EpochPhase::Following).then(|| {
             let node = self.config.membership.own_address();
             if let Some(fault) = self.status.fault.filter(|_| self.status.members.is_empty()) {
