@@ -119,7 +119,7 @@ pub(super) struct IncomingHandoff {
     pub(super) from: NodeId,
     pub(super) round: u64,
     pub(super) term: u32,
-    persisted: bool,
+    ready: bool,
     /// The end of the active node's frozen log.
     last: Option<Position>,
 }
@@ -130,20 +130,24 @@ impl IncomingHandoff {
         if !is_synced_with(cx, from) || !cx.disk.is_healthy() {
             return None;
         }
-        let mut handoff = Self {
+        Some(Self {
             from,
             round,
             term: cx.prepare_promotion()?,
-            persisted: false,
+            ready: false,
             last: None,
-        };
-        handoff.reply_if_persisted(cx);
-        Some(handoff)
+        })
     }
 
-    pub(super) fn reply_if_persisted(&mut self, cx: &mut ElectionContext) {
-        if cx.terms.persisted() >= self.term && !self.persisted {
-            self.persisted = true;
+    /// A node that has just started may not be connected to every standby yet. Such a standby would
+    /// miss the promotion, and take over when the active node leaves.
+    pub(super) fn reply_if_ready(&mut self, cx: &mut ElectionContext) {
+        let reaches_all = cx
+            .peers
+            .iter()
+            .all(|peer| peer.detector.is_reached_or_failed(cx.now));
+        if !self.ready && reaches_all && cx.terms.persisted() >= self.term {
+            self.ready = true;
             cx.send_handoff(self.from, self.round, HandoffStep::Ready);
         }
     }
@@ -154,7 +158,7 @@ impl IncomingHandoff {
 
     /// `Commit` can overtake the last entries, which are sent only as the connection accepts them.
     pub(super) fn can_take_over(&self, cx: &ElectionContext) -> bool {
-        self.persisted
+        self.ready
             && is_synced_with(cx, self.from)
             && self.last.is_some_and(|last| cx.replica.position >= last)
     }

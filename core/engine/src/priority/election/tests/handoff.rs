@@ -29,6 +29,26 @@ fn shutdown_hands_off() {
 }
 
 #[test]
+fn successor_first_connects_to_every_standby() {
+    let mut s = Scenario::converged(3);
+    s.node(Crash, 0);
+    s.run(1000);
+    s.node(Isolate, 0);
+    s.node(Start, 0);
+    s.run(5000);
+    // The late network comes up, but node 0 reaches only the active node so far.
+    s.step(Step::Heal);
+    s.link(Partition, 0, 2);
+    s.until(|s| s.election(0).replica().synced);
+    s.run(0);
+    s.node(Shutdown, 1);
+    s.always(200, |s| s.world.serving() == [1]);
+    s.step(Step::Heal);
+    assert!(s.until_serving(0) <= 250);
+    s.always(3000, |s| s.world.serving() == [0]);
+}
+
+#[test]
 fn shutdown_without_live_peers() {
     let mut s = Scenario::converged(2);
     s.node(Crash, 1);
