@@ -41,7 +41,7 @@ impl Timing {
         }
     }
 
-    /// Returns how long a node with an empty journal waits for peers that refuse connections.
+    /// Returns how long a node of a new cluster waits for peers that refuse connections.
     pub(crate) fn new_cluster_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 3)
     }

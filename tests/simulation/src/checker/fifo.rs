@@ -111,6 +111,10 @@ impl Fifo {
         }
     }
 
+    pub(super) fn forget(&mut self, id: AcquireId) {
+        self.waiters.remove(&id);
+    }
+
     pub(super) fn detach_all(
         &mut self,
         now: Micros,

@@ -252,8 +252,8 @@ impl Checker {
     pub(crate) fn serving(&mut self, now: Micros, nodes: &[usize]) {
         self.fifo.serving(now, nodes);
         let outage = now - self.last_served;
-        if let Some(&node) = nodes.first() {
-            if self.model.may_stop_waiting(node, outage) {
+        if !nodes.is_empty() {
+            if self.model.may_stop_waiting(outage) {
                 self.survivors.discard_journals();
             }
             self.last_served = now;
@@ -566,8 +566,15 @@ impl Checker {
             }
             Reply::Error {
                 code: "unavailable",
+                text,
                 ..
-            } => self.coverage.hit(Case::Unavailable),
+            } => {
+                self.coverage.hit(Case::Unavailable);
+                // The request has had its turn, but the disk was slower than its lease.
+                if let Some(acquire) = request.acquire.filter(|_| text.contains("lease expired")) {
+                    self.fifo.forget(acquire.id);
+                }
+            }
             Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
             Reply::Error { .. } if request.opcode == Opcode::Members => {
                 self.coverage.hit(Case::HandoffRefused)

@@ -16,8 +16,6 @@ const SETTLE_TIME: Micros = 4 * SECOND;
 const SETTLE_FSYNCS: u64 = 8;
 /// The longest outage that ordinary operations may cause, and how many fsyncs it may take in addition.
 const OUTAGE: (Micros, u64) = (4 * SECOND, 4);
-/// How long a node with an empty journal waits for peers that refuse connections (Clustering 3).
-const NEW_CLUSTER_TIMEOUT: Micros = 3 * SECOND;
 /// The settle time for nodes that start together with empty disks.
 const STARTUP_TIME: Micros = SECOND;
 /// How long a journal may stay failed after its disk is repaired (Durability 6).
@@ -135,14 +133,10 @@ impl Model {
         self.ordinary && up().count() >= self.quorum && now > since + limit
     }
 
-    /// Returns whether `node` may have given up on its peers after an outage of this length.
-    pub(super) fn may_stop_waiting(&self, node: usize, outage: Micros) -> bool {
-        let timeout = match self.nodes[node].recovered == Position::default() {
-            true => NEW_CLUSTER_TIMEOUT,
-            false => self.discovery_timeout,
-        };
-        // The node's clock may run fast.
-        outage > timeout * 97 / 100
+    /// Returns whether a node may have given up on its peers after an outage of this length.
+    pub(super) fn may_stop_waiting(&self, outage: Micros) -> bool {
+        // Its clock may run fast.
+        outage > self.discovery_timeout * 97 / 100
     }
 
     /// Returns how long the nodes that are `up` may wait for the others (Clustering 3).

@@ -67,6 +67,14 @@ impl Survivors {
     }
 
     pub(super) fn reached(&mut self, node: usize, position: Position) {
+        // An empty node takes itself for part of a new cluster, and waits only briefly.
+        let Process {
+            recovered, reached, ..
+        } = &self.processes[node];
+        let is_empty = *recovered == Position::default() && reached.is_empty();
+        if is_empty && position != *recovered && usize::from(position.node) == node {
+            self.discard_journals();
+        }
         // A node that lost its term file can reuse a term that no running process remembers
         // (Fencing tokens 5). The positions of the first use then belong to another history.
         let (process, start) = (
