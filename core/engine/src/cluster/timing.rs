@@ -41,9 +41,9 @@ impl Timing {
         }
     }
 
-    /// Returns how long a node of a new cluster waits for peers that refuse connections.
-    pub(crate) fn new_cluster_timeout(&self) -> Millis {
-        Millis(self.failure_timeout.0 * 3)
+    /// Returns how long to wait for peers that are not expected to be booting.
+    pub(crate) fn short_discovery_timeout(&self) -> Millis {
+        Millis(self.failure_timeout.0 * 3).min(self.discovery_timeout)
     }
 
     /// Returns how long a request waits for a node to become active.

@@ -91,7 +91,7 @@ impl Heartbeat {
 pub enum HandoffStep {
     /// Active to successor: persist a new term. The active node keeps serving meanwhile.
     Offer,
-    /// Successor to active: the term is persisted, and every running peer is connected.
+    /// Successor to active: the term is persisted, and every peer is connected or has failed.
     Ready,
     /// Active to successor: the log is frozen at this position. Take over on reaching it.
     Commit(Position),

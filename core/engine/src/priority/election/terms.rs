@@ -10,7 +10,7 @@ use fairlock_protocol::Millis;
 
 const DISK_RETRY_INTERVAL: Millis = Millis(1000);
 
-/// How many seconds a written term may fall behind the wall clock before its use (Fencing tokens 3).
+/// How many seconds an unused term may fall behind the wall clock (Fencing tokens 3).
 const MAX_TERM_AGE: u32 = 30;
 
 #[derive(Clone, Hash, Debug)]

@@ -51,6 +51,20 @@ fn resumes_once_peers_reply() {
 }
 
 #[test]
+fn pauses_extend_discovery_only_briefly() {
+    let mut s = Scenario::new(2);
+    s.node(Isolate, 1);
+    s.node(Start, 1);
+    for _ in 0..2 {
+        s.run(12_000);
+        s.node(Pause, 1);
+        s.run(5000);
+        s.step(Step::Resume(1));
+    }
+    assert_eq!(s.until_serving(1), 3000);
+}
+
+#[test]
 fn earlier_refusal_is_discarded() {
     let mut s = Scenario::new(2);
     s.node(Start, 0);
