@@ -425,16 +425,3 @@ func TestLocksPages(t *testing.T) {
 	slices.Sort(got)
 	wantEqual(t, slices.Equal(got, want), true)
 }
-
-func TestFence(t *testing.T) {
-	var fence fairlock.Fence
-	wantError(t, errors.Join(fence.Check("k", 1), fence.CheckShared("k", 3), fence.CheckShared("k", 2)), nil)
-	wantEqual(t, fence.Highest("k"), 3)
-	wantEqual(t, wantError(t, fence.Check("k", 2), fairlock.ErrStaleToken).Key, "k")
-	wantError(t, errors.Join(fence.CheckShared("k", 1), fence.Check("k", 4)), nil)
-	wantError(t, fence.CheckShared("k", 3), fairlock.ErrStaleToken)
-	fence.Forget("k")
-	wantError(t, fence.Check("k", 1), nil)
-	wantError(t, fence.Check("", 1), fairlock.ErrInvalidArgument)
-	wantError(t, fence.Check("k", 0), fairlock.ErrInvalidArgument)
-}

@@ -10,8 +10,8 @@
 // A lock is renewed until it is released, unless it has a [Lease]. It can still be lost, for
 // example during a network partition. The function's context then ends, and Do returns an error
 // that matches [ErrLockLost]. A paused process learns of a loss too late, so the resource that the
-// lock protects must check the fencing token; see [fairlock.example/fairlock/sqlfence],
-// [Lock.FenceSQL] and [Fence].
+// lock protects must check the fencing token; see [fairlock.example/fairlock/sqlfence] and
+// [Lock.FenceSQL].
 //
 // Keys are strings of 1 to 512 arbitrary bytes. Locks are not reentrant: every acquire waits for
 // its own grant, also within one client.

@@ -22,7 +22,7 @@ var (
 	// ErrReleaseUnconfirmed means that no server confirmed a release within 5 s. The client sends
 	// it again when it next reaches one.
 	ErrReleaseUnconfirmed = errors.New("fairlock: release was not confirmed")
-	// ErrStaleToken means that a [Fence] or the fence table has recorded a higher token.
+	// ErrStaleToken means that the fence table has recorded a higher token.
 	ErrStaleToken = errors.New("fairlock: stale fencing token")
 	// ErrInvalidArgument means that an argument or option is invalid. The call had no effect.
 	ErrInvalidArgument = errors.New("fairlock: invalid argument")

@@ -129,12 +129,3 @@ func ExampleElection_Observe() {
 	}
 	// Output: the leader is 10.0.0.5:80
 }
-
-func ExampleFence() {
-	var fence fairlock.Fence
-	fmt.Println(fence.Check("account", 8))
-	fmt.Println(fence.Check("account", 7))
-	// Output:
-	// <nil>
-	// fairlock: stale fencing token 7: the highest token seen is 8
-}

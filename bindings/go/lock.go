@@ -67,7 +67,8 @@ func (l *Lock) Key() string { return l.grant.keys[0] }
 // Keys returns the keys of a set in sorted order.
 func (l *Lock) Keys() []string { return slices.Clone(l.grant.keys) }
 
-// Token returns the fencing token of [Lock.Key]. It is positive and fits in an int64. See [Fence].
+// Token returns the fencing token of [Lock.Key]. It is positive and fits in an int64.
+// See docs/fencing.md.
 func (l *Lock) Token() uint64 { return l.grant.tokens[0] }
 
 // TokenFor returns the fencing token of one key of a set, and whether the set has that key.

@@ -376,7 +376,7 @@ export class Lock implements AsyncDisposable {
   /** For a set, this is the first of {@link Lock.keys}. */
   readonly key: string
   readonly keyBytes: Uint8Array
-  /** The fencing token to pass to the protected resource. See {@link Fence}. */
+  /** The fencing token to pass to the protected resource. See docs/fencing.md. */
   readonly token: bigint
   /** All keys that the lock covers, sorted. */
   readonly keys: string[]
@@ -776,35 +776,6 @@ export class Server implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void>
 }
 
-/**
- * Tracks the highest fencing token per key for an in-memory resource. For a database, use
- * {@link Lock.fenceSql} or `fairlock/pg` instead. See docs/semantics.md, "Fencing tokens".
- *
- * A read-modify-write needs two checks: one before the read, and one that is atomic with the write.
- * Checking only at the write loses updates.
- *
- * @example
- * fence.check(lock.key, lock.token)
- * const updated = await addInterest(balance)
- * fence.check(lock.key, lock.token) // No await between this check and the write.
- * balance = updated
- */
-export class Fence {
-  constructor()
-
-  /**
-   * Records `token` as the highest token of `key`. With `shared: true`, it is compared only with
-   * the tokens of writers, so readers do not reject each other.
-   *
-   * @throws {@link StaleToken} if a higher token is already recorded.
-   */
-  check(key: Key, token: Token, options?: { shared?: boolean }): void
-  /** Returns the highest token recorded for `key`, or `null`. */
-  highest(key: Key): bigint | null
-  /** Removes the entry for `key`, after which any token is accepted. */
-  forget(key: Key): void
-}
-
 /** The base class of this package's errors. Invalid arguments use `TypeError` and `RangeError`. */
 export class FairlockError extends Error {
   readonly code: string
@@ -855,7 +826,7 @@ export class ReleaseUnconfirmed extends FairlockError {
   readonly code: 'ERR_RELEASE_UNCONFIRMED'
 }
 
-/** A {@link Fence}, or the table of a fenced transaction, has already recorded a higher token. */
+/** The table of a fenced transaction has already recorded a higher token. */
 export class StaleToken extends FairlockError {
   readonly code: 'ERR_STALE_TOKEN'
 }

@@ -5,6 +5,5 @@ module.exports = {
   Lock: require('./lib/lock').Lock,
   Election: require('./lib/election').Election,
   Server: require('./lib/server').Server,
-  Fence: require('./lib/fence').Fence,
   ...require('./lib/errors').classes,
 }

@@ -5,7 +5,6 @@ export const {
   Lock,
   Election,
   Server,
-  Fence,
   FairlockError,
   WaitTimeout,
   ConnectionFailed,

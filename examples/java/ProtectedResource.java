@@ -5,26 +5,29 @@
 // write, or an increment is lost.
 
 import io.fairlock.FairlockClient;
-import io.fairlock.Fence;
 import io.fairlock.LockOptions;
-import io.fairlock.StaleTokenException;
 import java.time.Duration;
 
 class ProtectedResource {
+  /** Stores the highest token with its data. */
   static final class Counter {
-    private final Fence fence = new Fence();
+    private long highestToken;
     private long value;
 
     synchronized long read(long token) {
       // Step 1: record the token, then read. Earlier holders can no longer write.
-      fence.check("counter", token);
+      highestToken = Math.max(highestToken, token);
       return value;
     }
 
-    synchronized void write(long token, long newValue) {
+    synchronized boolean write(long token, long newValue) {
       // Step 2: check the token and write, atomically.
-      fence.check("counter", token);
+      if (token < highestToken) {
+        return false;
+      }
+      highestToken = token;
       value = newValue;
+      return true;
     }
   }
 
@@ -32,11 +35,10 @@ class ProtectedResource {
   static int accepted;
 
   static void tryWrite(String name, long token, long value) {
-    try {
-      counter.write(token, value);
+    if (counter.write(token, value)) {
       accepted++;
       System.out.println(name + " write accepted");
-    } catch (StaleTokenException e) {
+    } else {
       System.out.println(name + " write rejected");
     }
   }

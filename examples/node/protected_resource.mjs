@@ -4,22 +4,32 @@
 // lock and reads the same value. Then both write, the slow one first. The counter must reject that
 // write, or an increment is lost.
 
-import { Client, Fence, StaleToken } from 'fairlock'
+import { Client } from 'fairlock'
+
+class StaleToken extends Error {}
 
 // Each method is atomic because it does not await.
 class Counter {
-  #fence = new Fence()
+  #highest = 0n // Of all holders.
+  #highestWriter = 0n // Of exclusive holders.
   #value = 0
 
-  read(token) {
+  // Readers hold the key together, so only a later writer makes a reader's token stale.
+  #record(token, shared) {
+    if (token < (shared ? this.#highestWriter : this.#highest)) throw new StaleToken()
+    if (token > this.#highest) this.#highest = token
+    if (!shared) this.#highestWriter = token
+  }
+
+  read(token, { shared = false } = {}) {
     // Step 1: record the token, then read. Earlier holders can no longer write.
-    this.#fence.check('counter', token)
+    this.#record(token, shared)
     return this.#value
   }
 
   write(token, value) {
     // Step 2: check the token and write, atomically.
-    this.#fence.check('counter', token)
+    this.#record(token, false)
     this.#value = value
   }
 }

@@ -2,7 +2,7 @@
 
 use crate::exit::{self, Failure};
 use fairlock::__internal::Block;
-use fairlock::{Client, Error, Fence, IntoServers, Lock, Role, Server};
+use fairlock::{Client, Error, IntoServers, Lock, Role, Server};
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -88,7 +88,7 @@ impl Demo {
             connect(self.address, "frank")?,
         );
         let mut account = Account {
-            fence: Fence::new(),
+            highest_token: 0,
             balance: 100,
         };
         let lease = Duration::from_secs(if self.fast { 1 } else { 2 });
@@ -194,20 +194,29 @@ impl Demo {
 
 /// A fenced resource. Exclusive access makes each token check atomic with its read or write.
 struct Account {
-    fence: Fence,
+    highest_token: u64,
     balance: u32,
 }
 
 impl Account {
     /// Records the token first, so that an earlier holder cannot write after this read.
-    fn read(&mut self, lock: &Lock) -> Result<u32, Error> {
-        self.fence.check(KEY, lock.token())?;
+    fn read(&mut self, lock: &Lock) -> Result<u32, Failure> {
+        self.record_token(lock)?;
         Ok(self.balance)
     }
 
-    fn write(&mut self, lock: &Lock, balance: u32) -> Result<(), Error> {
-        self.fence.check(KEY, lock.token())?;
+    fn write(&mut self, lock: &Lock, balance: u32) -> Result<(), Failure> {
+        self.record_token(lock)?;
         self.balance = balance;
+        Ok(())
+    }
+
+    fn record_token(&mut self, lock: &Lock) -> Result<(), Failure> {
+        let token = lock.token().get();
+        if token < self.highest_token {
+            return Err(demo_failure(format_args!("stale fencing token {token}")));
+        }
+        self.highest_token = token;
         Ok(())
     }
 }

@@ -13,7 +13,7 @@
  *
  * A lock alone does not guarantee mutual exclusion. A paused holder can resume after its lease has
  * expired. In priority mode, a failover can also lose the most recent grants, and both sides of a
- * network partition can grant the same key. See `fairlock_fence`, and "Failures" in
+ * network partition can grant the same key. See docs/fencing.md, and "Failures" in
  * docs/semantics.md.
  *
  * Paths that start with docs/ or examples/ are installed in PREFIX/share/doc/libfairlock.
@@ -215,7 +215,8 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_RELEASE_UNCONFIRMED = 6,
   /**
-   * The fence has already seen a higher token for the key.
+   * The resource has seen a higher token for the key. The library never returns this, but
+   * code that fences a resource can.
    */
   FAIRLOCK_STALE_TOKEN = 7,
   /**
@@ -272,20 +273,6 @@ typedef struct fairlock_cancel_token fairlock_cancel_token;
  * one client can serve all threads of a process. See "Clients" in docs/semantics.md.
  */
 typedef struct fairlock_client fairlock_client;
-
-/**
- * Records the highest fencing token of each key and rejects lower ones.
- *
- * A paused holder can resume after its lease has expired, and only the resource can stop it.
- * Fencing a read-modify-write takes two calls to fairlock_fence_check():
- *
- * 1. Check the token before reading. From then on, earlier holders cannot write.
- * 2. Check it again atomically with the write, for example under the resource's mutex.
- *
- * Checking only at the write loses updates. A fence is kept in memory; for a database, use
- * fairlock_lock_fence_sql(). See docs/fencing.md and examples/c/protected_resource.c.
- */
-typedef struct fairlock_fence fairlock_fence;
 
 /**
  * An acquired lock. It is not tied to a thread or connection.
@@ -1341,49 +1328,6 @@ enum fairlock_status fairlock_lock_fence_sql(const struct fairlock_lock *lock,
  * Frees the statements. NULL is ignored.
  */
 void fairlock_fence_sql_free(struct fairlock_fence_sql *sql);
-
-/**
- * Creates an empty fence. Free it with fairlock_fence_free().
- */
-struct fairlock_fence *fairlock_fence_new(void);
-
-/**
- * Accepts and records `token` unless a higher one was recorded for `key`.
- *
- * Errors: FAIRLOCK_STALE_TOKEN, or FAIRLOCK_INVALID_ARGUMENT if the key or token is out of range.
- */
-enum fairlock_status fairlock_fence_check(const struct fairlock_fence *fence,
-                                          const void *key,
-                                          size_t key_length,
-                                          uint64_t token);
-
-/**
- * Like fairlock_fence_check(), for the holder of a shared lock. The token is compared only with
- * those of writers, so readers do not reject each other.
- */
-enum fairlock_status fairlock_fence_check_shared(const struct fairlock_fence *fence,
-                                                 const void *key,
-                                                 size_t key_length,
-                                                 uint64_t token);
-
-/**
- * Returns the highest token recorded for `key`, or 0 if there is none.
- */
-uint64_t fairlock_fence_highest(const struct fairlock_fence *fence,
-                                const void *key,
-                                size_t key_length);
-
-/**
- * Removes the record for a deleted resource. The next token for `key` is always accepted.
- */
-enum fairlock_status fairlock_fence_forget(const struct fairlock_fence *fence,
-                                           const void *key,
-                                           size_t key_length);
-
-/**
- * Frees a fence. NULL is ignored.
- */
-void fairlock_fence_free(struct fairlock_fence *fence);
 
 /**
  * Starts a server and blocks until it accepts connections. Free it with fairlock_server_stop().

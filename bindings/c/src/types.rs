@@ -24,7 +24,8 @@ pub enum fairlock_status {
     FAIRLOCK_LOCK_LOST = 5,
     /// No server confirmed a release within 5 s. The key may stay locked until the lease expires.
     FAIRLOCK_RELEASE_UNCONFIRMED = 6,
-    /// The fence has already seen a higher token for the key.
+    /// The resource has seen a higher token for the key. The library never returns this, but
+    /// code that fences a resource can.
     FAIRLOCK_STALE_TOKEN = 7,
     /// The client was closed.
     FAIRLOCK_CLOSED = 8,

@@ -92,12 +92,11 @@ function fromNative(info) {
 }
 
 /** Runs a synchronous addon call and converts the error it throws. */
-function convertErrors(fn, key) {
+function convertErrors(fn) {
   try {
     return fn()
   } catch (error) {
-    const keyBytes = key === undefined ? key : new Uint8Array(Buffer.from(key))
-    throw fromNative({ code: error.code, message: error.message, keyBytes })
+    throw fromNative({ code: error.code, message: error.message })
   }
 }
 

@@ -18,7 +18,6 @@
 mod client;
 mod convert;
 mod error;
-mod fence;
 mod lock;
 mod queue;
 mod server;

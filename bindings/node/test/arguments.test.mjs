@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { inspect } from 'node:util'
-import { Client, Fence, Lock, Server } from '../index.mjs'
+import { Client, Lock, Server } from '../index.mjs'
 import { mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
 const invalidDurations = [NaN, -1, -0.001, Infinity, -Infinity, 1e300, Number.MAX_VALUE]
@@ -320,15 +320,6 @@ test('a server duration that is out of range is shown in milliseconds', async ()
     name: 'RangeError',
     message: /`failureTimeoutMs` is `10ms`/,
   })
-})
-
-test('invalid fence arguments throw', () => {
-  const fence = new Fence()
-  for (const key of badKeys.TypeError)
-    assert.throws(() => fence.check(key, 1n), { name: 'TypeError' })
-  for (const token of [0n, -1n, 2n ** 63n, 2n ** 64n + 1n])
-    assert.throws(() => fence.check('k', token), { name: 'RangeError' })
-  for (const token of [1, null]) assert.throws(() => fence.check('k', token), { name: 'TypeError' })
 })
 
 test('private constructors throw', () => {

@@ -5,7 +5,7 @@ import test from 'node:test'
 import * as fairlock from '../index.mjs'
 import { eventually, mockServer, newClient, newKey, rejection, startServer } from './helpers.mjs'
 
-const { FairlockError, Fence, Server } = fairlock
+const { FairlockError, Server } = fairlock
 const server = await startServer()
 
 function assertError(error, name, code, reason) {
@@ -104,24 +104,6 @@ test('ReleaseUnconfirmed without a reply', async (t) => {
   const client = newClient(t, silent)
   const lock = await client.acquire('k')
   assertError(await rejection(lock.release()), 'ReleaseUnconfirmed', 'ERR_RELEASE_UNCONFIRMED')
-})
-
-test('StaleToken for a lower token', () => {
-  const fence = new Fence()
-  fence.check('k', 5n)
-  fence.check('k', 5n)
-  fence.check(new Uint8Array([107]), 2n ** 63n - 1n)
-  assert.equal(fence.highest('k'), 2n ** 63n - 1n)
-  let error
-  try {
-    fence.check('k', 5n)
-  } catch (caught) {
-    error = caught
-  }
-  assertError(error, 'StaleToken', 'ERR_STALE_TOKEN')
-  fence.forget('k')
-  assert.equal(fence.highest('k'), null)
-  fence.check('k', 1n)
 })
 
 test('ClientClosed for pending and later calls', async (t) => {

@@ -2,7 +2,6 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
-import { Fence } from '../index.mjs'
 import { eventually, newClient, newKey, startServer, waiterCount } from './helpers.mjs'
 
 const server = await startServer()
@@ -20,13 +19,8 @@ test('readers share a key but do not overtake a writer', async (t) => {
     readers.map(({ token }) => [token, 'shared']),
   )
 
-  const fence = new Fence()
-  for (const reader of readers.toReversed()) {
-    fence.check(key, reader.token, shared)
-    await reader.release()
-  }
-  fence.check(key, (await writer).token)
-  assert.throws(() => fence.check(key, readers[1].token, shared), { name: 'StaleToken' })
+  for (const reader of readers) await reader.release()
+  assert.ok((await writer).token > readers[1].token)
 })
 
 test('a semaphore counts weights against the limit of each request', async (t) => {

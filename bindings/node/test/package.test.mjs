@@ -100,7 +100,7 @@ test('the loader tries the override', async (t) => {
   const use = (env) =>
     run(
       process.execPath,
-      ['--eval', "new (require('./index.js').Fence)(); console.log('loaded')"],
+      ['--eval', "require('./index.js').Server.freeAddress(); console.log('loaded')"],
       { cwd: dir, env: { ...process.env, ...env } },
     )
   await assert.rejects(use(), /cannot load the fairlock addon for .*tried:[^]*fairlock\.node/)

@@ -39,7 +39,7 @@ test('the addon loads lazily', async () => {
     import * as fairlock from '../index.mjs'
     import fs from 'node:fs'
     const loaded = () => fs.readFileSync('/proc/self/maps', 'utf8').includes('fairlock.')
-    console.log(Object.keys(fairlock).length > 10, loaded(), (new fairlock.Fence(), loaded()))`,
+    console.log(Object.keys(fairlock).length > 10, loaded(), (fairlock.Server.freeAddress(), loaded()))`,
     { output: 'true false true\n' },
   )
 })

@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict'
 import test from 'node:test'
 import { inspect } from 'node:util'
-import { Fence } from '../index.mjs'
 import { newClient, newKey, rejection, startServer } from './helpers.mjs'
 
 const server = await startServer()
@@ -86,9 +85,6 @@ test('a lock can be passed as JSON', async (t) => {
   const { key, token } = await client.withLock(newKey(), (lock) => (lock.detach(), roundTrip(lock)))
   assert.equal(roundTrip(await client.inspect(key)).token, token)
   assert.equal(roundTrip(await client.locks({ prefix: key })).locks[0].token, token)
-  const fence = new Fence()
-  fence.check(key, token)
-  assert.throws(() => fence.check(key, '1'), { name: 'StaleToken', key })
 
   assert.equal(await (await client.attach(key, token)).release(), true)
   const error = roundTrip(await rejection(client.attach(key, token)))

@@ -63,7 +63,7 @@ test('types, ESM and CommonJS export the same names', () => {
 
 test('declared members match the classes', () => {
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
-  for (const name of ['Client', 'Lock', 'Election', 'Server', 'Fence']) {
+  for (const name of ['Client', 'Lock', 'Election', 'Server']) {
     const body = new RegExp(`^export class ${name}\\b[^]*?^}`, 'm').exec(types)[0]
     const declared = new Set(
       [...body.matchAll(/^ {2}(?:readonly )?(\w+)[ :<(]/gm)].map((match) => match[1]),

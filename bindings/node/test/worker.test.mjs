@@ -14,7 +14,7 @@ function startWorker(code, workerData = {}) {
   const worker = new Worker(
     `
     const { parentPort, workerData } = require('node:worker_threads')
-    const { Client, Fence } = require(${JSON.stringify(packageDir)})
+    const { Client } = require(${JSON.stringify(packageDir)})
     const client = new Client(${JSON.stringify(server.address)})
     ;(async () => { ${code} })()`,
     { eval: true, workerData },

@@ -26,7 +26,6 @@ mod call;
 mod client;
 mod convert;
 mod error;
-mod fence;
 mod globals;
 mod lock;
 mod log;
@@ -42,7 +41,7 @@ mod _native {
 
     #[pymodule_export]
     use crate::{
-        call::Call, client::Client, fence::Fence, lock::Lock, log::drain_log, log::notify_log,
+        call::Call, client::Client, lock::Lock, log::drain_log, log::notify_log,
         queue::CompletionQueue, scope::Scope, scope::ScopeEntry, scope::current_task,
         server::Server,
     };

@@ -176,8 +176,6 @@ def test_invalid_token(idle_server: FakeServer, token: int) -> None:
         client.release("key", token)
     with pytest.raises(ValueError):
         client.renew("key", token, 30)
-    with pytest.raises(ValueError):
-        fairlock.Fence().check("key", token)
     with pytest.raises(TypeError):
         client.release("key", "1")  # type: ignore[arg-type]
 
@@ -423,6 +421,6 @@ def test_campaign_attribute_error_has_hint(idle_server: FakeServer) -> None:
             client.election("key").campaign("").resign()
 
 
-def test_bool_is_not_a_token() -> None:
+def test_bool_is_not_a_token(idle_server: FakeServer) -> None:
     with pytest.raises(TypeError, match=r"token must be int, not bool \(True\)"):
-        fairlock.Fence().check("key", True)
+        fairlock.Client(idle_server.address).release("key", True)

@@ -127,18 +127,6 @@ def test_failed_release_at_exit_is_logged(
     until(lambda: any("release" in text and "silent" in text for text in caplog.messages))
 
 
-def test_stale_token() -> None:
-    fence = fairlock.Fence()
-    fence.check("a", 5)
-    fence.check(b"a", 5)
-    fence.check("b", 3)
-    with pytest.raises(fairlock.StaleToken):
-        fence.check("a", 4)
-    assert (fence.highest("a"), fence.highest("c")) == (5, None)
-    fence.forget("a")
-    fence.check("a", 4)
-
-
 def test_client_closed(address: str) -> None:
     client = fairlock.Client(address)
     client.close()

@@ -116,8 +116,7 @@ impl Lock {
         self.0.key.bytes()
     }
 
-    /// Returns the fencing token of [`key`](Self::key). See [`Fence`](crate::Fence) for how to use
-    /// it.
+    /// Returns the fencing token of [`key`](Self::key). `docs/fencing.md` shows how to use it.
     #[must_use]
     pub fn token(&self) -> Token {
         self.0.token

@@ -15,24 +15,34 @@ import (
 	"fairlock.example/fairlock"
 )
 
+// A counter stores the highest token with its data.
 type counter struct {
 	mu    sync.Mutex
-	fence fairlock.Fence
+	token uint64
 	value int
+}
+
+// record fails if the token is stale. The caller holds the mutex.
+func (c *counter) record(token uint64) error {
+	if token < c.token {
+		return fairlock.ErrStaleToken
+	}
+	c.token = token
+	return nil
 }
 
 // read records the token first, so that earlier holders can no longer write.
 func (c *counter) read(token uint64) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.value, c.fence.Check("counter", token)
+	return c.value, c.record(token)
 }
 
 // write checks the token atomically with the write.
 func (c *counter) write(token uint64, value int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.fence.Check("counter", token); err != nil {
+	if err := c.record(token); err != nil {
 		return err
 	}
 	c.value = value

@@ -5,7 +5,6 @@ import io.fairlock.ClientClosedException;
 import io.fairlock.ConnectionFailedException;
 import io.fairlock.Election;
 import io.fairlock.FairlockClient;
-import io.fairlock.Fence;
 import io.fairlock.HeldLock;
 import io.fairlock.Leader;
 import io.fairlock.LockHandle;
@@ -15,7 +14,6 @@ import io.fairlock.LostReason;
 import io.fairlock.RefusedException;
 import io.fairlock.ReleaseUnconfirmedException;
 import io.fairlock.Server;
-import io.fairlock.StaleTokenException;
 import io.fairlock.WaitTimeoutException;
 import java.io.BufferedReader;
 import java.io.ByteArrayOutputStream;
@@ -52,7 +50,6 @@ public final class Driver {
   /** The functions that end the body of a {@code withLock}. */
   private final Map<String, Supplier<CompletableFuture<?>>> scopes = new ConcurrentHashMap<>();
 
-  private final Fence fence = new Fence();
   private volatile FairlockClient client;
 
   private static final class ScopeException extends RuntimeException {}
@@ -262,13 +259,6 @@ public final class Driver {
           try (lock) {
             throw new ScopeException();
           }
-        case "fence":
-          if (flags.contains("shared")) {
-            fence.checkShared(key, token());
-          } else {
-            fence.check(key, token());
-          }
-          return "passed";
         case "close":
           return run("closed", client::close, async::close);
         default:
@@ -428,7 +418,6 @@ public final class Driver {
             WaitTimeoutException.class, "wait_timeout",
             ConnectionFailedException.class, "connection_failed",
             ReleaseUnconfirmedException.class, "release_unconfirmed",
-            StaleTokenException.class, "stale_token",
             ClientClosedException.class, "closed",
             IllegalArgumentException.class, "invalid_argument",
             IllegalStateException.class, "invalid_argument",

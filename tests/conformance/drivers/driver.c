@@ -31,7 +31,6 @@ struct context {
     /* The key whose warnings are reported. */
     char log_key[24];
     fairlock_client *client;
-    fairlock_fence *fence;
     /* The number of threads that are using the client. */
     int blocking;
     struct operation operations[MAX_OPERATIONS];
@@ -77,7 +76,6 @@ static void report_status(const struct operation *operation, fairlock_status sta
         report(operation, text);
         return;
     case FAIRLOCK_RELEASE_UNCONFIRMED: report(operation, "error release_unconfirmed"); return;
-    case FAIRLOCK_STALE_TOKEN: report(operation, "error stale_token"); return;
     case FAIRLOCK_CLOSED: report(operation, "error closed"); return;
     case FAIRLOCK_FORKED: report(operation, "error forked"); return;
     case FAIRLOCK_CANCELLED: report(operation, "error cancelled"); return;
@@ -364,13 +362,6 @@ static void execute(struct command *command) {
         /* C has no scopes. Cleanup code ignores the release status and keeps the first error. */
         fairlock_release(get_lock(command, 1));
         report(operation, "error scope");
-    } else if (is(command, "fence")) {
-        char *key = command->words[2];
-        size_t length = decode(key);
-        uint64_t token = strtoull(command->words[3], NULL, 10);
-        fairlock_status status = (has_flag(command, "shared") ? fairlock_fence_check_shared : fairlock_fence_check)(
-            command->context->fence, key, length, token);
-        report_result(operation, status, "passed");
     } else if (is(command, "close")) {
         pthread_mutex_lock(&mutex);
         fairlock_client *client = command->context->client;
@@ -438,7 +429,6 @@ int main(void) {
         if (context == NULL) {
             context = calloc(1, sizeof *context);
             snprintf(context->run_id, sizeof context->run_id, "%s", run_id);
-            context->fence = fairlock_fence_new();
             context->next = contexts;
             contexts = context;
         }

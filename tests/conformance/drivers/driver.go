@@ -23,7 +23,6 @@ var errScope = errors.New("scope")
 type run struct {
 	id     string
 	client *fairlock.Client
-	fence  fairlock.Fence
 	// By operation: the *fairlock.Lock, the context.CancelFunc, and the func() error that ends a scope.
 	locks, cancels, scopes sync.Map
 }
@@ -224,11 +223,6 @@ func (r *run) execute(ctx startContext, c command) (string, error) {
 			r.report(c.op, formatLeader(leader))
 		}
 		return "unreachable", nil
-	case "fence":
-		if c.has("shared") {
-			return "passed", r.fence.CheckShared(c.key(), c.token())
-		}
-		return "passed", r.fence.Check(c.key(), c.token())
 	case "close":
 		ctx.started()
 		return "closed", r.client.Close()
@@ -369,7 +363,6 @@ func formatError(err error) string {
 		fairlock.ErrWaitTimeout:        "wait_timeout",
 		fairlock.ErrConnectionFailed:   "connection_failed",
 		fairlock.ErrReleaseUnconfirmed: "release_unconfirmed",
-		fairlock.ErrStaleToken:         "stale_token",
 		fairlock.ErrClosed:             "closed",
 		fairlock.ErrInvalidArgument:    "invalid_argument",
 		fairlock.ErrReleased:           "invalid_argument",

@@ -6,11 +6,9 @@ import {
   Client,
   ClientClosed,
   ConnectionFailed,
-  Fence,
   LockLost,
   Refused,
   ReleaseUnconfirmed,
-  StaleToken,
   WaitTimeout,
 } from '../../../bindings/node/index.mjs'
 
@@ -71,7 +69,6 @@ function formatError(error) {
   if (error instanceof WaitTimeout) return 'error wait_timeout'
   if (error instanceof ConnectionFailed) return 'error connection_failed'
   if (error instanceof ReleaseUnconfirmed) return 'error release_unconfirmed'
-  if (error instanceof StaleToken) return 'error stale_token'
   if (error instanceof ClientClosed) return 'error closed'
   if (error instanceof RangeError || error instanceof TypeError) return 'error invalid_argument'
   if (error?.name === 'AbortError') return 'error cancelled'
@@ -84,7 +81,6 @@ class Context {
   /** The functions that end a `withLock` body. */
   scopes = new Map()
   aborts = new Map()
-  fence = new Fence()
 
   constructor(runId) {
     this.runId = runId
@@ -239,9 +235,6 @@ class Context {
           throw new ScopeError('scope')
         })
         return 'unreachable'
-      case 'fence':
-        this.fence.check(key(first), BigInt(second), { shared: lockOptions.shared })
-        return 'passed'
       case 'close':
         await this.client.close()
         return 'closed'

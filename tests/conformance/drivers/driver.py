@@ -100,7 +100,6 @@ class Context:
         self.locks: dict[str, Any] = {}
         self.scopes: dict[str, Any] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
-        self.fence = fairlock.Fence()
         self.completed: set[str] = set()
 
     def report(self, op: str, text: str) -> None:
@@ -158,14 +157,9 @@ class Context:
                 command.op,
                 f"token {self.locks[command.arguments[0]].token_for(command.arguments[1])}",
             )
-        elif command.verb in ("check", "fence"):
+        elif command.verb == "check":
             try:
-                if command.verb == "check":
-                    self.locks[command.arguments[0]].check()
-                else:
-                    self.fence.check(
-                        command.key, int(command.arguments[1]), shared="shared" in command.arguments
-                    )
+                self.locks[command.arguments[0]].check()
                 self.report(command.op, "passed")
             except Exception as error:
                 self.report(command.op, format_error(error))
@@ -222,7 +216,6 @@ def format_error(error: BaseException) -> str:
         fairlock.WaitTimeout: "wait_timeout",
         fairlock.ConnectionFailed: "connection_failed",
         fairlock.ReleaseUnconfirmed: "release_unconfirmed",
-        fairlock.StaleToken: "stale_token",
         fairlock.ClientClosed: "closed",
         fairlock.ForkedClient: "forked",
         ValueError: "invalid_argument",

@@ -3,7 +3,7 @@
 //! Each call is a future polled on its own thread. Cancelling a call drops the future.
 
 use fairlock::{
-    Acquire, Client, Error, ErrorKind, Fence, FollowRedirects, Leader, Lock, LostReason, Token,
+    Acquire, Client, Error, ErrorKind, FollowRedirects, Leader, Lock, LostReason, Token,
 };
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
@@ -21,7 +21,6 @@ struct Context {
     client: Option<Client>,
     locks: Arc<Mutex<HashMap<String, Arc<Lock>>>>,
     calls: HashMap<String, Arc<Call>>,
-    fence: Fence,
 }
 
 /// A command line without its run ID.
@@ -129,10 +128,6 @@ impl Context {
                     report(&format!("error {error}"));
                 }
             }
-            "fence" => report(&format_check(match command.has_flag("shared") {
-                true => self.fence.check_shared(command.key(), command.token()),
-                false => self.fence.check(command.key(), command.token()),
-            })),
             "close" => {
                 let close = self.client().close();
                 self.run(command.op, close, |()| "closed".to_owned());
@@ -397,7 +392,6 @@ fn format_error(error: &Error) -> String {
         }
         ErrorKind::LockLost { reason } => return format!("error lock_lost {reason}"),
         ErrorKind::ReleaseUnconfirmed => "release_unconfirmed",
-        ErrorKind::StaleToken => "stale_token",
         ErrorKind::Closed => "closed",
         ErrorKind::Forked => "forked",
         ErrorKind::Cancelled => "cancelled",

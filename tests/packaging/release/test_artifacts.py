@@ -144,7 +144,9 @@ class TestNode:
     @pytest.fixture(autouse=True)
     def server(self, dist, empty_directory, tmp_path):
         assert "warn" not in npm_install(dist / NPM_ROOT, only(dist, NPM_PLATFORM))
-        Path("main.cjs").write_text("new (require('fairlock').Fence)(); console.log('loaded')")
+        Path("main.cjs").write_text(
+            "require('fairlock').Server.freeAddress(); console.log('loaded')"
+        )
         return only(tmp_path, f"node_modules/@fairlock/*/fairlock{EXE}")
 
     @pytest.mark.alpine

@@ -136,15 +136,6 @@ static void lock_lost(void)
     mock_stop(&server);
 }
 
-static void stale_token(void)
-{
-    fairlock_fence *fence = fairlock_fence_new();
-    OK(fairlock_fence_check(fence, KEY("k"), 2));
-    CHECK_STATUS(FAIRLOCK_STALE_TOKEN, fairlock_fence_check(fence, KEY("k"), 1));
-    CHECK(strlen(fairlock_last_error()) > 0);
-    fairlock_fence_free(fence);
-}
-
 static void *closed_while_waiting(void *client)
 {
     fairlock_lock *lock;
@@ -232,7 +223,6 @@ static void null_arguments(void)
 {
     fairlock_server *server = start_server();
     fairlock_client *client = open_client(server), *no_client = client;
-    fairlock_fence *fence = fairlock_fence_new();
     fairlock_lock *lock, *none;
     fairlock_result *result;
     size_t length = 99;
@@ -310,21 +300,11 @@ static void null_arguments(void)
     INVALID(fairlock_renew_token(client, KEY("k"), 0, 1000));
     INVALID(fairlock_renew_token(client, KEY("k"), 1, 0));
 
-    INVALID(fairlock_fence_check(NULL, KEY("k"), 1));
-    INVALID(fairlock_fence_check(fence, NULL, 1, 1));
-    INVALID(fairlock_fence_check(fence, KEY("k"), 0));
-    CHECK(fairlock_fence_highest(NULL, KEY("k")) == 0);
-    CHECK(fairlock_fence_highest(fence, NULL, 1) == 0);
-    INVALID(fairlock_fence_forget(NULL, KEY("k")));
-    INVALID(fairlock_fence_forget(fence, NULL, 1));
-    fairlock_fence_free(NULL);
-
     INVALID(fairlock_server_start(NULL, NULL, NULL));
     CHECK(fairlock_server_address(NULL) == NULL);
     OK(fairlock_server_stop(NULL));
 
     OK(fairlock_release(lock));
-    fairlock_fence_free(fence);
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -648,7 +628,6 @@ int main(int argc, char **argv)
         TEST(refused),
         TEST(wrong_secret),
         TEST(lock_lost),
-        TEST(stale_token),
         TEST(closed),
         TEST(server_error),
         TEST(server_settings),

@@ -76,15 +76,6 @@ static void use_queries(void)
     fairlock_result_free(result);
 }
 
-static void use_fence(void)
-{
-    fairlock_fence *fence = fairlock_fence_new();
-    OK(fairlock_fence_check(fence, KEY("k"), 2));
-    CHECK(fairlock_fence_highest(fence, KEY("k")) == 2);
-    OK(fairlock_fence_forget(fence, KEY("k")));
-    fairlock_fence_free(fence);
-}
-
 static void use_new_server(void)
 {
     char address[FAIRLOCK_ADDRESS_SIZE];
@@ -104,7 +95,6 @@ static void use_api(void)
     use_locks();
     use_callbacks();
     use_queries();
-    use_fence();
     use_new_server();
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(NULL, 0));
 }

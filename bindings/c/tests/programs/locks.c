@@ -583,21 +583,6 @@ static void election(void)
     OK(fairlock_server_stop(server));
 }
 
-static void fence_rejects_stale_tokens(void)
-{
-    fairlock_fence *fence = fairlock_fence_new();
-    CHECK(fence != NULL);
-    CHECK(fairlock_fence_highest(fence, KEY("k")) == 0);
-    OK(fairlock_fence_check(fence, KEY("k"), 5));
-    OK(fairlock_fence_check(fence, KEY("k"), 5));
-    OK(fairlock_fence_check(fence, KEY("other"), 3));
-    CHECK_STATUS(FAIRLOCK_STALE_TOKEN, fairlock_fence_check(fence, KEY("k"), 4));
-    CHECK(fairlock_fence_highest(fence, KEY("k")) == 5);
-    OK(fairlock_fence_forget(fence, KEY("k")));
-    OK(fairlock_fence_check(fence, KEY("k"), 4));
-    fairlock_fence_free(fence);
-}
-
 static void fence_sql_outlives_its_lock(void)
 {
     fairlock_server *server = start_server();
@@ -641,7 +626,6 @@ int main(int argc, char **argv)
         TEST(permits_in_a_set),
         TEST(election),
         TEST(queries),
-        TEST(fence_rejects_stale_tokens),
         TEST(fence_sql_outlives_its_lock),
         TEST(last_free_releases_after_close),
         {NULL, NULL},

@@ -30,10 +30,6 @@ struct Deleter {
     {
         fairlock_server_stop(server);
     }
-    void operator()(fairlock_fence *fence) const
-    {
-        fairlock_fence_free(fence);
-    }
     void operator()(fairlock_result *result) const
     {
         fairlock_result_free(result);
@@ -44,7 +40,6 @@ using Client = std::unique_ptr<fairlock_client, Deleter>;
 using Lock = std::unique_ptr<fairlock_lock, Deleter>;
 using CancelToken = std::unique_ptr<fairlock_cancel_token, Deleter>;
 using Server = std::unique_ptr<fairlock_server, Deleter>;
-using Fence = std::unique_ptr<fairlock_fence, Deleter>;
 using Result = std::unique_ptr<fairlock_result, Deleter>;
 
 struct Error : std::runtime_error {
@@ -199,18 +194,6 @@ void mutual_exclusion()
     CHECK(counter == 100);
 }
 
-void owned_fence()
-{
-    Fence fence(fairlock_fence_new());
-    throw_unless_ok(fairlock_fence_check(fence.get(), KEY("k"), 2));
-    try {
-        throw_unless_ok(fairlock_fence_check(fence.get(), KEY("k"), 1));
-        CHECK(!"stale token accepted");
-    } catch (const Error &error) {
-        CHECK(error.status == FAIRLOCK_STALE_TOKEN);
-    }
-}
-
 } // namespace
 
 int main(int argc, char **argv)
@@ -219,7 +202,7 @@ int main(int argc, char **argv)
         TEST(scope_exit_releases), TEST(exception_releases),
         TEST(status_as_exception), TEST(lambda_callback),
         TEST(cancel_frees_lambda), TEST(mutual_exclusion),
-        TEST(owned_fence),         {NULL, NULL},
+        {NULL, NULL},
     };
     return run_tests(tests, argc, argv);
 }

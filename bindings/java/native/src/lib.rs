@@ -10,7 +10,6 @@
 mod client;
 mod error;
 mod exports;
-mod fence;
 mod lock;
 mod log;
 mod queue;
@@ -27,7 +26,6 @@ fn call(mut request: Decoder<'_>) -> Result<Reply> {
         ("library", "version") => Ok(Reply::of(env!("CARGO_PKG_VERSION"))),
         ("client", method) => client::call(method, request),
         ("lock", method) => lock::call(method, request),
-        ("fence", method) => fence::call(method, request),
         ("server", "free_address") => server::free_address(),
         unknown => unreachable!("unknown operation {unknown:?}"),
     }

@@ -27,7 +27,6 @@ from ._errors import (
     WaitTimeout,
     WouldDeadlock,
 )
-from ._fence import Fence
 from ._lock import Lock
 from ._native import VERSION as __version__
 from ._scope import current_lock
@@ -63,7 +62,6 @@ __all__ = [
     "ConnectionFailed",
     "Election",
     "Error",
-    "Fence",
     "FenceSql",
     "ForkedClient",
     "GrantState",

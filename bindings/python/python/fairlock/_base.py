@@ -204,7 +204,7 @@ class BaseLock(Scope):
 
     @property
     def token(self) -> int:
-        """The fencing token. See `Fence`, and "Fencing tokens" in docs/semantics.md."""
+        """The fencing token. See docs/fencing.md, and "Fencing tokens" in docs/semantics.md."""
         return self._handle.token
 
     @property

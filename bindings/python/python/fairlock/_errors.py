@@ -76,7 +76,7 @@ class ReleaseUnconfirmed(Error):
 
 
 class StaleToken(Error):
-    """A fenced transaction or a `Fence` found a higher token for the key."""
+    """A fenced transaction found a higher token for the key."""
 
 
 class ClientClosed(Error):

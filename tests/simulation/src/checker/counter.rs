@@ -2,13 +2,12 @@
 
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
-use fairlock_protocol::Key;
-use fairlock_session::Fence;
+use fairlock_protocol::{Key, Token};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct Counters {
-    fence: Fence,
+    highest_tokens: BTreeMap<Key, Token>,
     values: BTreeMap<Key, u64>,
     reads: BTreeMap<Hold, u64>,
 }
@@ -36,7 +35,11 @@ impl Counters {
         }
     }
 
-    fn admits(&self, hold: &Hold) -> bool {
-        self.fence.check(hold.key.bytes(), hold.token).is_ok()
+    /// Records the token, unless it is stale.
+    fn admits(&mut self, hold: &Hold) -> bool {
+        let entry = self.highest_tokens.entry(hold.key.clone());
+        let highest = entry.or_insert(hold.token);
+        *highest = hold.token.max(*highest);
+        *highest == hold.token
     }
 }

@@ -1,6 +1,6 @@
 package io.fairlock;
 
-/** A {@link Fence} or a {@link FencedTransaction} has found a higher token for the key. */
+/** A {@link FencedTransaction} has found a higher token for the key. */
 public final class StaleTokenException extends FairlockException {
   private static final long serialVersionUID = 1;
 

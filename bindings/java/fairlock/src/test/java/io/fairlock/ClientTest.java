@@ -17,7 +17,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.OptionalLong;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -353,15 +352,6 @@ class ClientTest extends Fixture {
     } finally {
       unblock.complete(null);
     }
-  }
-
-  @Test
-  void fenceForgetsAKey() {
-    var fence = new Fence();
-    fence.check("k", 7);
-    assertEquals(OptionalLong.of(7), fence.highest("k"));
-    fence.forget("k");
-    assertEquals(OptionalLong.empty(), fence.highest("k"));
   }
 
   @Test
