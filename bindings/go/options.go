@@ -75,3 +75,9 @@ func Limit(n int) Option {
 func Weight(n int) Option {
 	return Option{func(m *core.Module) { m.Xset_weight(int64(n)) }}
 }
+
+// Value publishes up to 512 bytes with the grant, such as its owner or a note. [Client.Inspect] and
+// the listings show it. A campaign's own value replaces it.
+func Value(value string) Option {
+	return Option{func(m *core.Module) { m.Xset_value(pass(m, value)) }}
+}

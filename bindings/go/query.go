@@ -25,7 +25,7 @@ type Holder struct {
 	Mode  Mode
 	// Limit is that of a permit, and otherwise 0. Weight is 1 unless a permit has another.
 	Limit, Weight int
-	// Value is the value of a campaign.
+	// Value is the value that the holder published, if any.
 	Value string
 	// State is "held", or "disconnected" if the grant is valid but its client has no connection to
 	// the server. It is "released" or "expired" while only [MinHold] keeps the key held.

@@ -130,6 +130,11 @@ export interface TryAcquireOptions extends AttachOptions {
   limit?: number
   /** The number of permits to take in one grant, from 1 to `limit`. Default: 1. */
   weight?: number
+  /**
+   * Up to 512 bytes to publish with the grant, such as its owner or a note. {@link Client.inspect}
+   * and the listings show it. Default: none.
+   */
+  value?: string | Uint8Array
 }
 
 export interface AcquireOptions extends TryAcquireOptions {
@@ -622,7 +627,7 @@ export interface HeldLock {
   holders: number
   /** The sum of the weights of those holders. */
   heldWeight: number
-  /** The value that a leader published. */
+  /** The value that the holder published. */
   value: string | null
   valueBytes: Uint8Array | null
   token: bigint

@@ -292,7 +292,7 @@ pub(crate) struct DisconnectOptions {
     pub(crate) release_after_disconnect: Option<Duration>,
 }
 
-/// Selects the kind of lock.
+/// Selects the kind of lock, and its value.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ModeOptions {
     /// Take a shared (read) lock [default: exclusive]
@@ -309,9 +309,12 @@ pub(crate) struct ModeOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(allow_hyphen_values = true, requires = "limit", conflicts_with_all = ["shared", "exclusive"])]
     pub(crate) weight: Option<u32>,
-    /// The value that `elect` publishes.
+    /// Publish up to 512 bytes with the grant, such as its owner or a note [default: none]
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) value: Option<String>,
+    /// Set by `elect`.
     #[arg(skip)]
-    pub(crate) campaign: Option<String>,
+    pub(crate) is_campaign: bool,
 }
 
 #[derive(Args, Debug)]
@@ -340,7 +343,8 @@ impl From<ElectArgs> for RunArgs {
             acquire: elect.acquire,
             disconnect: elect.disconnect,
             mode: ModeOptions {
-                campaign: Some(elect.value),
+                value: Some(elect.value),
+                is_campaign: true,
                 ..ModeOptions::default()
             },
             keep_alive: true,

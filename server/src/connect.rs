@@ -183,9 +183,13 @@ impl LockOptions {
         release_after_disconnect: Option<Duration>,
         done: impl FnOnce(Result<Lock, Error>) + Send + 'static,
     ) -> CancelHandle {
-        let acquire = match &mode.campaign {
-            Some(value) => client.election(keys[0].bytes()).campaign(value),
-            None => client.acquire_all(keys.iter().map(KeyArg::bytes)),
+        let value = mode.value.as_deref().unwrap_or_default();
+        let acquire = if mode.is_campaign {
+            client.election(keys[0].bytes()).campaign(value)
+        } else {
+            client
+                .acquire_all(keys.iter().map(KeyArg::bytes))
+                .value(value)
         };
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
         match self.wait() {

@@ -100,7 +100,7 @@ pub(crate) fn line(bytes: &[u8]) -> String {
     }
 }
 
-/// Formats a client name, or `-` if there is none.
+/// Formats a client name or a value, or `-` if there is none.
 pub(crate) fn name(name: Option<&[u8]>) -> String {
     name.map_or_else(|| "-".to_owned(), escape)
 }

@@ -100,7 +100,7 @@
     NULL, NULL, 0 }
 
 /** Initializes a fairlock_options with the defaults. */
-#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL }
+#define FAIRLOCK_OPTIONS_INIT { sizeof(fairlock_options), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, NULL, NULL, NULL, 0 }
 
 /**
  * The `retry_for_ms` that makes a call fail after one attempt per connection.
@@ -358,6 +358,14 @@ typedef struct fairlock_held_lock {
    * or "released" or "expired" if only `min_hold_ms` keeps the key held.
    */
   const char *state;
+  /**
+   * The value that the holder published, followed by a NUL, or NULL if there is none.
+   */
+  const char *value;
+  /**
+   * The length of the value in bytes, without the NUL.
+   */
+  size_t value_length;
 } fairlock_held_lock;
 
 /**
@@ -566,6 +574,15 @@ typedef struct fairlock_options {
    * The `data` argument of `on_lost`.
    */
   void *on_lost_data;
+  /**
+   * Up to 512 bytes to publish with the grant, such as its owner or a note. fairlock_inspect() and
+   * the listings show it. The call copies it. A campaign's own value replaces it. Default: none.
+   */
+  const void *value;
+  /**
+   * The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED.
+   */
+  size_t value_length;
 } fairlock_options;
 
 /**

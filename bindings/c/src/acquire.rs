@@ -184,7 +184,8 @@ impl LockRequest {
         }
         Ok(Self {
             acquire,
-            options: options.to_acquire_options()?,
+            // SAFETY: guaranteed by the caller.
+            options: unsafe { options.to_acquire_options() }?,
             listener,
             callbacks: client.callbacks.clone(),
         })

@@ -128,10 +128,23 @@ pub struct fairlock_options {
     pub on_lost: fairlock_lost_callback,
     /// The `data` argument of `on_lost`.
     pub on_lost_data: *mut c_void,
+    /// Up to 512 bytes to publish with the grant, such as its owner or a note. fairlock_inspect() and
+    /// the listings show it. The call copies it. A campaign's own value replaces it. Default: none.
+    pub value: *const c_void,
+    /// The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED.
+    pub value_length: usize,
 }
 
 impl fairlock_options {
-    pub(crate) fn to_acquire_options(self) -> Result<AcquireOptions> {
+    /// # Safety
+    ///
+    /// `value` must be NULL or readable for `value_length` bytes.
+    pub(crate) unsafe fn to_acquire_options(self) -> Result<AcquireOptions> {
+        let value = match self.value_length {
+            0 => Vec::new(),
+            // SAFETY: guaranteed by the caller.
+            length => unsafe { args::bytes(self.value, length, "value") }?.to_vec(),
+        };
         let count = |name, value: u64| match u32::try_from(value) {
             Ok(count) => Ok((count != 0).then_some(count)),
             Err(_) => Err(Error::invalid_argument(format!("invalid {name} {value}"))),
@@ -149,6 +162,7 @@ impl fairlock_options {
             min_hold: Duration::from_millis(self.min_hold_ms),
             release_after_disconnect: nonzero_millis(self.release_after_disconnect_ms),
             max_hold: nonzero_millis(self.max_hold_ms),
+            value,
             ..AcquireOptions::default()
         })
     }

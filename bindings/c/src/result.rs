@@ -46,6 +46,10 @@ pub struct fairlock_held_lock {
     /// "held"; "disconnected" if the grant is valid but its client has no connection to the server;
     /// or "released" or "expired" if only `min_hold_ms` keeps the key held.
     pub state: *const c_char,
+    /// The value that the holder published, followed by a NUL, or NULL if there is none.
+    pub value: *const c_char,
+    /// The length of the value in bytes, without the NUL.
+    pub value_length: usize,
 }
 
 /// A queued acquire request.
@@ -152,6 +156,10 @@ impl fairlock_result {
             age_ms: millis(lock.age),
             user: lock.user.map_or(ptr::null(), |user| self.store(user)),
             state: self.store(lock.state.as_str()),
+            value_length: lock.value_bytes.as_ref().map_or(0, Vec::len),
+            value: lock
+                .value_bytes
+                .map_or(ptr::null(), |value| self.store(value)),
         };
         self.locks.push(lock);
     }

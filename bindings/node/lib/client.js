@@ -105,7 +105,8 @@ class Client {
   }
 
   #acquire(validateKey, key, options) {
-    const start = (id) => this.#native.acquire(id, validateKey(key), packOptions(options))
+    const start = (id) =>
+      this.#native.acquire(id, validateKey(key), packOptions(options), options?.value)
     return requestLock(options, start)
   }
 
@@ -118,14 +119,15 @@ class Client {
   }
 
   #tryAcquire(validateKey, key, options) {
-    const start = (id) => this.#native.tryAcquire(id, validateKey(key), packOptions(options))
+    const start = (id) =>
+      this.#native.tryAcquire(id, validateKey(key), packOptions(options), options?.value)
     return requestLock(options, start)
   }
 
   attach(key, token, options) {
     return requestLock(options, (id) => {
       validate.bytes(key, 'key')
-      this.#native.attach(id, key, validate.token(token), packOptions(options))
+      this.#native.attach(id, key, validate.token(token), packOptions(options), options?.value)
     })
   }
 

@@ -4,7 +4,7 @@
 // Node-API would cost more than the core needs to send the request.
 
 const { logsLocks } = require('./log')
-const { boolean, callback, number, signal, wait } = require('./validate')
+const { boolean, bytes, callback, number, signal, wait } = require('./validate')
 
 /** In the order of `unpack_options` in src/client.rs. */
 const FIELDS = [
@@ -22,7 +22,7 @@ const FIELDS = [
 const packed = new Float64Array(2 * FIELDS.length + 1)
 
 /** The options of all calls that return a lock. The core rejects those that do not apply. */
-const LOCK_OPTIONS = { signal, onLost: callback }
+const LOCK_OPTIONS = { signal, onLost: callback, value: bytes }
 for (const { name, check } of FIELDS) LOCK_OPTIONS[name] = check
 
 /**

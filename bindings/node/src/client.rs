@@ -70,25 +70,37 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn acquire(&self, id: CallId, keys: Keys<'_>, options: &[f64]) -> Result<()> {
+    pub fn acquire(
+        &self,
+        id: CallId,
+        keys: Keys<'_>,
+        options: &[f64],
+        value: Option<Key<'_>>,
+    ) -> Result<()> {
         let acquire = match &keys {
             Keys::A(text) => self.inner.acquire(text),
             Keys::B(bytes) => self.inner.acquire(&bytes[..]),
             Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
         };
-        let call = acquire.options(unpack_options(options)?).into();
+        let call = acquire.options(unpack_options(options, value)?).into();
         self.queue.submit_with(id, call, CallValue::grant);
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn try_acquire(&self, id: CallId, keys: Keys<'_>, options: &[f64]) -> Result<()> {
+    pub fn try_acquire(
+        &self,
+        id: CallId,
+        keys: Keys<'_>,
+        options: &[f64],
+        value: Option<Key<'_>>,
+    ) -> Result<()> {
         let acquire = match &keys {
             Keys::A(text) => self.inner.try_acquire(text),
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
             Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
         };
-        let call = acquire.options(unpack_options(options)?).into();
+        let call = acquire.options(unpack_options(options, value)?).into();
         self.queue.submit_with(id, call, |lock: Option<_>| {
             lock.map_or_else(|| CallValue::new(|| Null), CallValue::grant)
         });
@@ -96,9 +108,18 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn attach(&self, id: CallId, key: Key<'_>, token: BigInt, options: &[f64]) -> Result<()> {
+    pub fn attach(
+        &self,
+        id: CallId,
+        key: Key<'_>,
+        token: BigInt,
+        options: &[f64],
+        value: Option<Key<'_>>,
+    ) -> Result<()> {
         let attach = self.inner.attach(key_bytes(&key), to_token(&token)?);
-        let call = attach.into_acquire().options(unpack_options(options)?);
+        let call = attach
+            .into_acquire()
+            .options(unpack_options(options, value)?);
         self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
@@ -112,9 +133,7 @@ impl Client {
         options: &[f64],
     ) -> Result<()> {
         let campaign = self.inner.election(key_bytes(&key)).campaign([]);
-        let call = campaign
-            .options(unpack_options(options)?)
-            .value(key_bytes(&value));
+        let call = campaign.options(unpack_options(options, Some(value))?);
         self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
@@ -215,7 +234,7 @@ impl Client {
 }
 
 /// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
-fn unpack_options(packed: &[f64]) -> Result<AcquireOptions> {
+fn unpack_options(packed: &[f64], value: Option<Key<'_>>) -> Result<AcquireOptions> {
     let mut pairs = packed.chunks_exact(2);
     let mut next = || (pairs.next()).and_then(|pair| (pair[0] != 0.0).then_some(pair[1]));
     let count = |name, value: Option<f64>| value.map(|value| to_count(name, value)).transpose();
@@ -237,6 +256,7 @@ fn unpack_options(packed: &[f64]) -> Result<AcquireOptions> {
         min_hold: duration("minHoldMs", next())?.unwrap_or_default(),
         release_after_disconnect: duration("releaseAfterDisconnectMs", next())?,
         max_hold: duration("maxHoldMs", next())?,
+        value: value.map_or_else(Vec::new, |value| key_bytes(&value).to_vec()),
         log: packed.last() == Some(&1.0),
         ..AcquireOptions::default()
     })

@@ -466,6 +466,16 @@ test('options from the getters of a class are not coerced', async (t) => {
   })
 })
 
+test('a lock publishes its value', async (t) => {
+  const client = newClient(t, await startServer())
+  for (const value of ['é', Buffer.from('é')]) {
+    const lock = await client.acquire('noted', { value })
+    assert.equal((await client.inspect('noted')).value, 'é')
+    await lock.release()
+  }
+  await assert.rejects(client.acquire('noted', { value: 1 }), { name: 'TypeError' })
+})
+
 test('type errors show the value unless it may be a secret', async (t) => {
   const client = newClient(t, '127.0.0.1:1')
   await assert.rejects(client.acquire('k', { leaseMs: '30' }), {

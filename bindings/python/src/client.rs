@@ -78,13 +78,10 @@ impl Client {
         }))
     }
 
-    fn campaign(&self, key: &[u8], value: Vec<u8>, options: OptionTuple) -> PyResult<Call> {
-        let campaign = self.0.election(key).campaign(&value);
-        let options = AcquireOptions {
-            value,
-            ..acquire_options(options)?
-        };
-        Ok(Call::new(campaign.options(options).into(), Lock::new))
+    fn campaign(&self, key: &[u8], options: OptionTuple) -> PyResult<Call> {
+        let campaign = self.0.election(key).campaign([]);
+        let campaign = campaign.options(acquire_options(options)?);
+        Ok(Call::new(campaign.into(), Lock::new))
     }
 
     fn attach(&self, key: &[u8], token: u64, options: OptionTuple) -> PyResult<Call> {
@@ -146,16 +143,17 @@ impl Client {
     }
 }
 
-/// The result of `fairlock._options.Options.native`: the mode, the durations and the flags.
+/// The result of `fairlock._options.Options.native`: the mode, durations, flags and value.
 type OptionTuple = (
     (bool, Option<u32>, Option<u32>),
     (Seconds, Seconds, Seconds, Seconds, Seconds, Seconds),
     (Option<bool>, bool),
+    Option<Vec<u8>>,
 );
 
 type Seconds = Option<f64>;
 
-fn acquire_options((mode, durations, flags): OptionTuple) -> PyResult<AcquireOptions> {
+fn acquire_options((mode, durations, flags, value): OptionTuple) -> PyResult<AcquireOptions> {
     let (shared, limit, weight) = mode;
     let (lease, wait, deadline, min_hold, max_hold, release_after_disconnect) = durations;
     let (keep_alive, log) = flags;
@@ -171,6 +169,7 @@ fn acquire_options((mode, durations, flags): OptionTuple) -> PyResult<AcquireOpt
         release_after_disconnect: optional_duration(release_after_disconnect)?,
         keep_alive,
         log,
+        value: value.unwrap_or_default(),
         ..AcquireOptions::default()
     })
 }

@@ -170,7 +170,9 @@ impl<T: Send + 'static> Acquire<T> {
         self
     }
 
-    /// Publishes up to 512 bytes with the grant, for observers and listings.
+    /// Publishes up to 512 bytes with the grant, such as its owner or a note.
+    ///
+    /// [`inspect`](crate::Client::inspect) and the listings show it. Empty, the default, means none.
     pub fn value(mut self, value: impl AsRef<[u8]>) -> Self {
         self.options.value = value.as_ref().to_vec();
         self

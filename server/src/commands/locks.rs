@@ -135,6 +135,7 @@ fn print_table(locks: &[HeldLock]) -> io::Result<()> {
         "NAME",
         "ADDRESS",
         ">TOKEN",
+        "VALUE",
     ]);
     for lock in locks {
         table.push([
@@ -148,6 +149,7 @@ fn print_table(locks: &[HeldLock]) -> io::Result<()> {
             text::name(lock.name.as_deref()),
             text::escape(lock.address.as_bytes()),
             lock.token.to_string(),
+            text::name(lock.value_bytes.as_deref()),
         ]);
     }
     let mut out = BufWriter::new(io::stdout().lock());

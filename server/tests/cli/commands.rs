@@ -12,6 +12,21 @@ fn json(text: &str) -> Value {
 }
 
 #[test]
+fn acquire_and_run_publish_a_value() {
+    let server = Server::start();
+    assert_eq!(server.run(&["acquire", "--value", "job 7", "k"]).code, 0);
+    let state = json(&server.run(&["inspect", "--json", "k"]).out);
+    assert_eq!(state["value"], "job 7");
+
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let listed = server.run(&["run", "--value=note", "l", "--", binary, "locks"]);
+    assert!(listed.out.ends_with("  note\n"), "{listed:?}");
+
+    let long = "v".repeat(513);
+    assert_eq!(server.run(&["acquire", "--value", &long, "m"]).code, 64);
+}
+
+#[test]
 fn acquire_renew_release() {
     let server = Server::start();
     let token = server.acquire("order:42");

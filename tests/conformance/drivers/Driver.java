@@ -360,6 +360,7 @@ public final class Driver {
               case "max_hold" -> with.maxHold(millis(value));
               case "release_after_disconnect" -> with.releaseAfterDisconnect(millis(value));
               case "limit" -> with.limit(Integer.parseInt(value));
+              case "value" -> with.value(decode(value));
               case "weight" -> with.weight(Integer.parseInt(value));
               default -> with;
             };

@@ -243,6 +243,9 @@ static void acquire(struct command *command) {
     if (option(command, "limit") != NULL) options.limit = strtoull(option(command, "limit"), NULL, 10);
     if (option(command, "weight") != NULL) options.weight = strtoull(option(command, "weight"), NULL, 10);
     if (option(command, "deadline") != NULL) options.deadline_ms = fairlock_now_ms() + milliseconds(command, "deadline", 0);
+    char *note = (char *)option(command, "value");
+    if (note != NULL) options.value_length = decode(note);
+    options.value = note;
     options.on_lost = on_lost;
     options.on_lost_data = operation;
     int cancellable = is_asynchronous(command);

@@ -145,6 +145,7 @@ func (c command) lockOptions() (options []fairlock.Option) {
 		"shared":     fairlock.Shared(),
 		"limit":      fairlock.Limit(c.number("limit")),
 		"weight":     fairlock.Weight(c.number("weight")),
+		"value":      fairlock.Value(decode(c.options["value"])),
 
 		"release_after_disconnect": fairlock.ReleaseAfterDisconnect(c.duration("release_after_disconnect")),
 	} {

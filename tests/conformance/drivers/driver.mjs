@@ -158,6 +158,7 @@ class Context {
       ...(flags.includes('shared') && { shared: true }),
       ...(options.limit && { limit: Number(options.limit) }),
       ...(options.weight && { weight: Number(options.weight) }),
+      ...(options.value && { value: key(options.value) }),
       ...(options.min_hold && { minHoldMs: Number(options.min_hold) }),
       ...(options.release_after_disconnect && {
         releaseAfterDisconnectMs: Number(options.release_after_disconnect),

@@ -88,6 +88,8 @@ class Command:
             given["limit"] = int(limit)
         if weight := self.option("weight"):
             given["weight"] = int(weight)
+        if value := self.option("value"):
+            given["value"] = decode(value)
         return given
 
 

@@ -225,6 +225,9 @@ impl Context {
         if let Some(weight) = command.option("weight") {
             acquire = acquire.weight(weight.parse().expect("valid weight"));
         }
+        if let Some(value) = command.option("value") {
+            acquire = acquire.value(decode(value));
+        }
         let acquire = acquire.on_lost(self.loss_reporter(command.op));
         let granted = self.granted(command.op);
         self.run(command.op, acquire, move |lock| granted(lock.into()));

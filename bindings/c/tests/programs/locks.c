@@ -339,6 +339,27 @@ static void *wait_for_lock(void *data)
     return NULL;
 }
 
+static void value_is_published(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *client = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    fairlock_lock *lock;
+    fairlock_result *result;
+
+    options.value_length = 3;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.value = "a\0b";
+    OK(fairlock_acquire(client, KEY("k"), &options, &lock));
+    OK(fairlock_inspect(client, KEY("k"), &result));
+    const fairlock_held_lock *held = fairlock_result_lock(result, 0);
+    CHECK(held->value_length == 3 && memcmp(held->value, "a\0b", 4) == 0);
+    fairlock_result_free(result);
+    OK(fairlock_release(lock));
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 static void queries(void)
 {
     fairlock_server *server = start_server();
@@ -368,6 +389,7 @@ static void queries(void)
     CHECK(held->remaining_ms > 20000 && held->waiters == 1);
     CHECK(held->age_ms < 10000 && held->user == NULL);
     CHECK_STR("held", held->state);
+    CHECK(held->value == NULL && held->value_length == 0);
     CHECK_STR("operator", held->name);
     CHECK(strncmp(held->address, "127.0.0.1:", 10) == 0);
     CHECK(fairlock_result_waiter(result, 0) == NULL && fairlock_result_node(result) == NULL);
@@ -625,6 +647,7 @@ int main(int argc, char **argv)
         TEST(logs_acquire_and_release),
         TEST(permits_in_a_set),
         TEST(election),
+        TEST(value_is_published),
         TEST(queries),
         TEST(fence_sql_outlives_its_lock),
         TEST(last_free_releases_after_close),

@@ -147,6 +147,7 @@ fn acquire_options(request: &mut Decoder<'_>) -> Result<AcquireOptions> {
             "minHold" => options.min_hold = request.duration(),
             "maxHold" => options.max_hold = Some(request.duration()),
             "releaseAfterDisconnect" => options.release_after_disconnect = Some(request.duration()),
+            "value" => options.value = request.bytes().into(),
             "shared" => options.shared = request.flag(),
             "limit" => options.limit = Some(request.count(name)?),
             "weight" => options.weight = Some(request.count(name)?),

@@ -58,7 +58,7 @@ class AsyncElection(BaseElection):
     def campaign(self, value: str | bytes, **options: Unpack[CampaignOptions]) -> AsyncLockScope:
         """Return a scope that waits for leadership and resigns at exit. See `Election.campaign`."""
         value = _convert.encode(value, "value")
-        parsed = parse(options, CampaignOptions, value=value)
+        parsed = parse(options, CampaignOptions, value=value, is_campaign=True)
         return AsyncCampaignScope(self._client, self._key, parsed)
 
     async def leader(self) -> Leader | None:

@@ -68,7 +68,7 @@ class Election(BaseElection):
             lease: Seconds for which a crashed leader can go unreplaced. Default: 30; at least 1.
         """
         value = _convert.encode(value, "value")
-        parsed = parse(options, CampaignOptions, value=value)
+        parsed = parse(options, CampaignOptions, value=value, is_campaign=True)
         return CampaignScope(self._client, self._key, parsed)
 
     def leader(self) -> Leader | None:
@@ -190,6 +190,8 @@ class Client(BaseClient):
             limit: Take a permit of a semaphore with this many. The request waits until the permits
                 in use, plus its own, fit this limit. Excludes `shared`.
             weight: Take this many permits in one grant, from 1 to `limit`. Default: 1.
+            value: Up to 512 bytes to publish with the grant, such as its owner or a note.
+                `inspect` and the listings show it.
             lease: Seconds until the lock expires. Setting it turns automatic renewal off, unless
                 `keep_alive` is true. Default: 30.
             wait: Maximum seconds to wait, including retries. `None` (the default), infinity and 0

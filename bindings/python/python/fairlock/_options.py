@@ -63,6 +63,7 @@ class TryAcquireOptions(AttachOptions, total=False):
     weight: int | None
     min_hold: Duration | None
     release_after_disconnect: Duration | None
+    value: str | bytes | None
 
 
 class AcquireOptions(TryAcquireOptions, _WaitOptions):
@@ -77,6 +78,7 @@ class CampaignOptions(_LeaseOptions, _WaitOptions, total=False):
 class SemaphoreOptions(CampaignOptions, AttachOptions, total=False):
     weight: int | None
     min_hold: Duration | None
+    value: str | bytes | None
     reentrant: bool
 
 
@@ -88,7 +90,7 @@ _KINDS: dict[Callable[[Any, str], object], str] = {
     _convert.seconds: "connect_timeout retry_for lease min_hold max_hold release_after_disconnect",
     _convert.flag: "tls shared blocking keep_alive reentrant raise_on_lost",
     _convert.text: "name follow_redirects server_name",
-    _convert.encode: "namespace secret",
+    _convert.encode: "namespace secret value",
     _convert.path: "secret_file ca_file cert_file key_file",
     _convert.wait: "wait",
     _convert.deadline: "deadline",
@@ -131,7 +133,7 @@ class Options:
     limit: int | None = None
     weight: int | None = None
     value: bytes | None = None
-    """Set only for a campaign."""
+    is_campaign: bool = False
     lease: float | None = None
     wait: float | None = None
     deadline: float | None = None
@@ -151,6 +153,7 @@ class Options:
             (self.shared, self.limit, self.weight),
             (self.lease, self.wait, self._time_left(), *holds),
             (self.keep_alive, _logs_locks()),
+            self.value,
         )
 
     def _time_left(self) -> float | None:

@@ -87,8 +87,8 @@ class BaseLockScope(Scope):
         keys, options = self._keys, self._options
         if callable(keys):
             raise TypeError("key can be a function only when client.lock() is used as a decorator")
-        if options.value is not None:
-            return self._client._handle.campaign(cast(bytes, keys), options.value, options.native())
+        if options.is_campaign:
+            return self._client._handle.campaign(cast(bytes, keys), options.native())
         return self._client._handle.acquire(keys, options.native())
 
     def _outer_lock(self, task: int) -> Any:

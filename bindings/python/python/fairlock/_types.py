@@ -82,7 +82,7 @@ class KeyState:
     held_weight: int = 0
     """Sum of the weights of all holders."""
     value: str | None = None
-    """The value that a leader published. Invalid UTF-8 becomes U+FFFD."""
+    """The value that the holder published. Invalid UTF-8 becomes U+FFFD."""
     value_bytes: bytes | None = None
     """The exact value."""
 

@@ -18,7 +18,7 @@ import org.jspecify.annotations.Nullable;
  * @param holders the number of holders of the key
  * @param heldWeight the sum of the weights of those holders
  * @param waiters the length of the queue
- * @param valueBytes the value that a leader published
+ * @param valueBytes the value that the holder published
  * @param user the holder's authenticated user
  * @param name the holder's client name
  * @param address the holder's network address

@@ -123,6 +123,14 @@ public final class LockOptions {
   }
 
   /**
+   * Publishes up to 512 bytes of UTF-8 with the grant, such as its owner or a note. {@link
+   * FairlockClient#inspect} and the listings show it. A campaign's own value replaces it.
+   */
+  public LockOptions value(String value) {
+    return with("value", Bytes.of(value));
+  }
+
+  /**
    * Calls {@code listener} once if the lock is lost. All loss listeners run on one thread, so one
    * that blocks delays the others, but nothing else. An exception goes to that thread's uncaught
    * exception handler.
