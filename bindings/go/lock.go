@@ -142,7 +142,8 @@ func (l *Lock) Renew(ctx context.Context) error {
 	return l.renew(ctx, false, 0)
 }
 
-// RenewFor is like [Lock.Renew], but makes the lock last for at least lease from now.
+// RenewFor is like [Lock.Renew], but makes the lock last for at least lease from now. It
+// extends the lock once: later renewals still use the [Lease] of the acquire.
 func (l *Lock) RenewFor(ctx context.Context, lease time.Duration) error {
 	return l.renew(ctx, true, lease)
 }

@@ -387,7 +387,7 @@ export class Lock implements AsyncDisposable {
   readonly keys: string[]
   /** Returns the fencing token of one key of a set. Throws `RangeError` for any other key. */
   tokenFor(key: Key): bigint
-  /** The lease of the acquire, or of the latest renewal that extended it. */
+  /** The lease of the acquire. {@link Lock.renew} does not change it. */
   readonly leaseMs: number
   /** A lower bound on the time until the lease expires; 0 once the lock is lost or released. */
   readonly remainingMs: number
@@ -418,8 +418,8 @@ export class Lock implements AsyncDisposable {
   waitLost(options?: CallOptions): Promise<LostReason | 'released'>
 
   /**
-   * Renews the lock, so that it expires no earlier than `leaseMs` (default: the current lease) from
-   * now. An aborted renewal may still take effect.
+   * Renews the lock, so that it expires no earlier than `leaseMs` from now. The default is
+   * {@link Lock.leaseMs}, which later renewals still use. An aborted renewal may still take effect.
    *
    * @throws {@link LockLost} if the lock was lost, or `RangeError` if it was released.
    */

@@ -963,7 +963,7 @@ uint64_t fairlock_lock_token_for(const struct fairlock_lock *lock,
                                  size_t key_length);
 
 /**
- * Returns the length of the lease: the one acquired, or the last one that extended the lock.
+ * Returns the lease of the acquire. fairlock_lock_renew() does not change it.
  */
 uint64_t fairlock_lock_lease_ms(const struct fairlock_lock *lock);
 
@@ -988,8 +988,8 @@ enum fairlock_status fairlock_lock_check(const struct fairlock_lock *lock);
 
 /**
  * Renews the lock so that it expires no earlier than `lease_ms` from now. Pass 0 to use
- * fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
- * "Leases" in docs/semantics.md.
+ * fairlock_lock_lease_ms(), which later renewals still use. Blocks until the renewal is confirmed
+ * or the lock is lost. See "Leases" in docs/semantics.md.
  *
  * Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the "Request errors" at the top of this header.
  */

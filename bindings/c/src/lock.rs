@@ -140,7 +140,7 @@ pub unsafe extern "C" fn fairlock_lock_token_for(
     })
 }
 
-/// Returns the length of the lease: the one acquired, or the last one that extended the lock.
+/// Returns the lease of the acquire. fairlock_lock_renew() does not change it.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_lock_lease_ms(lock: Option<&fairlock_lock>) -> u64 {
     catch_or_default(|| Ok(millis(required(lock, "lock")?.inner.lease())))
@@ -169,8 +169,8 @@ pub extern "C" fn fairlock_lock_check(lock: Option<&fairlock_lock>) -> fairlock_
 }
 
 /// Renews the lock so that it expires no earlier than `lease_ms` from now. Pass 0 to use
-/// fairlock_lock_lease_ms(). Blocks until the renewal is confirmed or the lock is lost. See
-/// "Leases" in docs/semantics.md.
+/// fairlock_lock_lease_ms(), which later renewals still use. Blocks until the renewal is confirmed
+/// or the lock is lost. See "Leases" in docs/semantics.md.
 ///
 /// Errors: FAIRLOCK_LOCK_LOST, FAIRLOCK_FORKED and the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]

@@ -97,7 +97,7 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
             assert not (await client.inspect("order:42")).held
             async with await client.acquire("order:42") as lock:
                 await lock.renew(60)
-                assert lock.lease == 60
+                assert lock.lease == 30 < lock.remaining
             assert await lock.release() is True
             lock_or_none = await client.try_acquire("order:42")
             assert lock_or_none is not None

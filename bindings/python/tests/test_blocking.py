@@ -163,7 +163,7 @@ def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixtur
 def test_renew(client: fairlock.Client) -> None:
     lock = client.acquire("key", lease=5)
     lock.renew(60)
-    assert lock.lease == 60
+    assert lock.lease == 5
     assert lock.remaining > 50
     lock.renew()
     remaining = client.inspect("key").remaining

@@ -328,7 +328,7 @@ pub enum ClientEvent {
 /// A snapshot of a lock's state. The default describes an unknown lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LockStatus {
-    /// The length of the current lease.
+    /// The length of the lease that the acquire requested.
     pub lease: Duration,
     /// A lower bound on the time until the server ends the grant; zero unless the lock is held.
     pub remaining: Duration,

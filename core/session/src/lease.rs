@@ -40,3 +40,52 @@ impl Lease {
         }
     }
 }
+
+/// The confirmed leases of a lock. A renewal for another length extends the lock once (Leases 3).
+#[derive(Clone, Copy)]
+pub(crate) struct LockLease {
+    /// The latest lease of the acquire's length. Automatic renewal follows it.
+    regular: Lease,
+    /// The lease of any length that expires last.
+    last: Lease,
+}
+
+impl LockLease {
+    pub(crate) fn new(lease: Lease) -> LockLease {
+        LockLease {
+            regular: lease,
+            last: lease,
+        }
+    }
+
+    /// Returns the length that the acquire requested.
+    pub(crate) fn length(self) -> Millis {
+        self.regular.length
+    }
+
+    pub(crate) fn expires_at(self) -> Timestamp {
+        self.last.expires_at()
+    }
+
+    pub(crate) fn renew_at(self) -> Timestamp {
+        self.regular.renew_at()
+    }
+
+    /// Regular renewals keep the lock through the last eighth of a long extension.
+    pub(crate) fn lost_at(self) -> Timestamp {
+        self.regular.lost_at().max(self.last.lost_at())
+    }
+
+    pub(crate) fn is_fresh(self, now: Timestamp) -> bool {
+        self.regular.is_fresh(now)
+    }
+
+    /// Applies a confirmed renewal. A longer one includes a regular lease.
+    pub(crate) fn extend(&mut self, renewed: Lease) {
+        let length = self.length();
+        if renewed.length >= length {
+            self.regular.extend(Lease { length, ..renewed });
+        }
+        self.last.extend(renewed);
+    }
+}

@@ -5,7 +5,7 @@ use crate::io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
     Renewal,
 };
-use crate::lease::Lease;
+use crate::lease::{Lease, LockLease};
 use crate::maps;
 use crate::option_name::option;
 use crate::time::{Timers, Timestamp, micros};
@@ -49,7 +49,7 @@ pub(crate) struct TrackedLock {
     pub(crate) membership: SetMembership,
     pub(crate) key: Key,
     pub(crate) token: Token,
-    pub(crate) lease: Lease,
+    pub(crate) lease: LockLease,
     pub(crate) release_after_disconnect: Option<Millis>,
     /// When a node may have started the timer of that option. Cleared by a later verification.
     pub(crate) disconnected_at: Option<Timestamp>,
@@ -100,7 +100,7 @@ impl TrackedLock {
         TrackedLock {
             key,
             token,
-            lease,
+            lease: LockLease::new(lease),
             release_after_disconnect: options.release_after_disconnect,
             disconnected_at: None,
             membership: SetMembership::Single,
@@ -164,7 +164,7 @@ impl TrackedLock {
             0
         };
         LockStatus {
-            lease: self.lease.length.duration(),
+            lease: self.lease.length().duration(),
             remaining: Duration::from_micros(remaining),
             held,
             released: self.state == LockState::Released { was_held: true },

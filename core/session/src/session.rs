@@ -156,7 +156,7 @@ impl Session {
                 name: member.key.decode(),
                 token: member.token,
             });
-            lease = lease.min(member.lease.length.duration());
+            lease = lease.min(member.lease.length().duration());
         }
         Ok(FenceSql::new(dialect, &rows, lease))
     }

@@ -138,7 +138,7 @@ impl Lock {
             .find_map(|(held, token)| (held == key.as_ref()).then_some(token))
     }
 
-    /// Returns the length of the lease: the one acquired, or the last one that extended the lock.
+    /// Returns the lease of the acquire. [`renew_for`](Self::renew_for) does not change it.
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.status().lease
@@ -220,6 +220,8 @@ impl Lock {
     }
 
     /// Renews the lock so that it expires no earlier than `lease` from now. Never shortens it.
+    ///
+    /// This extends the lock once. Later renewals still use [`lease`](Self::lease).
     ///
     /// # Errors
     ///

@@ -174,10 +174,10 @@ static void manual_renewal(void)
     CHECK(fairlock_lock_remaining_ms(lock) <= 20000);
     OK(fairlock_lock_renew(lock, 50000));
     CHECK(fairlock_lock_remaining_ms(lock) > 30000);
+    CHECK(fairlock_lock_lease_ms(lock) == 20000);
     /* A renewal never shortens the lease. */
-    CHECK(fairlock_lock_lease_ms(lock) == 50000);
     OK(fairlock_lock_renew(lock, 1000));
-    CHECK(fairlock_lock_lease_ms(lock) == 50000);
+    CHECK(fairlock_lock_remaining_ms(lock) > 30000);
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(lock, UINT64_MAX));
 
     /* Renew by token. */

@@ -209,7 +209,7 @@ class BaseLock(Scope):
 
     @property
     def lease(self) -> float:
-        """The lease in seconds, from the acquire or from the last `renew` that extended it."""
+        """The lease of the acquire, in seconds. `renew` does not change it."""
         return self._handle.lease
 
     @property

@@ -25,7 +25,8 @@ class Lock(BaseLock):
     def renew(self, lease: Duration | None = None) -> None:
         """Extend the lease to at least `lease` seconds from now (default: `self.lease`).
 
-        See "Leases" in docs/semantics.md.
+        This extends the lock once: later renewals still use `self.lease`. See "Leases" in
+        docs/semantics.md.
 
         Raises:
             LockLost: The lock is no longer held.

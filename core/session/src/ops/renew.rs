@@ -88,7 +88,7 @@ impl RenewOp {
         .spawn(None, cx)
     }
 
-    /// Renews a lock, by default for its current lease. Fails `call` if the lock is not held.
+    /// Renews a lock, by default for the lease of its acquire. Fails `call` if the lock is not held.
     pub(crate) fn for_lock(
         id: LockId,
         lease: Option<Millis>,
@@ -105,9 +105,9 @@ impl RenewOp {
             }
             return;
         };
-        let lease = lease.unwrap_or(lock.lease.length);
+        let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires.
-        let retransmit = Retransmit::every(interval(lease.min(lock.lease.length)), cx.now);
+        let retransmit = Retransmit::every(interval(lease.min(lock.lease.length())), cx.now);
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), retransmit);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));

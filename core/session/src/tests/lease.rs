@@ -188,7 +188,7 @@ fn renewal_never_shortens_lease() {
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("K k ok {}", tag(&line)));
     let status = h.status(lock);
-    assert_eq!((status.remaining, status.lease), (60 * SECOND, 60 * SECOND));
+    assert_eq!((status.remaining, status.lease), (60 * SECOND, 8 * SECOND));
     // A shorter lease applies if it expires later.
     idle(&mut h, 20 * SECOND);
     h.submit(Command::RenewLock {
@@ -198,7 +198,7 @@ fn renewal_never_shortens_lease() {
     let (index, line) = h.all_lines().pop().expect("a renewal");
     h.reply(index, &format!("K k ok {}", tag(&line)));
     let status = h.status(lock);
-    assert_eq!((status.remaining, status.lease), (50 * SECOND, 50 * SECOND));
+    assert_eq!((status.remaining, status.lease), (50 * SECOND, 8 * SECOND));
 }
 
 #[test]
@@ -327,6 +327,48 @@ fn idle_renewed(h: &mut Harness, time: Micros) -> usize {
         }
     }
     renewals
+}
+
+/// Holds a lock with a lease of 3 s, and renews it for a minute.
+fn hold_extended(h: &mut Harness, keep_alive: bool) -> LockId {
+    let lock = h.hold("k", 3_000, keep_alive).lock;
+    let lease = Some(Millis(60_000));
+    h.submit(Command::RenewLock { lock, lease });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    lock
+}
+
+#[test]
+fn keep_alive_keeps_its_lease_after_an_extension() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = hold_extended(&mut h, true);
+    for elapsed in 1..70 {
+        let lines = idle(&mut h, SECOND);
+        let [(index, line)] = &lines[..] else {
+            panic!("{lines:?} after {elapsed} s");
+        };
+        assert!(line.starts_with("K k 100 3 #"), "{line}");
+        h.reply(*index, &format!("K k ok {}", tag(line)));
+        let expected = 60_u64.saturating_sub(elapsed).max(3);
+        assert_eq!(h.status(lock).remaining, expected * SECOND);
+    }
+    assert_eq!(h.lost, []);
+}
+
+#[test]
+fn extension_lasts_without_further_renewals() {
+    for (keep_alive, reason) in [
+        (false, LostReason::Expired),
+        (true, LostReason::Unconfirmed),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = hold_extended(&mut h, keep_alive);
+        idle(&mut h, 52_499 * MS);
+        assert_eq!(h.lost, []);
+        idle(&mut h, MS);
+        assert_eq!(h.lost, [(lock, reason)]);
+    }
 }
 
 #[test]

@@ -124,7 +124,10 @@ public final class LockHandle implements AutoCloseable {
     renewCall(null).join();
   }
 
-  /** Like {@link #renew()}, so that the lock expires no earlier than {@code lease} from now. */
+  /**
+   * Like {@link #renew()}, so that the lock expires no earlier than {@code lease} from now. It
+   * extends the lock once: later renewals still use the lease of the acquire.
+   */
   public void renew(Duration lease) {
     renewCall(Objects.requireNonNull(lease)).join();
   }
