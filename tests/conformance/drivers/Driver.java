@@ -355,7 +355,7 @@ public final class Driver {
             switch (option.getKey()) {
               case "lease" -> with.lease(millis(value));
               case "wait" -> with.maxWait(millis(value));
-              case "deadline" -> with.deadline(System.nanoTime() + millis(value).toNanos());
+              case "deadline" -> with.deadlineNanoTime(System.nanoTime() + millis(value).toNanos());
               case "min_hold" -> with.minHold(millis(value));
               case "max_hold" -> with.maxHold(millis(value));
               case "release_after_disconnect" -> with.releaseAfterDisconnect(millis(value));

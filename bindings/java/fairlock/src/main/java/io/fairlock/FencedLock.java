@@ -125,7 +125,7 @@ public final class FencedLock implements Lock {
     long nanos = Math.max(0, unit.toNanos(time));
     try {
       lockInterruptibly(
-          nanos > MAX_WAIT_NANOS ? options : options.deadline(System.nanoTime() + nanos));
+          nanos > MAX_WAIT_NANOS ? options : options.deadlineNanoTime(System.nanoTime() + nanos));
       return true;
     } catch (WaitTimeoutException e) {
       return false;

@@ -44,7 +44,7 @@ public final class LockOptions {
 
   /**
    * Sets how long to wait for the lock, including reconnects and retries. It cannot be combined
-   * with a {@link #deadline}. <b>Zero, the default, waits without limit</b>, as in {@link
+   * with a {@link #deadlineNanoTime}. <b>Zero, the default, waits without limit</b>, as in {@link
    * Object#wait(long)}.
    */
   public LockOptions maxWait(Duration maxWait) {
@@ -55,7 +55,7 @@ public final class LockOptions {
    * Sets when to stop waiting, as a value of {@link System#nanoTime}, in place of {@link #maxWait}.
    * If it has passed, the call makes one attempt. It can be at most a year ahead.
    */
-  public LockOptions deadline(long nanoTime) {
+  public LockOptions deadlineNanoTime(long nanoTime) {
     return new LockOptions(values, nanoTime, onLost);
   }
 

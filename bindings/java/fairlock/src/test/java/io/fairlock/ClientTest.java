@@ -104,7 +104,7 @@ class ClientTest extends Fixture {
             "maxWait and deadline do not apply",
                 () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
             "maxWait and deadline cannot",
-                () -> client.lock("k", DEFAULTS.deadline(0).maxWait(Duration.ofSeconds(1))),
+                () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(Duration.ofSeconds(1))),
             "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
             "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
             "token must be positive", () -> client.release("k", -1),
@@ -120,14 +120,15 @@ class ClientTest extends Fixture {
   @Test
   void optionsAreValues() {
     Consumer<LostReason> listener = reason -> {};
-    LockOptions options = DEFAULTS.limit(2).deadline(7).onLost(listener);
-    LockOptions same = DEFAULTS.onLost(listener).deadline(7).limit(2);
+    LockOptions options = DEFAULTS.limit(2).deadlineNanoTime(7).onLost(listener);
+    LockOptions same = DEFAULTS.onLost(listener).deadlineNanoTime(7).limit(2);
     assertEquals(options, same);
     assertEquals(options.hashCode(), same.hashCode());
     assertNotEquals(options, options.limit(3));
-    assertNotEquals(options, options.deadline(8));
+    assertNotEquals(options, options.deadlineNanoTime(8));
     assertNotEquals(options, options.onLost(reason -> {}));
-    assertEquals("LockOptions{deadline=7, limit=2}", DEFAULTS.limit(2).deadline(7).toString());
+    assertEquals(
+        "LockOptions{deadline=7, limit=2}", DEFAULTS.limit(2).deadlineNanoTime(7).toString());
   }
 
   @Test
