@@ -54,6 +54,17 @@ public final class Election {
     return client.campaign(key, Bytes.of(value), options).start();
   }
 
+  /**
+   * Returns a reentrant lock that campaigns with {@code value}, for a framework that elects its
+   * leader with a {@link java.util.concurrent.locks.Lock}. Unlocking it resigns. The server does
+   * not report a leader as a stuck lock, however long the other candidates retry.
+   *
+   * <p>The options must not limit the wait. This call does not contact a server.
+   */
+  public FencedLock asLock(String value, LockOptions options) {
+    return new FencedLock(client, key, Bytes.of(value), options);
+  }
+
   /** Returns the current leader, if any. */
   public Optional<Leader> leader() {
     return client.leader(key).join();

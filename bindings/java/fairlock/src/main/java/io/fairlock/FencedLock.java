@@ -72,6 +72,10 @@ public final class FencedLock implements Lock {
 
   private final Calls client;
   private final Bytes key;
+
+  /** The value to campaign with, if this is the lock of an election. */
+  private final @Nullable Bytes candidate;
+
   private final LockOptions options;
   private final Object mode;
 
@@ -82,12 +86,17 @@ public final class FencedLock implements Lock {
   private final Map<Thread, Hold> entered = Collections.synchronizedMap(new WeakHashMap<>());
 
   FencedLock(Calls client, Bytes key, LockOptions options) {
+    this(client, key, null, options);
+  }
+
+  FencedLock(Calls client, Bytes key, @Nullable Bytes candidate, LockOptions options) {
     if (options.limitsWait()) {
       throw new IllegalArgumentException(
           "maxWait and deadline do not apply to a reentrant lock; use tryLock(time, unit)");
     }
     this.client = client;
     this.key = Objects.requireNonNull(key);
+    this.candidate = candidate;
     this.options = options;
     mode = options.mode();
   }
@@ -96,7 +105,7 @@ public final class FencedLock implements Lock {
   @Override
   public void lock() {
     if (!reenter()) {
-      enter(client.lock(key, options).join());
+      enter(acquire(options).join());
     }
   }
 
@@ -114,7 +123,7 @@ public final class FencedLock implements Lock {
       check(hold);
       return hold.admits(mode) && reenter();
     }
-    Optional<LockHandle> lock = client.tryLock(key, options).join();
+    Optional<LockHandle> lock = tryAcquire();
     lock.ifPresent(this::enter);
     return lock.isPresent();
   }
@@ -215,7 +224,22 @@ public final class FencedLock implements Lock {
       throw new InterruptedException();
     }
     if (!reenter()) {
-      enter(client.lock(key, options).await());
+      enter(acquire(options).await());
+    }
+  }
+
+  private Call<LockHandle> acquire(LockOptions options) {
+    return candidate == null ? client.lock(key, options) : client.campaign(key, candidate, options);
+  }
+
+  private Optional<LockHandle> tryAcquire() {
+    if (candidate == null) {
+      return client.tryLock(key, options).join();
+    }
+    try {
+      return Optional.of(acquire(options.deadlineNanoTime(System.nanoTime())).join());
+    } catch (WaitTimeoutException e) {
+      return Optional.empty();
     }
   }
 

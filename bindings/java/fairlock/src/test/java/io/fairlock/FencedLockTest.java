@@ -51,6 +51,22 @@ class FencedLockTest extends Fixture {
   }
 
   @Test
+  void lockOfAnElectionCampaigns() throws Exception {
+    FencedLock leader = client.election("k").asLock("alpha", DEFAULTS);
+    FencedLock follower = other.election("k").asLock("beta", DEFAULTS);
+    assertTrue(leader.tryLock());
+    assertFalse(follower.tryLock());
+    assertFalse(follower.tryLock(1, TimeUnit.MILLISECONDS));
+    assertEquals("alpha", other.election("k").leader().orElseThrow().value());
+
+    // Closing a client ends only its campaigns.
+    client.close();
+    assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
+    assertTrue(follower.tryLock(30, TimeUnit.SECONDS));
+    follower.unlock();
+  }
+
+  @Test
   void anotherThreadNeitherEntersNorUnlocks() throws Exception {
     lock.lock();
     assertFalse(new Task<>(() -> lock.tryLock() || lock.isHeldByCurrentThread()).get());

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.fairlock.FairlockClient;
+import io.fairlock.LockOptions;
 import io.fairlock.Server;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
@@ -18,9 +19,8 @@ import org.junit.jupiter.api.Timeout;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.integration.leader.event.OnGrantedEvent;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
-import org.springframework.integration.support.locks.LockRegistry;
 
-/** Runs Spring Integration's leader election on the starter's {@link LockRegistry}. */
+/** Runs Spring Integration's leader election as the README sets it up. */
 @Timeout(60)
 class LeaderInitiatorTest {
   final List<String> peers = List.of(Server.freeAddress(), Server.freeAddress());
@@ -75,6 +75,7 @@ class LeaderInitiatorTest {
   void elect(Candidate leader, Candidate follower) throws InterruptedException {
     leader.initiator.start();
     assertEquals("granted", leader.events.take());
+    assertEquals("host", admin.election("leader").leader().orElseThrow().value());
     follower.initiator.start();
     await(() -> admin.inspect("leader").waiters() == 1);
   }
@@ -82,8 +83,10 @@ class LeaderInitiatorTest {
   final class Candidate implements AutoCloseable {
     final BlockingQueue<String> events = new LinkedBlockingQueue<>();
     final ConfigurableApplicationContext context = application(String.join(",", peers)).run();
+    final FairlockClient client = context.getBean(FairlockClient.class);
     final LockRegistryLeaderInitiator initiator =
-        new LockRegistryLeaderInitiator(context.getBean(LockRegistry.class));
+        new LockRegistryLeaderInitiator(
+            role -> client.election(role.toString()).asLock("host", LockOptions.defaults()));
 
     Candidate() {
       initiator.setApplicationEventPublisher(
