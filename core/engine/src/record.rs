@@ -94,9 +94,6 @@ pub enum Record {
     HandoffStarted,
     /// The tombstone from a `ReleaseRemembered` was evicted.
     ReleaseForgotten { token: Token, release: StaleRelease },
-    /// A handoff begins. These grants end after the given time unless their clients return. The
-    /// list replaces any earlier one, and applies only to the next term.
-    DisconnectTimers(Vec<(Key, Token, Millis)>),
 }
 
 impl Record {
@@ -118,7 +115,6 @@ impl Record {
             | Record::LeasesRestarted
             | Record::Elapsed { .. }
             | Record::HandoffStarted
-            | Record::DisconnectTimers(_)
             | Record::DedupInserted { .. }
             | Record::DedupRemoved { .. }
             | Record::TokensReleased { .. }

@@ -1,8 +1,7 @@
 //! The timers of `release_after_disconnect` (Disconnected holders 1 and 2).
 //!
-//! They are local to the active node. A failover therefore cannot start one, and a client enables
-//! the option again on the next node. A handoff passes on only the running timers: any other client
-//! may be alive, and relying on its lease. A client has one timer however many grants it has, so
+//! They are local to the active node. A failover or a handoff therefore drops them, and a client
+//! enables the option again on the next node. A client has one timer however many grants it has, so
 //! its disconnect and its return take constant time.
 
 use super::collections::Slot;
@@ -41,15 +40,11 @@ struct ClientTimer {
 }
 
 impl ClientTimer {
-    fn due(&self, delay: Millis) -> Option<Time> {
+    fn deadline(&self) -> Option<Time> {
         match self.presence {
-            ClientPresence::Disconnected(since) => Some(since.after(delay)),
+            ClientPresence::Disconnected(since) => Some(since.after(self.requests.first()?.0)),
             _ => None,
         }
-    }
-
-    fn deadline(&self) -> Option<Time> {
-        self.due(self.requests.first()?.0)
     }
 }
 
@@ -115,15 +110,6 @@ impl DisconnectTimers {
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.deadlines.first().map(|&(deadline, _)| deadline)
-    }
-
-    /// Returns the requests whose timers are running, with their deadlines.
-    pub(super) fn running(&self) -> impl Iterator<Item = (Slot, Time)> {
-        let timers = (self.deadlines.iter()).map(|(_, client)| &self.clients[client]);
-        timers.flat_map(|timer| {
-            let requests = timer.requests.iter();
-            requests.filter_map(|&(delay, slot)| Some((slot, timer.due(delay)?)))
-        })
     }
 
     /// Removes a request whose client has been disconnected for its delay.

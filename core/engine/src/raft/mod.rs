@@ -161,12 +161,11 @@ impl Raft {
                 self.commit_times.record(micros);
             }
             RaftEvent::Freeze => {
-                // These records are in the last batch, and let the successor keep the running
-                // timers and the deadlines (Raft mode 4).
+                // This record is in the last batch, and lets the successor keep the deadlines
+                // (Raft mode 4).
                 if let EpochPhase::Leading(epoch) = self.state {
                     self.state = EpochPhase::Freezing(epoch);
                     cx.engine.set_paused(true);
-                    cx.engine.record_disconnect_timers(cx.now.time);
                     cx.engine.record_handoff(cx.now.time);
                 }
             }

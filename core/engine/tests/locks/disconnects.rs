@@ -116,54 +116,6 @@ fn attach_and_demotion_drop_the_option() {
     }
 }
 
-/// Returns the successor in a handoff that began halfway through the timer of `k`. Its client has
-/// already connected to the successor if `connected` is set.
-fn successor(connected: bool) -> (Fixture, GrantId, Option<ConnectionId>) {
-    let (mut f, [holder]) = setup();
-    let grant = granted(request(&mut f, holder, "k", options(DELAY)));
-    f.disconnect(holder, &[]);
-    f.advance(DELAY / 2);
-    f.engine.record_disconnect_timers(f.now);
-    let mut successor = f.standby();
-    let connection = connected.then(|| successor.connect(1));
-    successor.promote(Leases::Exact);
-    (successor, grant, connection)
-}
-
-#[test]
-fn inherited_timer_stops_and_regains_its_delay_when_the_client_returns() {
-    for connected in [true, false] {
-        let (mut f, grant, early) = successor(connected);
-        f.advance(DELAY / 2 - 1);
-        let holder = early.unwrap_or_else(|| f.connect(1));
-        f.advance(DELAY);
-        renew(&mut f, holder, grant, DELAY);
-        f.disconnect(holder, &[]);
-        let waiter = f.connect(2);
-        f.queue(waiter, "k", None);
-        f.expect_grant_after(DELAY, waiter);
-    }
-}
-
-#[test]
-fn timers_of_an_aborted_handoff_are_not_inherited() {
-    for leases in [Leases::Exact, Leases::Restart] {
-        let (mut f, [holder]) = setup();
-        granted(request(&mut f, holder, "k", options(DELAY)));
-        f.disconnect(holder, &[]);
-        f.engine.record_disconnect_timers(f.now);
-        f.connect(1);
-        if leases == Leases::Exact {
-            f.engine.record_disconnect_timers(f.now);
-        }
-        let mut f = f.standby();
-        f.promote(leases);
-        let waiter = f.connect(2);
-        f.queue(waiter, "k", None);
-        f.expect_grant_after(LEASE, waiter);
-    }
-}
-
 #[test]
 fn waiter_keeps_the_option_and_min_hold_applies() {
     let (mut f, [a, b]) = setup();

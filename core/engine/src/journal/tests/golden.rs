@@ -108,7 +108,6 @@ fn history() -> [Vec<Record>; 2] {
         Record::DedupRemoved { request: request(9) },
         Record::ReleaseForgotten { token: token(21), release },
         Record::Elapsed { micros: 600 },
-        Record::DisconnectTimers(vec![(job, token(30), Millis(700))]),
         Record::HandoffStarted,
     ];
     [snapshot, changes]

@@ -77,8 +77,6 @@ pub struct LockTable {
     cluster_id: Option<ClusterId>,
     /// Set in Raft mode.
     clock: Option<LogClock>,
-    /// The last [`Record::DisconnectTimers`] of this term. Snapshots omit it, so leases apply.
-    pub(super) disconnect_timers: Vec<(Key, Token, Millis)>,
     locks: Slab<KeyRequests>,
     requests: Slab<LockRequest>,
     owners: Owners,
@@ -132,10 +130,7 @@ impl LockTable {
                     term,
                     ..self.metadata
                 })?;
-                // The list is valid only for the successor of the term that recorded it.
-                self.disconnect_timers = Vec::new();
             }
-            Record::DisconnectTimers(timers) => self.disconnect_timers = timers,
             Record::LeasesRestarted => self.restart_all_leases(now),
             Record::Granted(grant) => return self.add_grant(now, hash, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, hash, waiter).map(Some),
@@ -959,7 +954,6 @@ impl LockTable {
             Record::Seeded { .. }
             | Record::TermStarted { .. }
             | Record::LeasesRestarted
-            | Record::DisconnectTimers(_)
             | Record::HandoffStarted => return None,
             Record::Elapsed { .. } => SnapshotPosition::START,
             Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),

@@ -69,7 +69,7 @@ fn refusals_change_nothing() {
 }
 
 #[test]
-fn running_disconnect_timer_continues_on_the_successor() {
+fn disconnected_holder_keeps_its_lease_on_the_successor() {
     let mut group = start();
     let holder = group.nodes[0].connect();
     let lines = format!(
@@ -80,9 +80,9 @@ fn running_disconnect_timer_continues_on_the_successor() {
     group.nodes[0].input(Input::Eof(holder));
     group.run(500);
     request(&mut group, 0, "G handoff b:1", 450);
+    request(&mut group, 1, "G handoff b:1", 2000);
+    assert_eq!(group.nodes[1].node.role(), Role::Active);
     assert_eq!(group.nodes[1].node.status().stats.held, 1);
-    group.run(100);
-    assert_eq!(group.nodes[1].node.status().stats.held, 0);
 }
 
 #[test]
