@@ -183,6 +183,8 @@ pub struct Grant {
     pub mode: Mode,
     /// The value that the holder publishes.
     pub value: Option<Value>,
+    /// Whether the request is a campaign in an election.
+    pub campaign: bool,
 }
 
 /// How a retained grant ended.
@@ -218,6 +220,8 @@ pub struct QueuedRequest {
     pub mode: Mode,
     /// The value that the holder publishes.
     pub value: Option<Value>,
+    /// Whether the request is a campaign in an election.
+    pub campaign: bool,
 }
 
 /// The conditions under which a remembered release applies (Authorization 7).

@@ -1,7 +1,7 @@
 //! Shared locks, semaphores, lock sets and elections.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, fairlock, free_address, wait_for};
+use fairlock_test_support::{Process, RawClient, fairlock, free_address, wait_for};
 use serde_json::Value;
 
 fn inspect(server: &Server, key: &str) -> Value {
@@ -86,6 +86,10 @@ fn leader_watch_follows_election() {
     assert_eq!(watch.line().trim(), "node one");
     leader.signal(rustix::process::Signal::TERM);
     assert_eq!(watch.line().trim(), "");
-    assert_eq!(server.run(&["acquire", "e"]).code, 0);
+    let token = server.run(&["acquire", "e"]).out;
+    assert_eq!(server.run(&["leader", "e"]).code, 1, "a lock is no leader");
+    assert_eq!(server.run(&["release", "e", token.trim()]).code, 0);
+    let mut candidate = RawClient::connect(&server.address);
+    candidate.request("A e 30 0 campaign=1");
     assert_eq!(watch.line().trim(), "-", "a leader without a value");
 }

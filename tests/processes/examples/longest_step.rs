@@ -385,7 +385,7 @@ fn measure_special(raft: bool, count: usize, key: &str) -> Duration {
     let mut world = World::new(raft);
     world.send(0, (0..count).map(|n| format!("O {key} - #{n}")));
     world.run(|world| world.requests(0) == count);
-    world.send(0, [format!("A {key} {LEASE_SECONDS} -")]);
+    world.send(0, [format!("A {key} {LEASE_SECONDS} - campaign=1")]);
     world.report("observers of one key", "notify", |world| {
         world.requests(0) == 1
     });

@@ -52,7 +52,10 @@ impl TimeoutStreaks {
         key: KeyRef<'_>,
     ) -> Option<Incident> {
         // A leader is meant to keep its key, however long the other candidates wait.
-        let holder = table.inspect(now, key).filter(|row| !row.is_leader())?;
+        if table.leader(key).is_some() {
+            return None;
+        }
+        let holder = table.inspect(now, key)?;
         let key = key.to_key();
         let new = Streak {
             token: holder.token,

@@ -76,7 +76,7 @@ impl TopKeysScan {
             }
             // A leader is meant to keep its key, so its age shows nothing.
             if let Some(grant) = table.grants_of(slot, None).next()
-                && !table.row(Time::default(), grant).is_leader()
+                && !table.request(grant.slot).is_leader()
             {
                 let since = table.since(grant.slot);
                 self.grants.offer((since, grant.token), &lock.key);

@@ -84,3 +84,19 @@ fn contested_grant_cannot_be_attached() {
     f.engine.advance_term(f.now, term(2)).unwrap();
     assert_eq!(attach(&mut f, b, own, tag(1, 0)), None);
 }
+
+#[test]
+fn leader_stays_the_leader() {
+    let (mut f, [a, b]) = setup();
+    let options = GrantOptions {
+        campaign: true,
+        ..Millis(LEASE).into()
+    };
+    let result = f
+        .engine
+        .acquire(f.now, a, key("k"), options, Wait::No, None);
+    let new = attach(&mut f, b, granted(result).token, None);
+    let standby = f.standby();
+    let leader = standby.engine.table().leader(key("k"));
+    assert_eq!(leader.map(|leader| leader.token), new);
+}

@@ -292,6 +292,7 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
         retained: None,
         mode: Mode::Exclusive,
         value: None,
+        campaign: false,
     }
 }
 

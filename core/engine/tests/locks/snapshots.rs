@@ -228,5 +228,5 @@ fn format_is_stable() {
         f.cancel(a, "k0", tag(number, 1));
     }
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
-    assert_eq!(crc32fast::hash(&chunk.unwrap()), 3_171_227_681);
+    assert_eq!(crc32fast::hash(&chunk.unwrap()), 1_968_979_540);
 }

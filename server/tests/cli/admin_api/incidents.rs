@@ -56,9 +56,10 @@ fn incidents_are_filtered_and_paged() {
 fn stuck_lock_shows_in_metrics_but_leader_does_not() {
     let server = AdminServer::single();
     let mut client = server.client();
-    send_acquire(&mut client, b"leader", "600 - value=a");
+    send_acquire(&mut client, b"leader", "600 - campaign=1");
     client.read_line();
-    hold(&mut client, b"stuck");
+    send_acquire(&mut client, b"stuck", "600 - value=note");
+    client.read_line();
     eventually("the scan", || {
         server.json("/status.json")["oldest_locks"][0]["key"] == "stuck"
     });

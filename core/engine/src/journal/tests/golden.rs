@@ -48,6 +48,7 @@ fn grant(name: &str, counter: u64, mode: Mode) -> Record {
         retained: None,
         mode,
         value: Value::encode(b"a value").ok(),
+        campaign: mode == Mode::Exclusive,
     })
 }
 
@@ -63,6 +64,7 @@ fn waiter(name: &str, id: u64) -> Record {
         min_hold: Millis(2000),
         mode: Mode::Exclusive,
         value: None,
+        campaign: true,
     })
 }
 

@@ -57,6 +57,7 @@ pub(crate) struct LockRequest {
     pub(crate) attempt: u32,
     /// Set if the grant has ended, and only its `min_hold` keeps the key held.
     pub(crate) retained: Option<EndReason>,
+    pub(crate) campaign: bool,
     number: u64,
     tagged: bool,
     token_or_waiter: u64,
@@ -95,6 +96,11 @@ impl LockRequest {
             None if self.mode.weight == 0 => Mode::Exclusive,
             None => Mode::Shared,
         }
+    }
+
+    /// Returns whether the request is a valid, exclusive grant that a campaign made.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.campaign && self.holding && self.retained.is_none() && self.mode() == Mode::Exclusive
     }
 
     pub(crate) fn tag(&self) -> Option<Tag> {

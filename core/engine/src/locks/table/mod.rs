@@ -288,6 +288,7 @@ impl LockTable {
         let mut request =
             LockRequest::new(state, grant.mode, grant.tag, grant.lease, since, deadline);
         request.retained = grant.retained;
+        request.campaign = grant.campaign;
         let slot = self.add_request(lock, grant.owner, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
         self.restart.deadline_set(slot, grant.lease, deadline);
@@ -308,7 +309,7 @@ impl LockTable {
         }
         let (state, since) = (RequestState::Waiting(waiter.id), before(now, waiter.age));
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
-        let request = LockRequest::new(
+        let mut request = LockRequest::new(
             state,
             waiter.mode,
             waiter.tag,
@@ -316,6 +317,7 @@ impl LockTable {
             since,
             deadline,
         );
+        request.campaign = waiter.campaign;
         let slot = self.add_request(lock, waiter.owner, waiter.value, request);
         self.min_holds.add_waiter(slot, waiter.min_hold);
         Ok(slot)
@@ -576,8 +578,7 @@ impl LockTable {
     /// Returns the leader of a key (Observers 1).
     pub fn leader(&self, key: KeyRef<'_>) -> Option<LeaderRef<'_>> {
         let GrantId { token, slot } = self.grants_of(self.find_lock(key)?, None).next_back()?;
-        let request = &self.requests[slot];
-        (request.mode() == Mode::Exclusive && request.retained.is_none()).then(|| LeaderRef {
+        self.requests[slot].is_leader().then(|| LeaderRef {
             token,
             name: self.owner(slot).name(),
             value: self.values.get(&slot).map(Value::as_ref),
@@ -1076,6 +1077,7 @@ impl LockTable {
                 min_hold: self.min_holds.requested(slot),
                 mode: request.mode(),
                 value: self.values.get(&slot).cloned(),
+                campaign: request.campaign,
             }),
         }
     }
@@ -1094,6 +1096,7 @@ impl LockTable {
             retained: request.retained,
             mode: request.mode(),
             value: self.values.get(&slot).cloned(),
+            campaign: request.campaign,
         }
     }
 

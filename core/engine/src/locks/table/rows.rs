@@ -39,13 +39,6 @@ pub struct LockRow<'a> {
     pub value: Option<ValueRef<'a>>,
 }
 
-impl LockRow<'_> {
-    /// Returns whether the grant looks like the result of a campaign (Elections 1).
-    pub(crate) fn is_leader(&self) -> bool {
-        self.mode == Mode::Exclusive && self.value.is_some()
-    }
-}
-
 /// A waiting request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaiterRow<'a> {

@@ -148,17 +148,20 @@ fn timeout_streak_needs_one_holder_that_is_no_leader() {
     let mut server = Harness::start(|_| {});
     let [holder, waiter] = ["holder", "waiter"].map(|name| login(&mut server, name, "-"));
     let longest = |server: &Harness| server.node.longest_timeout_streak(server.now.time);
-    server.acquire(holder, "A leader 3600 - value=a");
+    server.acquire(holder, "A leader 3600 - campaign=1");
     server.acquire(holder, "A polled 3600 -");
     for _ in 0..10 {
         server.request(holder, "A busy 9 -");
-        server.request(waiter, "A leader 30 5 value=b\nA polled 30 -\nA busy 30 5");
+        server.request(
+            waiter,
+            "A leader 30 5 campaign=1\nA polled 30 -\nA busy 30 5",
+        );
         server.advance(10_000);
         assert_eq!(longest(&server), Millis(0));
     }
     let mut token = 0;
     for key in ["abandoned", "stuck"] {
-        token = server.acquire(holder, &format!("A {key} 3600 -"));
+        token = server.acquire(holder, &format!("A {key} 3600 - value=note"));
         server.advance(900_000);
         assert_eq!(longest(&server), Millis(0));
         for _ in 0..10 {

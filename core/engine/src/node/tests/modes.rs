@@ -15,7 +15,7 @@ fn populate(server: &mut Harness) -> u64 {
         "A rw 60 0 mode=shared #2",
         "A sem 60 0 limit=2 #3",
         "A sem 60 0 limit=5 weight=3 #4",
-        "A rw 60 0 value=writer #5",
+        "A rw 60 0 value=writer campaign=1 #5",
         "A rw 60 0 mode=shared #6",
         "A sem 60 0 limit=5 weight=2 #7",
     ] {

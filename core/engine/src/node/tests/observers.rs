@@ -4,15 +4,18 @@ use super::harness::{Harness, Pair, assert_prefix};
 use crate::Input;
 
 #[test]
-fn reports_handover_and_expiry() {
+fn reports_successor_and_expiry() {
     let mut server = Harness::start(|_| {});
     let (client, observer) = (server.connect(), server.connect());
     assert_eq!(server.request(observer, "O k #1\nO k - #2"), "O k - #1");
-    let first = server.acquire(client, "A k 1 0 value=a");
+    let first = server.acquire(client, "A k 1 0 value=a campaign=1");
     assert_eq!(server.read(observer), format!("O k {first} - value=a #2"));
 
     server.request(observer, &format!("O k {first} #3"));
-    server.request(client, &format!("A k 1 0 min_hold=60\nK k {first} 5"));
+    server.request(
+        client,
+        &format!("A k 1 0 min_hold=60 campaign=1\nK k {first} 5"),
+    );
     assert_eq!(server.read(observer), "");
     server.request(client, &format!("R k {first}"));
     let second = first + 1;
@@ -28,10 +31,18 @@ fn reports_handover_and_expiry() {
 }
 
 #[test]
+fn lock_with_a_value_is_no_leader() {
+    let mut server = Harness::start(|_| {});
+    let client = server.connect();
+    server.acquire(client, "A k 1 0 value=note");
+    assert_eq!(server.request(client, "O k #1"), "O k - #1");
+}
+
+#[test]
 fn answers_only_outdated_observers() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();
-    let token = server.acquire(client, "A k 1 0");
+    let token = server.acquire(client, "A k 1 0 campaign=1");
     for tag in 1..=600 {
         server.request(client, &format!("O k {token} #{tag}"));
     }
@@ -53,7 +64,7 @@ fn cancel_retry_and_disconnect() {
     assert_eq!(server.request(observer, lines), "C k ok #2.1");
     assert_eq!(server.request(client, "C k #1"), "C k none #1");
     assert_eq!(server.node.status().stats.observers, 1);
-    let token = server.acquire(client, "A k 1 0");
+    let token = server.acquire(client, "A k 1 0 campaign=1");
     assert_eq!(server.read(observer), format!("O k {token} - #1.1"));
 }
 
@@ -89,7 +100,7 @@ fn merge_notifies_and_redirects() {
     pair.isolate(0);
     pair.run(4000);
     let [a, b] = pair.nodes.each_mut().map(Harness::connect);
-    let token = pair.nodes[1].acquire(b, "A k 60 0 value=b");
+    let token = pair.nodes[1].acquire(b, "A k 60 0 value=b campaign=1");
     assert_eq!(pair.nodes[0].request(a, "O k - #1"), "");
     assert_eq!(pair.nodes[1].request(b, &format!("O k {token} #1")), "");
     pair.blocked.clear();

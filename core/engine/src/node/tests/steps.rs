@@ -67,7 +67,7 @@ fn notifying_observers() {
     let mut server = Harness::start(|_| {});
     let (socket, observer) = (server.connect(), server.connect());
     fill(&mut server, observer, |n| format!("O k - #{n}"));
-    let data = b"A k 30 -\n";
+    let data = b"A k 30 - campaign=1\n";
     let sent = steps(
         &mut server,
         Input::Received { socket, data },
@@ -119,7 +119,7 @@ fn releasing_delayed_replies() {
     let mut server = leader();
     let (client, observer) = (server.connect(), server.connect());
     fill(&mut server, observer, |n| format!("O k - #{n}"));
-    server.request(client, "A k 30 -");
+    server.request(client, "A k 30 - campaign=1");
     commit(&mut server);
     let sent = steps(
         &mut server,
