@@ -73,6 +73,8 @@ pub struct TopKeys {
     pub queues: Vec<(Vec<u8>, u64, Option<Duration>)>,
     /// Held locks other than those of leaders, oldest first.
     pub oldest: Vec<LockView>,
+    /// The longest current wait of a request that is not a campaign, or zero.
+    pub oldest_wait: Duration,
     /// Whether every key has been scanned at least once.
     pub complete: bool,
 }
@@ -274,6 +276,7 @@ impl ServerView {
             let top = TopKeys {
                 queues: queues.collect(),
                 oldest: oldest.iter().map(view).collect(),
+                oldest_wait: scan.oldest_wait(table, now).duration(),
                 complete: scan.rounds() > 0,
             };
             (scan, top)

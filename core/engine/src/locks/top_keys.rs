@@ -1,4 +1,4 @@
-//! An incremental scan for the longest queues and the oldest grants.
+//! An incremental scan for the longest queues, the oldest grants and the oldest wait.
 //!
 //! Scanning avoids an ordered index that every request would have to update. The candidates can be
 //! one round old, but they are checked against the table when they are read.
@@ -6,12 +6,14 @@
 use super::collections::Slot;
 use super::table::{LockRow, LockTable};
 use crate::time::Time;
-use fairlock_protocol::{Key, Token};
+use fairlock_protocol::{Key, Millis, Token};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const CANDIDATES: usize = 64;
 const SLOTS_PER_STEP: Slot = 4096;
+/// Bounds the search of a queue for its first waiter that is not a campaign.
+const WAITERS_PER_KEY: usize = 64;
 
 /// The keys with the lowest ranks in the current and the previous round.
 #[derive(Clone, Debug)]
@@ -56,6 +58,7 @@ pub struct TopKeysScan {
     rounds: u64,
     queues: Candidates<Reverse<u32>>,
     grants: Candidates<(Time, Token)>,
+    waits: Candidates<Time>,
 }
 
 impl TopKeysScan {
@@ -74,6 +77,9 @@ impl TopKeysScan {
             if !lock.queue.is_empty() {
                 self.queues.offer(Reverse(lock.queue.len()), &lock.key);
             }
+            if let Some(since) = first_wait(table, slot) {
+                self.waits.offer(since, &lock.key);
+            }
             // A leader is meant to keep its key, so its age shows nothing.
             if let Some(grant) = table.grants_of(slot, None).next()
                 && !table.request(grant.slot).is_leader()
@@ -88,6 +94,7 @@ impl TopKeysScan {
             self.rounds += 1;
             self.queues.finish_round();
             self.grants.finish_round();
+            self.waits.finish_round();
         }
     }
 
@@ -123,4 +130,21 @@ impl TopKeysScan {
             .take(limit)
             .collect()
     }
+
+    /// Returns the longest current wait for the keys found, or zero. Omits campaigns.
+    pub fn oldest_wait(&self, table: &LockTable, now: Time) -> Millis {
+        self.waits
+            .iter()
+            .filter_map(|(_, key)| first_wait(table, table.find_lock(key.as_ref())?))
+            .min()
+            .map_or(Millis(0), |since| now.since(since))
+    }
+}
+
+/// Returns when the oldest waiter of a lock arrived. A campaign is meant to wait, so it is skipped.
+fn first_wait(table: &LockTable, lock: Slot) -> Option<Time> {
+    let queue = table.locks()[lock].queue;
+    let mut waiters = queue.iter(table.requests()).take(WAITERS_PER_KEY);
+    let waiter = waiters.find(|&slot| !table.request(slot).campaign)?;
+    Some(table.since(waiter))
 }

@@ -151,6 +151,29 @@ fn top_keys_are_found_incrementally() {
 }
 
 #[test]
+fn oldest_wait_omits_campaigns() {
+    let (mut f, [a, b]) = setup();
+    let campaign = GrantOptions {
+        campaign: true,
+        ..Millis(LEASE).into()
+    };
+    f.hold(a, "election");
+    f.hold(a, "k");
+    f.engine
+        .acquire(f.now, b, key("election"), campaign, Wait::Forever, None);
+    for name in ["k", "election"] {
+        f.advance(1000);
+        f.queue(b, name, None);
+    }
+    f.advance(1000);
+    let mut scan = TopKeysScan::default();
+    scan.step(f.engine.table());
+    assert_eq!(scan.oldest_wait(f.engine.table(), f.now), Millis(2000));
+    f.release_holder("k");
+    assert_eq!(scan.oldest_wait(f.engine.table(), f.now), Millis(1000));
+}
+
+#[test]
 fn counters_and_histograms() {
     let (mut f, [a, b]) = setup();
     let grant = f.hold(a, "k");

@@ -228,6 +228,9 @@ fn longest_queues_and_oldest_locks() {
     assert_eq!(scrape.value("fairlock_longest_queue_requests"), 2.0);
     let oldest = scrape.value("fairlock_oldest_hold_seconds");
     assert!(oldest > 0.0 && oldest < 600.0, "{oldest}");
+    eventually("a wait is reported", || {
+        server.scrape().value("fairlock_oldest_wait_seconds") > 0.0
+    });
 
     // A released lock leaves the list.
     holder.request(&format!("R old {}", tokens[0]));
