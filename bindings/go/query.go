@@ -55,7 +55,7 @@ type Waiter struct {
 
 // KeyState is the result of [Client.Inspect].
 type KeyState struct {
-	// Holder is the latest holder, or nil if the key is free.
+	// Holder is the oldest holder, or nil if the key is free.
 	Holder *Holder
 	// Waiters is the length of the queue. A free key has one only while it is reserved for a waiter
 	// that is reconnecting.

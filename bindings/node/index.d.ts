@@ -269,7 +269,7 @@ export class Client implements AsyncDisposable {
   /** Returns the first `limit` holders of `key` (default: 1,000) and their number. */
   holders(key: Key, options?: CallOptions & { limit?: number }): Promise<Holders>
 
-  /** Returns the latest holder of `key` and the number of waiters. */
+  /** Returns the oldest holder of `key` and the number of waiters. */
   inspect(key: Key, options?: CallOptions): Promise<KeyState>
 
   /** Returns the first `limit` waiters for `key` (default: 1,000) and the length of the queue. */

@@ -1181,7 +1181,7 @@ enum fairlock_status fairlock_observe_async(const struct fairlock_client *client
                                             void *data);
 
 /**
- * Queries the state of a key. fairlock_result_lock() returns its latest holder at index 0, and
+ * Queries the state of a key. fairlock_result_lock() returns its oldest holder at index 0, and
  * fairlock_result_count() returns the length of its queue.
  *
  * Errors: the "Request errors" at the top of this header.

@@ -38,7 +38,7 @@ test('a semaphore counts weights against the limit of each request', async (t) =
   }
   await assert.rejects(client.acquire(key, { limit: 2, weight: 1.5 }), /^RangeError.*weight/)
   const { mode, limit, weight, holders, heldWeight } = await client.inspect(key)
-  assert.deepEqual([mode, limit, weight, holders, heldWeight], ['permit', 5, 3, 3, 5])
+  assert.deepEqual([mode, limit, weight, holders, heldWeight], ['permit', 2, 1, 3, 5])
   const waiting = client.acquire(key, { limit: 4, weight: 2 })
   const [waiter] = (await client.waiters(key)).first
   assert.deepEqual([waiter.limit, waiter.weight], [4, 2])

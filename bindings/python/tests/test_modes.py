@@ -33,8 +33,9 @@ def test_semaphore(client: fairlock.Client, other: fairlock.Client) -> None:
             until(lambda: client.inspect("k").waiters)
             state = client.inspect("k")
             assert (state.holders, state.held_weight) == (2, 4)
-            for row in (state, client.waiters("k").first[0]):
-                assert (row.mode, row.limit, row.weight) == ("permit", 4, 3)
+            assert (state.mode, state.limit, state.weight) == ("permit", 2, 1)
+            waiter = client.waiters("k").first[0]
+            assert (waiter.mode, waiter.limit, waiter.weight) == ("permit", 4, 3)
         assert third.result().release()
 
 

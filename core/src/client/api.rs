@@ -323,7 +323,7 @@ impl Client {
         })
     }
 
-    /// Returns the latest holder of `key`, if any, and the length of its queue.
+    /// Returns the oldest holder of `key`, if any, and the length of its queue.
     ///
     /// # Errors
     ///

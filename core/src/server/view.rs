@@ -264,7 +264,7 @@ impl ServerView {
             let now = clock::time();
             let queues = scan.longest_queues(table, TOP_KEYS).into_iter();
             let queues = queues.map(|(key, length)| {
-                let holder = table.holders(now, key.as_ref(), None).next();
+                let holder = table.inspect(now, key.as_ref());
                 (
                     key.decode(),
                     length,

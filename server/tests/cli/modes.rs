@@ -22,7 +22,7 @@ fn semaphore_lists_holders_and_weights() {
     assert_eq!(server.run(&["acquire", "--weight", "1", "k"]).code, 64);
     assert_eq!(server.run(&["acquire", "k"]).code, 77);
     let state = inspect(&server, "k");
-    assert_eq!([&state["weight"], &state["held_weight"]], [2, 3]);
+    assert_eq!([&state["weight"], &state["held_weight"]], [1, 3]);
     assert!(server.run(&["inspect", "k"]).out.contains("2 of 4"));
     for (index, token) in tokens.iter().enumerate() {
         assert_eq!(

@@ -52,7 +52,7 @@ class Leader:
 class KeyState:
     """The result of `Client.inspect`. The holder's fields are `None` if the key is free.
 
-    With several holders, they describe the latest. `Client.holders` lists them all.
+    With several holders, they describe the oldest. `Client.holders` lists them all.
     """
 
     held: bool

@@ -31,8 +31,7 @@ impl Streak {
     }
 
     fn continues(&self, now: Time, table: &LockTable, key: &Key) -> bool {
-        let holder = || table.inspect(now, key.as_ref());
-        now <= self.last.after(MAX_GAP) && holder().is_some_and(|row| row.token == self.token)
+        now <= self.last.after(MAX_GAP) && table.latest_token(key.as_ref()) == Some(self.token)
     }
 }
 
@@ -56,12 +55,12 @@ impl TimeoutStreaks {
             return None;
         }
         let holder = table.inspect(now, key)?;
-        let key = key.to_key();
         let new = Streak {
-            token: holder.token,
+            token: table.latest_token(key)?,
             first: now,
             last: now,
         };
+        let key = key.to_key();
         let Some(streak) = self.streaks.get_mut(&key) else {
             if self.make_room(now, table) {
                 self.streaks.insert(key, new);

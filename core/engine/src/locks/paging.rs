@@ -33,7 +33,7 @@ impl ListCursor {
     }
 
     /// Passes up to `limit` rows to `emit`, and returns whether there may be more. A row
-    /// describes the key's oldest holder, which is the likeliest to be stuck.
+    /// describes the key's oldest holder.
     ///
     /// The work per call is bounded, so a call can return true without emitting a row.
     pub fn next_rows(
@@ -49,7 +49,7 @@ impl ListCursor {
                 && let Some(key) = self.buffer.pop()
             {
                 // The key may have been freed since it was buffered, or may have only waiters.
-                if let Some(row) = table.holders(now, key.as_ref(), None).next() {
+                if let Some(row) = table.inspect(now, key.as_ref()) {
                     emit(row);
                     limit -= 1;
                 }

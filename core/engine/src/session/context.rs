@@ -189,7 +189,7 @@ impl SessionContext<'_> {
         let owner = engine.owner_after_hello(connection);
         let explain =
             engine.is_active() && owner.is_some_and(|owner| self.acl.can_inspect(owner, key));
-        let oldest = explain.then(|| engine.table().holders(self.now.time, key, None).next());
+        let oldest = explain.then(|| engine.table().inspect(self.now.time, key));
         let reply = Reply::TimedOut {
             key,
             position: position.filter(|_| explain).map(u64::from),

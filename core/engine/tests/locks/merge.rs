@@ -8,7 +8,7 @@ fn key_stays_held_until_both_grants_end() {
     let (own, theirs) = (f.hold(a, "k"), foreign(3, "k", 5));
     f.queue(b, "k", None);
     f.merge(&theirs);
-    assert_eq!(f.row("k").token, theirs.token);
+    assert_eq!((f.row("k").token, f.row("k").holders), (own.token, 2));
     assert_eq!(f.standby().contents(), f.contents());
     f.engine.advance_term(f.now, term(2)).unwrap();
     assert!(f.release("k", own));
@@ -65,7 +65,8 @@ fn grant_replaces_abandoned_waiter() {
     theirs.tag = tag(1, 1);
     f.merge(&theirs);
     assert_eq!(f.completions(), []);
-    assert_eq!((f.row("k").token, f.row("k").waiters), (theirs.token, 0));
+    assert!(f.engine.table().grant_id(key("k"), theirs.token).is_some());
+    assert_eq!(f.row("k").waiters, 0);
 }
 
 #[test]

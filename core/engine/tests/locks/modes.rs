@@ -136,7 +136,8 @@ fn retry_and_attach_do_not_check_the_limit_again() {
     let attached = f
         .engine
         .attach(f.now, b, key("k"), old.token, Millis(LEASE), None);
-    let row = f.engine.table().inspect(f.now, key("k")).unwrap();
+    let holders = f.engine.table().holders(f.now, key("k"), None);
+    let row = holders.last().unwrap();
     assert_eq!(attached, Ok(Some(row.token)));
     assert_eq!((row.mode, row.held_weight), (permits(2, 2), 8));
 }
@@ -308,5 +309,5 @@ fn snapshot_keeps_modes_and_values() {
     f.release_holder("k");
     granted(request(&mut f, a, permit(2), tag(b'3'.into(), 1)));
     let rows = f.engine.table().holders(f.now, key("k"), None);
-    assert!(rows.map(|row| row.value.unwrap().decode()).eq([b"1", b"3"]));
+    assert!(rows.map(|row| row.value.unwrap().decode()).eq([b"2", b"3"]));
 }

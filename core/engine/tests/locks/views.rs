@@ -42,9 +42,9 @@ fn inspect_describes_holder() {
 }
 
 #[test]
-fn listing_describes_oldest_holder() {
+fn listing_and_inspection_describe_oldest_holder() {
     let (mut f, clients) = setup::<2>();
-    let [oldest, latest] = clients.map(|client| {
+    let [oldest, _] = clients.map(|client| {
         let options = GrantOptions {
             mode: Mode::Shared,
             ..Millis(LEASE).into()
@@ -56,7 +56,7 @@ fn listing_describes_oldest_holder() {
         rows.push((row.token, row.holders))
     }) {}
     assert_eq!(rows, [(oldest, 2)]);
-    assert_eq!(f.row("k").token, latest);
+    assert_eq!(f.row("k").token, oldest);
 }
 
 #[test]

@@ -549,10 +549,16 @@ impl LockTable {
             .then(|| Record::Granted(self.to_grant(now, grant)))
     }
 
-    /// Describes the holder with the highest token, or returns `None` if the key is free.
+    /// Describes the oldest holder, which is the likeliest to be stuck, unless the key is free.
     pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
-        let grant = self.grants_of(self.find_lock(key)?, None).next_back()?;
+        let grant = self.grants_of(self.find_lock(key)?, None).next()?;
         Some(self.row(now, grant))
+    }
+
+    /// Returns the highest token that holds a key.
+    pub(crate) fn latest_token(&self, key: KeyRef<'_>) -> Option<Token> {
+        let grant = self.grants_of(self.find_lock(key)?, None).next_back()?;
+        Some(grant.token)
     }
 
     /// Lists the holders of a key in token order, from the start or after a token.

@@ -42,7 +42,7 @@ fn verify(server: &mut Harness, first: u64) {
     assert!(request(&format!("R rw {}", first + 1)).ends_with(" #5.1\nR rw ok"));
     assert!(request("O rw #8").ends_with(" value=writer #8"));
     assert!(request(&format!("R sem {}", first + 2)).ends_with(" #7.1\nR sem ok"));
-    assert!(request("I sem").contains(" limit=5 weight=2 holders=2 held_weight=5 "));
+    assert!(request("I sem").contains(" limit=5 weight=3 holders=2 held_weight=5 "));
     server.node.engine().check_invariants();
 }
 

@@ -212,7 +212,7 @@ public final class FairlockClient implements AutoCloseable {
     return calls.locked(Bytes.of(key)).join();
   }
 
-  /** Returns the latest holder of {@code key} and the number of waiters. */
+  /** Returns the oldest holder of {@code key} and the number of waiters. */
   public KeyState inspect(String key) {
     return calls.inspect(Bytes.of(key)).join();
   }
