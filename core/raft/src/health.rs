@@ -35,8 +35,9 @@ pub(crate) struct ProbeReport {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Probe {
-    pub(crate) report: ProbeReport,
     pub(crate) padding: Vec<u8>,
+    /// Last, so that a later release can append fields to it.
+    pub(crate) report: ProbeReport,
 }
 
 #[derive(Default)]

@@ -93,8 +93,8 @@ async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Resul
     let (queue, mut calls) = mpsc::channel(1);
     loop {
         let request = encode(&PeerMessage::Probe(Probe {
-            report: node.report_to(id),
             padding: vec![0; PADDING_BYTES],
+            report: node.report_to(id),
         }));
         let response = connection
             .exchange(&request, config.failure_timeout)

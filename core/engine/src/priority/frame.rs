@@ -97,8 +97,6 @@ pub(super) enum PeerFrameError {
     TooLarge(usize),
     #[error("malformed frame: {0}")]
     Malformed(postcard::Error),
-    #[error("trailing bytes in frame")]
-    TrailingBytes,
     #[error("invalid field in frame")]
     InvalidField,
 }
@@ -127,11 +125,8 @@ impl Frame {
         let Some(body) = rest.get(..length) else {
             return Ok(None);
         };
-        let (frame, rest) =
-            postcard::take_from_bytes::<Self>(body).map_err(PeerFrameError::Malformed)?;
-        if !rest.is_empty() {
-            return Err(PeerFrameError::TrailingBytes);
-        }
+        // This ignores any fields that a later release has appended.
+        let frame: Self = postcard::from_bytes(body).map_err(PeerFrameError::Malformed)?;
         if !frame.is_valid() {
             return Err(PeerFrameError::InvalidField);
         }

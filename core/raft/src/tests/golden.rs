@@ -179,7 +179,7 @@ fn messages_and_records_are_unchanged() {
     samples.add_enum("Message", [
         PeerMessage::Identify,
         PeerMessage::Call(header, Box::new(RaftCall::Vote(request(false).into()))),
-        PeerMessage::Probe(Probe { report: report.clone(), padding: vec![0; 3] }),
+        PeerMessage::Probe(Probe { padding: vec![0; 3], report: report.clone() }),
     ]);
 
     samples.add("Report", report);

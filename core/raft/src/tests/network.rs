@@ -1,7 +1,8 @@
 //! The framing and the format of peer messages.
 
 use super::storage::{entry, log_id};
-use crate::network::{PeerConnection, skip_commit_notices};
+use crate::health::{Probe, ProbeReport};
+use crate::network::{PeerConnection, PeerMessage, skip_commit_notices};
 use crate::types::{Entry, LogCommand, RaftMember, Types, Vote, decode, encode};
 use crate::wire;
 use futures_util::{StreamExt, stream};
@@ -129,4 +130,48 @@ fn entries_have_a_fixed_encoding() {
     assert_eq!(bytes, expected.concat());
     let decoded = AppendEntriesRequest::from(decode::<wire::AppendRequest>(&bytes).unwrap());
     assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
+}
+
+#[test]
+fn probe_and_its_response_may_gain_last_fields() {
+    // A tuple is encoded like a report that has more fields.
+    type LaterReport = (ProbeReport, bool, u64);
+    #[derive(serde::Serialize, serde::Deserialize)]
+    enum LaterMessage {
+        Identify,
+        Call,
+        Probe(Vec<u8>, LaterReport),
+    }
+    let report = ProbeReport {
+        id: 21,
+        advertise: "public:21".to_owned(),
+        connected: true,
+        backing_off: false,
+        overloaded: true,
+        excludes_receiver: None,
+        applied: true,
+        cluster: None,
+    };
+    let padding = vec![7; 3];
+    let response = encode(&report);
+    let request = encode(&PeerMessage::Probe(Probe {
+        padding: padding.clone(),
+        report: report.clone(),
+    }));
+
+    let later: LaterReport = (report.clone(), true, 300);
+    let decoded: ProbeReport = decode(&encode(&later)).unwrap();
+    assert_eq!(encode(&decoded), response);
+    let later = LaterMessage::Probe(padding.clone(), later);
+    let decoded: PeerMessage = decode(&encode(&later)).unwrap();
+    assert_eq!(encode(&decoded), request);
+
+    // The later release appends a zero byte for each field that it has added.
+    let padded = |message: &[u8]| [message, &[0; 2]].concat();
+    let as_before: LaterReport = (report, false, 0);
+    let decoded: LaterReport = decode(&padded(&response)).unwrap();
+    assert_eq!(encode(&decoded), encode(&as_before));
+    let decoded: LaterMessage = decode(&padded(&request)).unwrap();
+    let expected = LaterMessage::Probe(padding, as_before);
+    assert_eq!(encode(&decoded), encode(&expected));
 }
