@@ -377,7 +377,6 @@ fn malformed_replies_are_rejected() {
         "H",
         "H 1",
         "H 2 role=active",
-        "H 1 role=king node=a:1 active=- peers=- server=1",
         "P 7",
         "S",
         "S role=active",
@@ -413,6 +412,22 @@ fn unknown_reply_fields_are_ignored() {
         let newer = format!("{known} retry_after=1.5 v2=#=%20 empty={rest}");
         let parsed = Reply::parse(newer.as_bytes());
         assert_eq!(parsed, Reply::parse(line.as_bytes()), "{newer}");
+    }
+}
+
+#[test]
+fn unknown_informative_values_read_as_known_ones() {
+    for (line, known) in [
+        ("I k held 5 1 0 - a:1 age=1 state=*", "held"),
+        ("I k held 5 1 0 - a:1 mode=* age=1", "exclusive"),
+        ("w k 1 1 - a:1 mode=*", "exclusive"),
+        ("g a:1 7 * synced 0", "learner"),
+        ("g a:1 7 follower * 0", "lagging"),
+        ("H 1 role=* node=a:1 active=- peers=- server=1", "starting"),
+    ] {
+        let [newer, known] = ["novel", known].map(|value| line.replace('*', value));
+        let expected = Reply::parse(known.as_bytes()).expect(&known);
+        assert_eq!(Reply::parse(newer.as_bytes()), Some(expected), "{newer}");
     }
 }
 
