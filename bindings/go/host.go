@@ -3,6 +3,7 @@ package fairlock
 import (
 	"context"
 	"log/slog"
+	"strconv"
 	"strings"
 	"time"
 
@@ -90,7 +91,8 @@ func (h host) Xlog(level int32, event, message, key, server, token, outcome, dur
 		attrs = append(attrs, slog.String("server", server))
 	}
 	if token != 0 {
-		attrs = append(attrs, slog.Uint64("token", uint64(token)))
+		// A string, because many JSON parsers round numbers above 2^53.
+		attrs = append(attrs, slog.String("token", strconv.FormatInt(token, 10)))
 	}
 	if outcome := h.text(outcome); outcome != "" {
 		attrs = append(attrs,

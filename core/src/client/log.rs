@@ -1,6 +1,5 @@
 //! Passes a client's log records to `tracing`, unless the application has a callback for them.
 
-use fairlock_protocol::Token;
 use fairlock_session::{LogLevel, LogRecord};
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -28,7 +27,9 @@ pub(super) fn trace(record: &LogRecord) {
     let key = key.as_deref();
     match record.level {
         LogLevel::Debug => {
-            let (token, outcome) = (record.token.map(Token::get), record.outcome);
+            // A string, because many JSON parsers round numbers above 2^53.
+            let token = record.token.map(tracing::field::display);
+            let outcome = record.outcome;
             let seconds = record.duration.map(|duration| duration.as_secs_f64());
             tracing::debug!(event, key, server, token, seconds, outcome, "{message}");
         }

@@ -222,7 +222,8 @@ impl Incident {
         // The subscriber escapes string fields.
         tracing::warn!(
             key = self.key.as_ref().map(|key| text(key.decode())),
-            token = self.token.map(Token::get),
+            // A string, because many JSON parsers round numbers above 2^53.
+            token = self.token.map(tracing::field::display),
             user = client.and_then(Owner::user_name),
             client = client.and_then(name),
             address = client.map(Owner::address),

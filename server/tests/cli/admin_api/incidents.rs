@@ -28,6 +28,15 @@ fn expiry_is_logged_escaped_and_listed() {
 }
 
 #[test]
+fn json_log_has_tokens_as_strings() {
+    let mut server = AdminServer::start(&["--admin", "127.0.0.1:0", "--log-format", "json"], &[]);
+    let reply = server.client().request("A k 0.05 -");
+    let line = server.process.wait_for_stderr("lease expired");
+    let event: Value = serde_json::from_str(&line).expect("JSON");
+    assert_eq!(event["token"].as_str(), reply.strip_prefix("A k "));
+}
+
+#[test]
 fn incidents_are_filtered_and_paged() {
     let server = AdminServer::single();
     let (mut holder, mut operator) = (server.client(), server.client());
