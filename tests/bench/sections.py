@@ -120,7 +120,7 @@ def server(bench):
     }
 
     def contend(system):
-        # A handover takes at least one round trip, so the limit is that of one connection.
+        # Passing a lock on takes at least one round trip, so the limit is that of one connection.
         options = {"connections": 1} if system.protocol == "echo" else {}
         return bench.load(system, "hot-key", **options)
 

@@ -86,7 +86,7 @@ impl Row {
             name: workload.name,
             latency_kind: match workload.kind {
                 Kind::Uncontended | Kind::Held => "request",
-                Kind::HotKey | Kind::Queue => "handover",
+                Kind::HotKey | Kind::Queue => "release_to_grant",
                 Kind::Expiry => "expiry_delay",
             },
             connections: workload.connections,

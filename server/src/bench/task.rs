@@ -83,7 +83,7 @@ impl WorkloadState {
     }
 
     /// Records a grant of the contended key, which the caller releases immediately.
-    fn record_handover(&self, now: Instant) {
+    fn record_release_to_grant(&self, now: Instant) {
         if let Some(released) = self.last_release.replace(Some(now)) {
             self.record_latency(now - released);
         }
@@ -157,7 +157,7 @@ impl<C: LockConnection> LoadTask<C> {
             // A contending worker rejoins the queue together with its release, to keep its turn.
             let acquire_again = if let LockReply::Granted { token, .. } = response {
                 if contended {
-                    self.shared.record_handover(now);
+                    self.shared.record_release_to_grant(now);
                     worker.grants += u64::from(self.shared.is_running());
                 }
                 self.connection.release(id, &worker.key, token);
@@ -230,13 +230,13 @@ impl<C: LockConnection> LoadTask<C> {
         if let Some((id, token)) = holder {
             self.shared.record_memory(waiters.into());
             self.shared.start.set(Instant::now());
-            self.shared.record_handover(Instant::now());
+            self.shared.record_release_to_grant(Instant::now());
             self.connection.release(id, &key, token);
         }
         while remaining > 0 {
             match self.recv().await? {
                 (LockReply::Granted { id, token }, now) => {
-                    self.shared.record_handover(now);
+                    self.shared.record_release_to_grant(now);
                     self.shared.count_pair();
                     self.connection.release(id, &key, token);
                 }

@@ -73,7 +73,7 @@ fn counters_match_requests() {
             0.0,
         ),
         ("fairlock_grants_total".into(), 3.0),
-        ("fairlock_handovers_total".into(), 1.0),
+        ("fairlock_waiter_grants_total".into(), 1.0),
         ("fairlock_releases_total".into(), 1.0),
         ("fairlock_leases_expired_total".into(), 1.0),
         ("fairlock_keys_held".into(), 1.0),
@@ -82,7 +82,7 @@ fn counters_match_requests() {
         ("fairlock_connections_accepted_total".into(), 2.0),
         ("fairlock_wait_seconds_count".into(), 3.0),
         ("fairlock_hold_seconds_count".into(), 2.0),
-        ("fairlock_handover_seconds_count".into(), 1.0),
+        ("fairlock_release_to_grant_seconds_count".into(), 1.0),
         ("fairlock_role{role=\"active\"}".into(), 1.0),
         ("fairlock_role{role=\"standby\"}".into(), 0.0),
         ("fairlock_ready".into(), 1.0),
@@ -93,7 +93,7 @@ fn counters_match_requests() {
     }
     // The expired lock was held for its full lease.
     assert!(after.value("fairlock_hold_seconds_sum") >= 0.05);
-    assert!(after.value("fairlock_handover_seconds_sum") < 10.0);
+    assert!(after.value("fairlock_release_to_grant_seconds_sum") < 10.0);
     for series in [
         "process_resident_memory_bytes",
         "process_open_fds",

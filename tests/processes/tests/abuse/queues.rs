@@ -33,16 +33,16 @@ fn deep_queue(label: &str, hello: &str, grace: Duration) {
     let started = Instant::now();
     drop(deep);
     while status(&mut holder, "connections") > 3 {}
-    let handovers = || node.metric("fairlock_handovers_total");
-    let handovers_before = handovers();
+    let waiter_grants = || node.metric("fairlock_waiter_grants_total");
+    let waiter_grants_before = waiter_grants();
     assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
     let next = fairlock_test_support::token(&last.read_line());
     let took = started.elapsed();
     println!("{label}: next waiter granted after {took:?}");
     assert!(next > held);
     assert_eq!(
-        handovers(),
-        handovers_before + 1,
+        waiter_grants(),
+        waiter_grants_before + 1,
         "a disconnected waiter was granted"
     );
     assert!(took >= grace, "{took:?}");
