@@ -13,7 +13,8 @@ use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::liveness::STALL_DELAY;
 use crate::messages;
 use crate::option_name::option;
-use crate::pool::{MIN_RECONNECT_DELAY, Pool, SILENT_DIAL};
+use crate::pool::{MIN_RECONNECT_DELAY, Pool};
+use crate::redial::{self, SILENT_DIAL};
 use crate::router::{Route, Router};
 use crate::time::{Micros, Timestamp, seconds};
 
@@ -259,7 +260,7 @@ impl Retry {
         // The pool's regular reconnect interval could outlast the call.
         pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
         if now >= since + SILENT_DIAL {
-            pool.replace_silent_dial(now);
+            redial::replace_silent_dial(pool, now);
         }
         Delivery::Wait
     }

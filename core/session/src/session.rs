@@ -21,7 +21,7 @@ use crate::pool::Pool;
 use crate::retry::RetryConfig;
 use crate::router::Router;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
-use crate::{ConnectionError, inbound, messages, recovery};
+use crate::{ConnectionError, inbound, messages, recovery, redial};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;
@@ -299,7 +299,7 @@ impl Session {
         {
             recovery::select_cluster(cx);
         }
-        if let Some(transition) = cx.router.pool.redial(now) {
+        if let Some(transition) = redial::reopen_seed(&mut cx.router.pool, now) {
             recovery::handle_transition(transition, cx);
         }
         while let Some(id) = cx.scheduler.pop_due(now) {
@@ -322,7 +322,7 @@ impl Session {
         };
         earliest([
             self.cx.router.pool.next_deadline().map(|(at, _)| at),
-            self.cx.router.pool.redial_deadline(),
+            redial::deadline(&self.cx.router.pool),
             self.cx.router.pool.selector.deadline(),
             self.cx.scheduler.next_deadline(),
             self.cx.locks.next_deadline(),
@@ -545,7 +545,7 @@ impl Session {
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
         recovery::resend_overdue(is_needed, &mut self.cx);
-        self.cx.router.pool.probe(self.cx.now);
+        redial::probe(&mut self.cx.router.pool, self.cx.now);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);
