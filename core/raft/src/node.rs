@@ -40,6 +40,22 @@ struct LeaderContact {
     task: Option<task::Id>,
 }
 
+/// The evidence that this node belongs to a working majority.
+struct Quorum {
+    /// Whether it is the leader, and a majority has recently acknowledged that.
+    leads: bool,
+    /// Whether its probes reach a majority.
+    connected: bool,
+    /// A recent message from another node that leads a majority.
+    contact: Option<LeaderContact>,
+}
+
+impl Quorum {
+    fn exists(&self) -> bool {
+        self.leads || self.contact.is_some()
+    }
+}
+
 /// The commit index at two recent times.
 struct CommitSamples {
     previous: Option<LogId>,
@@ -258,91 +274,24 @@ impl RaftNode {
     }
 
     pub(crate) fn status(&self) -> RaftStatus {
-        let (metrics, config) = (self.metrics(), self.config());
-        let recent = |elapsed| elapsed < config.failure_timeout;
-        let membership = &metrics.membership_config;
-        let is_leader = metrics.state.is_leader();
-        let leads_quorum = is_leader
-            && (membership.voter_ids().eq([metrics.id])
-                || metrics
-                    .last_quorum_acked
-                    .is_some_and(|time| recent(time.elapsed())));
+        let metrics = self.metrics();
         let probes = lock(&self.probes);
-        let connected = probes.reaches_majority(membership);
-        let contact = lock(&self.contact).clone().filter(|contact| {
-            // A leader that has lost its majority still sends heartbeats to the rest.
-            let leader = probes.report(contact.leader);
-            // While openraft still regards this node as the leader, only a later term counts.
-            contact.term >= metrics.current_term + u64::from(is_leader)
-                && recent(contact.time.elapsed())
-                && (connected || leader.is_none_or(|leader| leader.connected))
-        });
-        let has_quorum = leads_quorum || contact.is_some();
-        let reported = contact.as_ref().and_then(|contact| contact.committed);
+        let quorum = self.quorum(&metrics, &probes);
+        let has_quorum = quorum.exists();
+        let reported = quorum
+            .contact
+            .as_ref()
+            .and_then(|contact| contact.committed);
         let sync_point = self.sync_point(reported.max(metrics.last_applied).filter(|_| has_quorum));
-        let progress = |id| {
-            let matched = metrics.replication.as_ref()?.get(&id).copied().flatten();
-            let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
-            let alive = acknowledged.is_some_and(|time| recent(time.elapsed()));
-            let lag = (metrics.last_log_index? + 1).saturating_sub(matched.next_index());
-            let written = matched.is_some() && matched >= sync_point;
-            let applied = probes.report(id).is_none_or(|report| report.applied);
-            let connected = probes.report(id).is_some_and(|report| report.connected);
-            let health = match (alive, written && applied, connected) {
-                // The leader counts as healthy, because it gives up its role if it is not.
-                _ if id == metrics.id => MemberHealth::Synced,
-                (false, ..) => MemberHealth::Unreachable,
-                (_, false, _) => MemberHealth::Lagging,
-                (.., false) => MemberHealth::Isolated,
-                (true, true, true) => MemberHealth::Synced,
-            };
-            Some((health, lag))
-        };
-        // Until a change has committed, a quorum still needs the old voters. A new cluster has no
-        // earlier membership, and a restarted node learns what has committed only from a leader.
-        let committed = Some(&metrics.committed_membership_config)
-            .filter(|committed| has_quorum && committed.nodes().next().is_some())
-            .unwrap_or(membership);
-        let voters = committed.get_joint_config().first();
-        let mut members: Vec<_> = committed.nodes().collect();
-        if probes.is_removed(committed) {
-            members.retain(|(id, _)| **id != metrics.id);
-        }
-        members.sort_by_key(|(_, member)| member.rank);
+        let members = self.member_statuses(&metrics, &probes, &quorum, sync_point);
         // The metrics list no members until openraft has started.
         let is_known = self.started_empty || !members.is_empty();
-        let needs_membership = is_known && members.iter().all(|(id, _)| **id != metrics.id);
-        let members = members.into_iter().map(|(&id, member)| {
-            let is_self = id == metrics.id;
-            let contact = contact.as_ref().filter(|contact| contact.leader == id);
-            let advertise = match contact {
-                Some(contact) => &contact.advertise,
-                None if is_self => &config.advertise,
-                None => (probes.report(id)).map_or(&member.advertise, |report| &report.advertise),
-            };
-            let role = if contact.is_some() || (is_self && leads_quorum) {
-                MemberRole::Leader
-            } else if voters.is_some_and(|voters| voters.contains(&id)) {
-                MemberRole::Follower
-            } else {
-                MemberRole::Learner
-            };
-            let (health, lag) = progress(id).unzip();
-            MemberStatus {
-                id,
-                address: member.address.clone(),
-                advertise: advertise.clone(),
-                is_self,
-                is_reachable: is_self || probes.report(id).is_some(),
-                role,
-                health,
-                lag,
-            }
-        });
+        let needs_membership = is_known && members.iter().all(|member| !member.is_self);
         let fault = if self.log.is_slow() {
             Some("writes to the Raft log are slow or have stalled")
         } else {
-            (has_quorum && !connected).then_some("cannot connect to a majority of the voters")
+            (has_quorum && !quorum.connected)
+                .then_some("cannot connect to a majority of the voters")
         };
         RaftStatus {
             cluster_id: self
@@ -358,10 +307,113 @@ impl RaftNode {
             fault,
             needs_membership,
             preemption_suspended: false,
-            members: members.collect(),
-            leader: contact.map(|contact| contact.advertise),
+            members,
+            leader: quorum.contact.map(|contact| contact.advertise),
             fsync_times: Box::new(self.files.fsync_times()),
         }
+    }
+
+    fn quorum(&self, metrics: &RaftMetrics<Types>, probes: &Probes) -> Quorum {
+        let recent = |elapsed| elapsed < self.config().failure_timeout;
+        let membership = &metrics.membership_config;
+        let is_leader = metrics.state.is_leader();
+        let leads = is_leader
+            && (membership.voter_ids().eq([metrics.id])
+                || metrics
+                    .last_quorum_acked
+                    .is_some_and(|time| recent(time.elapsed())));
+        let connected = probes.reaches_majority(membership);
+        let contact = lock(&self.contact).clone().filter(|contact| {
+            // A leader that has lost its majority still sends heartbeats to the rest.
+            let leader = probes.report(contact.leader);
+            // While openraft still regards this node as the leader, only a later term counts.
+            contact.term >= metrics.current_term + u64::from(is_leader)
+                && recent(contact.time.elapsed())
+                && (connected || leader.is_none_or(|leader| leader.connected))
+        });
+        Quorum {
+            leads,
+            connected,
+            contact,
+        }
+    }
+
+    /// Returns the members in the order of their ranks.
+    fn member_statuses(
+        &self,
+        metrics: &RaftMetrics<Types>,
+        probes: &Probes,
+        quorum: &Quorum,
+        sync_point: Option<LogId>,
+    ) -> Vec<MemberStatus> {
+        // Until a change has committed, a quorum still needs the old voters. A new cluster has no
+        // earlier membership, and a restarted node learns what has committed only from a leader.
+        let committed = Some(&metrics.committed_membership_config)
+            .filter(|committed| quorum.exists() && committed.nodes().next().is_some())
+            .unwrap_or(&metrics.membership_config);
+        let voters = committed.get_joint_config().first();
+        let mut members: Vec<_> = committed.nodes().collect();
+        if probes.is_removed(committed) {
+            members.retain(|(id, _)| **id != metrics.id);
+        }
+        members.sort_by_key(|(_, member)| member.rank);
+        let members = members.into_iter().map(|(&id, member)| {
+            let is_self = id == metrics.id;
+            let contact = quorum
+                .contact
+                .as_ref()
+                .filter(|contact| contact.leader == id);
+            let advertise = match contact {
+                Some(contact) => &contact.advertise,
+                None if is_self => &self.config().advertise,
+                None => (probes.report(id)).map_or(&member.advertise, |report| &report.advertise),
+            };
+            let role = if contact.is_some() || (is_self && quorum.leads) {
+                MemberRole::Leader
+            } else if voters.is_some_and(|voters| voters.contains(&id)) {
+                MemberRole::Follower
+            } else {
+                MemberRole::Learner
+            };
+            let (health, lag) = self.progress(id, metrics, probes, sync_point).unzip();
+            MemberStatus {
+                id,
+                address: member.address.clone(),
+                advertise: advertise.clone(),
+                is_self,
+                is_reachable: is_self || probes.report(id).is_some(),
+                role,
+                health,
+                lag,
+            }
+        });
+        members.collect()
+    }
+
+    /// Returns a member's health and its lag in entries. Only the leader knows them.
+    fn progress(
+        &self,
+        id: u64,
+        metrics: &RaftMetrics<Types>,
+        probes: &Probes,
+        sync_point: Option<LogId>,
+    ) -> Option<(MemberHealth, u64)> {
+        let matched = metrics.replication.as_ref()?.get(&id).copied().flatten();
+        let acknowledged = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
+        let alive = acknowledged.is_some_and(|time| time.elapsed() < self.config().failure_timeout);
+        let lag = (metrics.last_log_index? + 1).saturating_sub(matched.next_index());
+        let written = matched.is_some() && matched >= sync_point;
+        let applied = probes.report(id).is_none_or(|report| report.applied);
+        let connected = probes.report(id).is_some_and(|report| report.connected);
+        let health = match (alive, written && applied, connected) {
+            // The leader counts as healthy, because it gives up its role if it is not.
+            _ if id == metrics.id => MemberHealth::Synced,
+            (false, ..) => MemberHealth::Unreachable,
+            (_, false, _) => MemberHealth::Lagging,
+            (.., false) => MemberHealth::Isolated,
+            (true, true, true) => MemberHealth::Synced,
+        };
+        Some((health, lag))
     }
 
     pub(crate) fn report_to(&self, receiver: u64) -> ProbeReport {
