@@ -231,7 +231,7 @@ impl Lane {
 /// - Unless commits are final, a lease is checked again when it leaves, because the node may have
 ///   stepped down or its journal may have failed since the engine decided it.
 /// - If commits are final, `leases` is empty, so each connection's replies leave in order.
-/// - The replies of a closed connection leave like any others. Its session stays until then, and
+/// - The replies of a closed connection leave like any others. Its entry stays until then, and
 ///   revokes the grants among them (Locks 9).
 #[derive(Default)]
 pub(crate) struct CommitGate {

@@ -1,8 +1,8 @@
 //! The fairlock server as a state machine, without clocks, sockets, files, threads or randomness.
 //!
 //! ```text
-//! bytes -> session -> locks -> log --+--> journal ---+
-//!                                    +--> standbys --+--> commit gate -> replies
+//! bytes -> connection -> locks -> log --+--> journal ---+
+//!                                       +--> standbys --+--> commit gate -> replies
 //! ```
 //!
 //! The `fairlock` crate drives it with tokio, and the simulator drives it in virtual time. Each
@@ -44,7 +44,7 @@ pub mod view;
 
 mod commit;
 
-mod session;
+mod connections;
 
 pub mod node;
 

@@ -1,7 +1,7 @@
 //! The seam between the node and the two cluster modes.
 //!
-//! The rest of the crate does not know which mode runs. Sessions act on the [`ServingState`], and
-//! the commit gate acts on that and on the `Watermarks`.
+//! The rest of the crate does not know which mode runs. Connections act on the [`ServingState`],
+//! and the commit gate acts on that and on the `Watermarks`.
 
 use crate::cluster::auth::NonceSource;
 use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};

@@ -1,6 +1,7 @@
 //! Scripted tests of whole nodes, in virtual time.
 
 mod acl;
+mod connections;
 mod gate;
 mod handoff;
 mod harness;
@@ -11,6 +12,5 @@ mod modes;
 mod observers;
 mod peers;
 mod raft;
-mod sessions;
 mod steps;
 mod waits;

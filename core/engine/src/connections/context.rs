@@ -1,4 +1,4 @@
-//! The parts of the node that sessions borrow.
+//! The parts of the node that connections borrow.
 
 use super::deferred::DeferredQueue;
 use crate::acl::Acl;
@@ -23,8 +23,8 @@ use std::sync::Arc;
 /// reply that contains the grant may still be on its way on another.
 const NOTIFIED_CONNECTIONS: usize = 4;
 
-/// The state that all sessions share, lent for one call.
-pub(crate) struct SessionContext<'a> {
+/// The state that all connections share, lent for one call.
+pub(crate) struct ConnectionContext<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a Config,
     pub(crate) store: &'a mut Store,
@@ -42,7 +42,7 @@ pub(crate) struct SessionContext<'a> {
     pub(crate) connection_count: u64,
 }
 
-impl SessionContext<'_> {
+impl ConnectionContext<'_> {
     /// Returns whether new requests must stay in their connections' buffers for now. Deferred
     /// requests go first (Locks 2).
     pub(super) fn holds_back_requests(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Executes the requests of one authenticated connection.
 
-use super::context::SessionContext;
+use super::context::ConnectionContext;
 use super::deferred::DeferredRequest;
 use super::listing::Listing;
 use super::members;
@@ -64,7 +64,11 @@ pub(super) struct Handler {
 }
 
 impl Handler {
-    pub(super) fn connect(cx: &mut SessionContext<'_>, endpoint: Endpoint, login: Login) -> Self {
+    pub(super) fn connect(
+        cx: &mut ConnectionContext<'_>,
+        endpoint: Endpoint,
+        login: Login,
+    ) -> Self {
         let connection = cx.store.engine.connect(&endpoint.remote.to_string());
         cx.sockets.insert(connection, endpoint.socket);
         let handler = Self {
@@ -80,12 +84,12 @@ impl Handler {
         handler
     }
 
-    fn user_max_memory(&self, cx: &SessionContext<'_>) -> Option<(UserId, u64)> {
+    fn user_max_memory(&self, cx: &ConnectionContext<'_>) -> Option<(UserId, u64)> {
         let user = self.user.as_deref()?;
         Some((user.id(), user.max_memory(cx.config.engine.max_memory)?))
     }
 
-    fn apply_memory_limit(&self, cx: &mut SessionContext<'_>) {
+    fn apply_memory_limit(&self, cx: &mut ConnectionContext<'_>) {
         let limit = self.user_max_memory(cx);
         cx.store.engine.set_user_max_memory(self.connection, limit);
     }
@@ -93,7 +97,7 @@ impl Handler {
     /// Detaches the connection's waiters.
     pub(super) fn disconnect(
         self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         by: ClosedBy,
     ) -> Option<Arc<Owner>> {
         let owner = cx.store.engine.disconnect(cx.now.time, self.connection, by);
@@ -105,7 +109,7 @@ impl Handler {
         owner
     }
 
-    pub(super) fn owner(&self, cx: &SessionContext<'_>) -> Option<Arc<Owner>> {
+    pub(super) fn owner(&self, cx: &ConnectionContext<'_>) -> Option<Arc<Owner>> {
         cx.store.engine.connection_owner(self.connection)
     }
 
@@ -113,7 +117,7 @@ impl Handler {
         self.hello.is_some_and(|hello| hello.has_client_id)
     }
 
-    pub(super) fn hello(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
+    pub(super) fn hello(&mut self, cx: &mut ConnectionContext<'_>, hello: &Hello<'_>) {
         let user = self.user.as_deref();
         let client = hello.id.map(|id| user.map_or(id, |user| user.scope(id)));
         let name = hello.name.unwrap_or(NameRef::NONE);
@@ -138,7 +142,7 @@ impl Handler {
     /// Repeats the hello if the cluster ID has changed, so that a client never receives a result
     /// or a redirect from a cluster that it has not seen.
     #[inline(always)]
-    fn report_cluster(&mut self, cx: &mut SessionContext<'_>) {
+    fn report_cluster(&mut self, cx: &mut ConnectionContext<'_>) {
         if let Some(hello) = self.hello
             && hello.reported_cluster != cx.store.cluster_id()
         {
@@ -147,7 +151,7 @@ impl Handler {
     }
 
     #[cold]
-    fn send_hello(&mut self, cx: &mut SessionContext<'_>, has_client_id: bool) {
+    fn send_hello(&mut self, cx: &mut ConnectionContext<'_>, has_client_id: bool) {
         let reported_cluster = cx.store.cluster_id();
         self.hello = Some(HelloExchange {
             has_client_id,
@@ -172,7 +176,7 @@ impl Handler {
     /// Handles `request`, which was parsed from `line`.
     pub(super) fn handle(
         &mut self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         request: &Request<'_>,
         line: &[u8],
     ) {
@@ -191,7 +195,7 @@ impl Handler {
     }
 
     #[cold]
-    fn defer(&self, cx: &mut SessionContext<'_>, request: &Request<'_>, line: &[u8]) {
+    fn defer(&self, cx: &mut ConnectionContext<'_>, request: &Request<'_>, line: &[u8]) {
         let cluster = &cx.store.cluster;
         let may_fail_over = cluster.has_peers() && !cluster.is_handing_off();
         let longest = cx.config.cluster.timing.failover_wait_timeout();
@@ -231,7 +235,7 @@ impl Handler {
     }
 
     /// Handles a deferred request, because it has expired or the node has stopped deferring.
-    pub(super) fn resume(&mut self, cx: &mut SessionContext<'_>, deferred: DeferredRequest) {
+    pub(super) fn resume(&mut self, cx: &mut ConnectionContext<'_>, deferred: DeferredRequest) {
         // Like a new request, it must not overtake a listing on its connection.
         if self.is_listing() {
             self.postponed.push_back(deferred);
@@ -240,7 +244,7 @@ impl Handler {
         }
     }
 
-    fn handle_deferred(&mut self, cx: &mut SessionContext<'_>, deferred: &DeferredRequest) {
+    fn handle_deferred(&mut self, cx: &mut ConnectionContext<'_>, deferred: &DeferredRequest) {
         self.report_cluster(cx);
         let Ok(mut request) = Request::parse(&deferred.line) else {
             return;
@@ -269,7 +273,7 @@ impl Handler {
     }
 
     /// Redirects, rejects or executes a request that needs the active node.
-    fn dispatch(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
+    fn dispatch(&mut self, cx: &mut ConnectionContext<'_>, request: &Request<'_>) {
         let subject = || Subject::of(request);
         let shutting_down =
             || subject().error(ErrorCode::Unavailable, RejectReason::ShuttingDown.text());
@@ -331,7 +335,7 @@ impl Handler {
         self.execute(cx, request);
     }
 
-    fn execute(&mut self, cx: &mut SessionContext<'_>, request: &Request<'_>) {
+    fn execute(&mut self, cx: &mut ConnectionContext<'_>, request: &Request<'_>) {
         let (now, socket) = (cx.now.time, self.endpoint.socket);
         let engine = &mut cx.store.engine;
         match *request {
@@ -448,7 +452,7 @@ impl Handler {
 
     fn release(
         &self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         key: KeyRef<'_>,
         token: Token,
         force: bool,
@@ -479,7 +483,7 @@ impl Handler {
         self.reply(cx, &Reply::Released { key, ok, tag });
     }
 
-    fn inspect(&self, cx: &mut SessionContext<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
+    fn inspect(&self, cx: &mut ConnectionContext<'_>, key: KeyRef<'_>, tag: Option<Tag>) {
         let table = cx.store.engine.table();
         let reply = match table.inspect(cx.now.time, key) {
             Some(row) => Reply::Held {
@@ -499,7 +503,7 @@ impl Handler {
     /// Replies with the leader of a key, unless the client knows it already (Observers 2).
     fn observe(
         &self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         key: KeyRef<'_>,
         known: Option<Option<Token>>,
         tag: Tag,
@@ -535,7 +539,7 @@ impl Handler {
     }
 
     #[cold]
-    fn status(&self, cx: &mut SessionContext<'_>) {
+    fn status(&self, cx: &mut ConnectionContext<'_>) {
         let node = self.node_address(cx);
         let stats = cx.store.engine.stats();
         let standbys = cx.store.cluster.standby_list();
@@ -565,7 +569,7 @@ impl Handler {
         self.listing.is_some() || !self.postponed.is_empty()
     }
 
-    pub(super) fn continue_listing(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn continue_listing(&mut self, cx: &mut ConnectionContext<'_>) {
         if self.listing.is_none()
             && let Some(deferred) = self.postponed.pop_front()
         {
@@ -593,7 +597,7 @@ impl Handler {
     }
 
     /// Applies reloaded permissions (Authorization 10).
-    pub(super) fn refresh_user(&mut self, cx: &mut SessionContext<'_>) -> UserChange {
+    pub(super) fn refresh_user(&mut self, cx: &mut ConnectionContext<'_>) -> UserChange {
         let Some(fingerprint) = &self.fingerprint else {
             return UserChange::None;
         };
@@ -617,7 +621,7 @@ impl Handler {
     /// number examined, which is below `limit` if none are left.
     pub(super) fn deny_requests(
         &self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         cursor: &mut Option<(Key, u64)>,
         limit: usize,
     ) -> usize {
@@ -649,31 +653,31 @@ impl Handler {
         examined
     }
 
-    pub(super) fn announce_active(&self, cx: &mut SessionContext<'_>, address: &str) {
+    pub(super) fn announce_active(&self, cx: &mut ConnectionContext<'_>, address: &str) {
         if self.hello.is_some() {
             self.reply(cx, &Reply::ActiveChanged { address });
         }
     }
 
     /// Fails up to `limit` waiters because of a shutdown. Returns whether there are more.
-    pub(super) fn reject_waiters(&self, cx: &mut SessionContext<'_>, limit: usize) -> bool {
+    pub(super) fn reject_waiters(&self, cx: &mut ConnectionContext<'_>, limit: usize) -> bool {
         let (engine, reason) = (&mut cx.store.engine, RejectReason::ShuttingDown);
         let more = engine.reject_waiters(cx.now.time, self.connection, reason, limit);
         cx.reply_to_waiters();
         more
     }
 
-    fn node_address(&self, cx: &SessionContext<'_>) -> String {
+    fn node_address(&self, cx: &ConnectionContext<'_>) -> String {
         let advertised = cx.config.advertise.clone();
         advertised.unwrap_or_else(|| self.endpoint.local.to_string())
     }
 
-    fn reply_with_lease(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
+    fn reply_with_lease(&self, cx: &mut ConnectionContext<'_>, reply: &Reply<'_>) {
         cx.gate
             .push_lease(cx.store, self.endpoint.socket, reply, None);
     }
 
-    fn reply(&self, cx: &mut SessionContext<'_>, reply: &Reply<'_>) {
+    fn reply(&self, cx: &mut ConnectionContext<'_>, reply: &Reply<'_>) {
         cx.reply(self.endpoint.socket, reply);
     }
 }

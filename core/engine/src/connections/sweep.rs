@@ -1,12 +1,12 @@
-//! Work that concerns all sessions, done in bounded steps and in this order: applying reloaded
+//! Work that concerns all connections, done in bounded steps and in this order: applying reloaded
 //! credentials, redirecting waiters, resuming deferred requests, answering observers, and
 //! announcing a new active node or a shutdown.
 
-use super::connection::ServerSession;
-use super::context::{PendingChange, SessionContext};
+use super::connection::ClientConnection;
+use super::context::{ConnectionContext, PendingChange};
 use super::deferred::DeferredQueue;
 use super::handler::UserChange;
-use super::table::Sessions;
+use super::table::ClientConnections;
 use crate::cluster::ServingState;
 use crate::reply::{Subject, connection_error};
 use crate::socket::SocketId;
@@ -14,14 +14,14 @@ use crate::store::Store;
 use crate::time::Time;
 use fairlock_protocol::{ErrorCode, Key, MemberChange, Opcode, Request};
 
-/// The number of sessions or requests per step.
+/// The number of connections or requests per step.
 const BATCH: usize = 512;
 const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
 
 #[derive(Default)]
 struct Reload {
     cursor: SocketId,
-    /// The session whose requests are being checked, and the last observer examined.
+    /// The connection whose requests are being checked, and the last observer examined.
     checking: Option<(SocketId, Option<(Key, u64)>)>,
     updated: usize,
     closed: usize,
@@ -38,11 +38,11 @@ pub(crate) struct Sweeper {
 impl Sweeper {
     pub(crate) fn credentials_reloaded(
         &mut self,
-        cx: &mut SessionContext<'_>,
-        sessions: &mut Sessions,
+        cx: &mut ConnectionContext<'_>,
+        connections: &mut ClientConnections,
     ) {
         self.reload.get_or_insert_default().cursor = SocketId::default();
-        self.step(cx, sessions);
+        self.step(cx, connections);
     }
 
     pub(crate) fn serving_changed(&mut self, store: &Store) {
@@ -53,7 +53,8 @@ impl Sweeper {
             ServingState::Serving => cluster.active_address().filter(|_| cluster.has_peers()),
             _ => cluster.redirect_address(),
         };
-        // The same sweep drains the sessions in a shutdown, even if there is nothing to announce.
+        // The same sweep drains the connections in a shutdown, even if there is nothing to
+        // announce.
         if active != self.announced.as_deref() || state.is_leaving() {
             self.announced = active.map(str::to_owned);
             self.announce_cursor = Some(SocketId::default());
@@ -74,27 +75,31 @@ impl Sweeper {
         timeout.filter(|_| !store.is_batch_full())
     }
 
-    pub(crate) fn step(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+    pub(crate) fn step(
+        &mut self,
+        cx: &mut ConnectionContext<'_>,
+        connections: &mut ClientConnections,
+    ) {
         if cx.store.is_batch_full() {
             return;
         }
         cx.store.engine.observers_mut().remove_closed(BATCH);
         if self.can_reload(cx.store) {
-            return self.reload_users(cx, sessions);
+            return self.reload_users(cx, connections);
         }
         // Clients resend in the order of the redirects, so waiters precede deferred requests.
         if must_redirect_waiters(cx.store) {
             cx.store.engine.redirect_waiters();
             return cx.reply_to_waiters();
         }
-        resume_deferred(cx, sessions);
+        resume_deferred(cx, connections);
         answer_observers(cx);
         // This is last, because in a shutdown it closes the connections that need those replies.
         if cx.deferred.is_empty()
             && !cx.store.state().is_deferring()
             && !must_redirect_observers(cx.store)
         {
-            self.announce(cx, sessions);
+            self.announce(cx, connections);
         }
     }
 
@@ -103,20 +108,28 @@ impl Sweeper {
         self.reload.is_some() && !store.state().is_frozen()
     }
 
-    fn reload_users(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+    fn reload_users(
+        &mut self,
+        cx: &mut ConnectionContext<'_>,
+        connections: &mut ClientConnections,
+    ) {
         let mut work = 0;
         while work < BATCH
             && let Some(reload) = &mut self.reload
         {
             if let Some((socket, cursor)) = &mut reload.checking {
-                let examined = sessions.update(*socket, |session| {
-                    Some(session.handler()?.deny_requests(cx, cursor, BATCH - work))
+                let examined = connections.update(*socket, |connection| {
+                    Some(
+                        connection
+                            .handler()?
+                            .deny_requests(cx, cursor, BATCH - work),
+                    )
                 });
                 work += examined.flatten().unwrap_or(0);
                 reload.checking.take_if(|_| work < BATCH);
                 continue;
             }
-            let Some(socket) = sessions.first_from(reload.cursor) else {
+            let Some(socket) = connections.first_from(reload.cursor) else {
                 tracing::info!(
                     users = cx.acl.user_count(),
                     connections_updated = reload.updated,
@@ -128,8 +141,8 @@ impl Sweeper {
             };
             reload.cursor = socket.next();
             work += 1;
-            sessions.update(socket, |session| {
-                match session.handler().map(|handler| handler.refresh_user(cx)) {
+            connections.update(socket, |connection| {
+                match connection.handler().map(|handler| handler.refresh_user(cx)) {
                     Some(UserChange::Updated) => {
                         reload.updated += 1;
                         reload.checking = Some((socket, None));
@@ -137,8 +150,8 @@ impl Sweeper {
                     Some(UserChange::Revoked) => {
                         reload.closed += 1;
                         cx.counters.credentials_revoked += 1;
-                        cx.record_failed_login(session.client(cx), "credentials revoked");
-                        session.fail(
+                        cx.record_failed_login(connection.client(cx), "credentials revoked");
+                        connection.fail(
                             cx,
                             &connection_error(ErrorCode::Auth, "credentials revoked"),
                         );
@@ -149,16 +162,16 @@ impl Sweeper {
         }
     }
 
-    fn announce(&mut self, cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+    fn announce(&mut self, cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
         let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
         for _ in 0..BATCH {
             self.announce_cursor = self
                 .announce_cursor
-                .and_then(|cursor| sessions.first_from(cursor));
+                .and_then(|cursor| connections.first_from(cursor));
             let Some(socket) = self.announce_cursor else {
                 return;
             };
-            if sessions.update(socket, |session| self.notify(cx, session)) == Some(true) {
+            if connections.update(socket, |connection| self.notify(cx, connection)) == Some(true) {
                 self.announce_cursor = Some(socket.next());
             }
             if cx.gate.staged_bytes() > byte_limit {
@@ -167,9 +180,9 @@ impl Sweeper {
         }
     }
 
-    /// Returns `false` if the session needs another call.
-    fn notify(&self, cx: &mut SessionContext<'_>, session: &mut ServerSession) -> bool {
-        if let Some(handler) = session.handler() {
+    /// Returns `false` if the connection needs another call.
+    fn notify(&self, cx: &mut ConnectionContext<'_>, connection: &mut ClientConnection) -> bool {
+        if let Some(handler) = connection.handler() {
             if let Some(address) = &self.announced {
                 handler.announce_active(cx, address);
             } else if cx.store.state().is_leaving() && handler.reject_waiters(cx, BATCH) {
@@ -177,13 +190,13 @@ impl Sweeper {
             }
         }
         if cx.store.state().is_leaving() {
-            session.drain(cx);
+            connection.drain(cx);
         }
         true
     }
 }
 
-fn resume_deferred(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
     for _ in 0..BATCH {
         let next = if cx.store.state().is_deferring() {
             cx.deferred.pop_expired(cx.now.time)
@@ -192,8 +205,8 @@ fn resume_deferred(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
         };
         let Some(request) = next else { return };
         // The requests of a closed connection end here.
-        sessions.update(request.socket, |session| {
-            if let Some(handler) = session.handler() {
+        connections.update(request.socket, |connection| {
+            if let Some(handler) = connection.handler() {
                 handler.resume(cx, request);
             }
         });
@@ -218,7 +231,7 @@ fn must_redirect_observers(store: &Store) -> bool {
 }
 
 /// Answers a batch of observers (Observers 2 and 5).
-fn answer_observers(cx: &mut SessionContext<'_>) {
+fn answer_observers(cx: &mut ConnectionContext<'_>) {
     for _ in 0..BATCH {
         let redirect = must_redirect_observers(cx.store);
         let observer = if redirect {
@@ -242,7 +255,10 @@ fn answer_observers(cx: &mut SessionContext<'_>) {
 }
 
 /// Treats a handoff request like a new one once this node is not active, which redirects it.
-pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessions) {
+pub(crate) fn redirect_handoff(
+    cx: &mut ConnectionContext<'_>,
+    connections: &mut ClientConnections,
+) {
     let is_due = |pending: &mut PendingChange| {
         pending.handoff_target().is_some() && !cx.store.engine.is_active()
     };
@@ -256,8 +272,8 @@ pub(crate) fn redirect_handoff(cx: &mut SessionContext<'_>, sessions: &mut Sessi
     // The handler needs the line to defer the request while the successor is unknown.
     let mut line = Vec::new();
     request.encode(&mut line);
-    sessions.update(pending.socket, |session| {
-        if let Some(handler) = session.handler() {
+    connections.update(pending.socket, |connection| {
+        if let Some(handler) = connection.handler() {
             handler.handle(cx, &request, line.trim_ascii_end());
         }
     });

@@ -17,7 +17,7 @@ pub(super) enum SocketClass {
     Excess,
 }
 
-/// The resources that one session uses.
+/// The resources that one connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
     pub(super) slot: Option<SocketClass>,
@@ -25,7 +25,7 @@ pub(super) struct Usage {
     pub(super) blocked_bytes: u64,
 }
 
-/// The resources that all sessions use.
+/// The resources that all connections use.
 #[derive(Default)]
 pub(super) struct TotalUsage {
     slots: [BTreeSet<SocketId>; 4],
@@ -59,7 +59,7 @@ impl TotalUsage {
         oldest.into_iter().flatten().min().copied()
     }
 
-    /// Every session has a slot until it is closing, so the slots double as an ordered index.
+    /// Every connection has a slot until it is closing, so the slots double as an ordered index.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
         let firsts = self.slots.iter().map(|slot| slot.range(socket..).next());
         firsts.flatten().min().copied()

@@ -1,4 +1,4 @@
-//! Client sessions: the server side of `docs/protocol.md`.
+//! Client connections: the server side of `docs/protocol.md`.
 //!
 //! ```text
 //! bytes -> connection -> handler -> engine -> commit gate -> output -> bytes
@@ -17,7 +17,7 @@ mod output;
 mod sweep;
 mod table;
 
-pub(crate) use context::{PendingChange, SessionContext};
+pub(crate) use context::{ConnectionContext, PendingChange};
 pub(crate) use deferred::DeferredQueue;
 pub(crate) use sweep::{Sweeper, redirect_handoff};
-pub(crate) use table::Sessions;
+pub(crate) use table::ClientConnections;

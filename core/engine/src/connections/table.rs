@@ -1,7 +1,7 @@
-//! The table of sessions: admission, scheduling and timers.
+//! The table of connections: admission, scheduling and timers.
 
-use super::connection::{ServerSession, TURN_BYTES};
-use super::context::SessionContext;
+use super::connection::{ClientConnection, TURN_BYTES};
+use super::context::ConnectionContext;
 use super::handler::Endpoint;
 use super::limits::{TotalUsage, Usage};
 use crate::metrics::Limit;
@@ -22,9 +22,9 @@ const TIMERS_PER_STEP: usize = 256;
 const TURNS_PER_STEP: usize = 64;
 const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
-/// A session and its membership in the table's indexes.
-struct SessionEntry {
-    session: ServerSession,
+/// A connection and its membership in the table's indexes.
+struct ConnectionEntry {
+    connection: ClientConnection,
     usage: Usage,
     timer: Option<Time>,
     dirty: bool,
@@ -33,52 +33,52 @@ struct SessionEntry {
 
 /// All inbound connections, except established peer links.
 #[derive(Default)]
-pub(crate) struct Sessions {
+pub(crate) struct ClientConnections {
     /// Never iterated, because its order would differ between platforms.
-    entries: FxHashMap<SocketId, Box<SessionEntry>>,
+    entries: FxHashMap<SocketId, Box<ConnectionEntry>>,
     usage: TotalUsage,
-    /// A timer may be earlier than its session's deadline, so that input need not move it.
+    /// A timer may be earlier than its connection's deadline, so that input need not move it.
     timers: BTreeSet<(Time, SocketId)>,
-    /// Sessions that have changed since the last flush.
+    /// Connections that have changed since the last flush.
     dirty: VecDeque<SocketId>,
-    /// Sessions with new output, in the order of their first replies.
+    /// Connections with new output, in the order of their first replies.
     writable: VecDeque<SocketId>,
-    /// Sessions with work left after their turn.
+    /// Connections with work left after their turn.
     runnable: VecDeque<SocketId>,
 }
 
-impl Sessions {
+impl ClientConnections {
     pub(crate) fn connection_count(&self) -> u64 {
         self.usage.connections()
     }
 
-    /// Returns the first session whose ID is at least `socket`. It skips those that are closing.
+    /// Returns the first connection whose ID is at least `socket`. It skips those that are closing.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
         self.usage.first_from(socket)
     }
 
-    /// Changes a session, if it exists, and schedules it for the next flush.
+    /// Changes a connection, if it exists, and schedules it for the next flush.
     pub(super) fn update<T>(
         &mut self,
         socket: SocketId,
-        change: impl FnOnce(&mut ServerSession) -> T,
+        change: impl FnOnce(&mut ClientConnection) -> T,
     ) -> Option<T> {
         let entry = self.entries.get_mut(&socket)?;
-        let result = change(&mut entry.session);
+        let result = change(&mut entry.connection);
         if !std::mem::replace(&mut entry.dirty, true) {
             self.dirty.push_back(socket);
         }
         // Admission needs current slots. Buffers are accounted for in the flush.
         let old = entry.usage;
-        entry.usage.slot = entry.session.usage().slot;
+        entry.usage.slot = entry.connection.usage().slot;
         self.usage.update(socket, old, entry.usage);
         Some(result)
     }
 
-    /// Adds a session. If there is no room, it displaces the oldest socket without a login.
+    /// Adds a connection. If there is no room, it displaces the oldest socket without a login.
     pub(crate) fn accept(
         &mut self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         socket: SocketId,
         remote: SocketAddr,
         local: SocketAddr,
@@ -89,14 +89,14 @@ impl Sessions {
             remote,
             local,
         };
-        let mut session = ServerSession::new(cx, endpoint);
+        let mut connection = ClientConnection::new(cx, endpoint);
         if self.usage.is_full(cx.config) {
-            session.deny_login();
+            connection.deny_login();
         }
-        let usage = session.usage();
+        let usage = connection.usage();
         self.usage.update(socket, Usage::default(), usage);
-        let entry = SessionEntry {
-            session,
+        let entry = ConnectionEntry {
+            connection,
             usage,
             timer: None,
             dirty: false,
@@ -106,7 +106,7 @@ impl Sessions {
     }
 
     /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
-    fn make_room(&mut self, cx: &mut SessionContext<'_>) {
+    fn make_room(&mut self, cx: &mut ConnectionContext<'_>) {
         let limit = cx.config.max_connections;
         let excess = match cx.store.cluster.has_peers() {
             true => MAX_EXCESS_WITH_PEERS,
@@ -118,22 +118,24 @@ impl Sessions {
         let oldest = self.usage.oldest_without_login();
         debug_assert!(oldest.is_some(), "logins exceed max_connections");
         if let Some(oldest) = oldest {
-            self.update(oldest, |session| session.evict(cx, Limit::Connections));
+            self.update(oldest, |connection| {
+                connection.evict(cx, Limit::Connections)
+            });
         }
     }
 
-    pub(crate) fn connected(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
-        self.update(socket, |session| session.connected(cx));
+    pub(crate) fn connected(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
+        self.update(socket, |connection| connection.connected(cx));
     }
 
     pub(crate) fn read_capacity(&mut self, socket: SocketId) -> Option<usize> {
-        Some(self.entries.get_mut(&socket)?.session.read_capacity())
+        Some(self.entries.get_mut(&socket)?.connection.read_capacity())
     }
 
     /// Processes input. After a peer handshake, returns the link and the remaining input.
     pub(crate) fn receive(
         &mut self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         socket: SocketId,
         data: &[u8],
     ) -> Option<(PeerOwner, Vec<u8>)> {
@@ -141,18 +143,18 @@ impl Sessions {
         let budget = self.turn_budget();
         // Other sockets may have logged in since this one was accepted.
         let full = self.usage.is_full(cx.config);
-        let peer = self.update(socket, |session| {
+        let peer = self.update(socket, |connection| {
             if full {
-                session.deny_login();
+                connection.deny_login();
             }
-            session.receive(cx, data, budget);
-            session.take_peer()
+            connection.receive(cx, data, budget);
+            connection.take_peer()
         })?;
-        // The flush would queue the turns in the order of the sessions' first changes in this step,
-        // but requests must run in the order in which they were read (Locks 2).
+        // The flush would queue the turns in the order of the connections' first changes in this
+        // step, but requests must run in the order in which they were read (Locks 2).
         if cx.holds_back_requests()
             && let Some(entry) = self.entries.get_mut(&socket)
-            && entry.session.needs_turn(cx)
+            && entry.connection.needs_turn(cx)
             && !std::mem::replace(&mut entry.runnable, true)
         {
             self.runnable.push_back(socket);
@@ -160,43 +162,45 @@ impl Sessions {
         peer
     }
 
-    pub(crate) fn sent(&mut self, cx: &mut SessionContext<'_>, socket: SocketId, len: usize) {
+    pub(crate) fn sent(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId, len: usize) {
         let (now, histogram) = (cx.now.time, &mut cx.counters.delivery_times);
-        self.update(socket, |session| {
-            session.output().mark_sent(now, len, histogram)
+        self.update(socket, |connection| {
+            connection.output().mark_sent(now, len, histogram)
         });
     }
 
     pub(crate) fn write_blocked(&mut self, socket: SocketId) {
-        self.update(socket, |session| {
-            session.output().mark_blocked();
-            if let Some(handler) = session.handler() {
+        self.update(socket, |connection| {
+            connection.output().mark_blocked();
+            if let Some(handler) = connection.handler() {
                 handler.pause_listing();
             }
         });
     }
 
-    pub(crate) fn end_of_input(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
-        self.update(socket, |session| session.end_of_input(cx));
+    pub(crate) fn end_of_input(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
+        self.update(socket, |connection| connection.end_of_input(cx));
     }
 
-    pub(crate) fn reset(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
-        self.update(socket, |session| session.reset(cx));
+    pub(crate) fn reset(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
+        self.update(socket, |connection| connection.reset(cx));
     }
 
-    pub(crate) fn closed(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
-        self.update(socket, |session| session.closed(cx));
+    pub(crate) fn closed(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
+        self.update(socket, |connection| connection.closed(cx));
     }
 
     pub(crate) fn password_checked(
         &mut self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         id: u64,
         matched: Option<usize>,
     ) {
         let (sockets, rejected) = cx.acl.finish_check(id, matched).unwrap_or_default();
         for socket in sockets {
-            self.update(socket, |session| session.password_checked(cx, rejected));
+            self.update(socket, |connection| {
+                connection.password_checked(cx, rejected)
+            });
         }
     }
 
@@ -209,13 +213,13 @@ impl Sessions {
         }
     }
 
-    /// Turns shrink when many sessions are busy, because a request may wait for a turn of each.
+    /// Turns shrink when many connections are busy, because a request may wait for a turn of each.
     fn turn_budget(&self) -> usize {
         TURN_BYTES / (1 + self.runnable.len() / 4).min(64)
     }
 
-    /// Gives a turn to some of the sessions that have work left.
-    pub(crate) fn run(&mut self, cx: &mut SessionContext<'_>) {
+    /// Gives a turn to some of the connections that have work left.
+    pub(crate) fn run(&mut self, cx: &mut ConnectionContext<'_>) {
         let budget = self.turn_budget();
         let mut cost = 0;
         for _ in 0..TURNS_PER_STEP {
@@ -229,12 +233,12 @@ impl Sessions {
                 .entry(socket)
                 .and_modify(|entry| entry.runnable = false);
             let full = self.usage.is_full(cx.config);
-            self.update(socket, |session| {
+            self.update(socket, |connection| {
                 if full {
-                    session.deny_login();
+                    connection.deny_login();
                 }
-                session.run(cx, &[], budget);
-                cost += session.turn_cost();
+                connection.run(cx, &[], budget);
+                cost += connection.turn_cost();
             });
             if cost >= COST_PER_STEP {
                 return;
@@ -242,7 +246,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn expire_timers(&mut self, cx: &mut SessionContext<'_>) {
+    pub(crate) fn expire_timers(&mut self, cx: &mut ConnectionContext<'_>) {
         for _ in 0..TIMERS_PER_STEP {
             let Some(&(_, socket)) = self.timers.first().filter(|(at, _)| *at <= cx.now.time)
             else {
@@ -252,60 +256,60 @@ impl Sessions {
             self.entries
                 .entry(socket)
                 .and_modify(|entry| entry.timer = None);
-            self.update(socket, |session| session.handle_timeout(cx));
+            self.update(socket, |connection| connection.handle_timeout(cx));
         }
     }
 
     /// Sends the replies that the gate releases, with one write per connection.
-    pub(crate) fn flush(&mut self, cx: &mut SessionContext<'_>) {
+    pub(crate) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
         let enqueue = |socket, line: &[u8], delivery| {
-            // Unlike `update`, this runs for every reply, and cannot change the session's slot.
+            // Unlike `update`, this runs for every reply, and cannot change the connection's slot.
             let Some(entry) = self.entries.get_mut(&socket) else {
                 return;
             };
             if !std::mem::replace(&mut entry.dirty, true) {
                 self.dirty.push_back(socket);
             }
-            let output = entry.session.output();
+            let output = entry.connection.output();
             if output.unsent() == 0 {
                 self.writable.push_back(socket);
             }
             output.push(line, delivery);
         };
         for socket in cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue) {
-            self.update(socket, |session| session.close(cx));
+            self.update(socket, |connection| connection.close(cx));
         }
         // In this order, a waiter's grant is written before the reply to the release.
         while let Some(socket) = self.writable.pop_front() {
-            self.update(socket, |session| session.send(cx));
+            self.update(socket, |connection| connection.send(cx));
         }
         while let Some(socket) = self.dirty.pop_front() {
-            self.flush_session(cx, socket);
+            self.flush_connection(cx, socket);
         }
     }
 
-    fn flush_session(&mut self, cx: &mut SessionContext<'_>, socket: SocketId) {
+    fn flush_connection(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
         let Some(entry) = self.entries.get_mut(&socket) else {
             return;
         };
         entry.dirty = false;
-        let session = &mut entry.session;
-        session.flush(cx);
+        let connection = &mut entry.connection;
+        connection.flush(cx);
 
-        let (old, new) = (entry.usage.blocked_bytes, session.usage().blocked_bytes);
+        let (old, new) = (entry.usage.blocked_bytes, connection.usage().blocked_bytes);
         if !self.usage.allows_growth(cx.config, old, new) {
-            session.evict(cx, Limit::OutputBufferTotal);
-        } else if new > 0 && session.output().exceeds(cx.config.max_output_buffer) {
-            session.evict(cx, Limit::OutputBuffer);
+            connection.evict(cx, Limit::OutputBufferTotal);
+        } else if new > 0 && connection.output().exceeds(cx.config.max_output_buffer) {
+            connection.evict(cx, Limit::OutputBuffer);
         }
-        let old = std::mem::replace(&mut entry.usage, session.usage());
+        let old = std::mem::replace(&mut entry.usage, connection.usage());
         self.usage.update(socket, old, entry.usage);
 
-        if !entry.runnable && session.needs_turn(cx) {
+        if !entry.runnable && connection.needs_turn(cx) {
             entry.runnable = true;
             self.runnable.push_back(socket);
         }
-        let deadline = session.deadline(cx);
+        let deadline = connection.deadline(cx);
         let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
         if timer != entry.timer {
             if let Some(old) = std::mem::replace(&mut entry.timer, timer) {
@@ -313,10 +317,10 @@ impl Sessions {
             }
             self.timers.extend(timer.map(|timer| (timer, socket)));
         }
-        // Grants that are still at the gate or in the buffer need the session to revoke them.
-        if session.is_closed()
+        // Grants that are still at the gate or in the buffer need the entry to revoke them.
+        if connection.is_closed()
             && cx.gate.delayed_bytes(socket) == 0
-            && !session.output().has_grants()
+            && !connection.output().has_grants()
         {
             self.entries.remove(&socket);
         }

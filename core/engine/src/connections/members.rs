@@ -3,7 +3,7 @@
 //! A handoff request follows the active role: the old node redirects it, and only the target
 //! confirms it. The reply therefore shows that the target serves, and a retry changes nothing.
 
-use super::context::{PendingChange, SessionContext};
+use super::context::{ConnectionContext, PendingChange};
 use crate::cluster::{ChangeError, HandoffError};
 use crate::locks::RejectReason;
 use crate::raft::MembershipChange;
@@ -14,7 +14,7 @@ use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, Reply, Request, T
 type Refusal = (ErrorCode, String);
 
 pub(super) fn execute(
-    cx: &mut SessionContext<'_>,
+    cx: &mut ConnectionContext<'_>,
     socket: SocketId,
     change: Option<MemberChange<&str>>,
     tag: Option<Tag>,
@@ -51,14 +51,14 @@ pub(super) fn execute(
 }
 
 fn start_change(
-    cx: &mut SessionContext<'_>,
+    cx: &mut ConnectionContext<'_>,
     change: Option<MembershipChange>,
 ) -> Result<(), Refusal> {
     let started = cx.store.cluster.change_members(change);
     started.map_err(|text| (ErrorCode::Member, text))
 }
 
-fn start_handoff(cx: &mut SessionContext<'_>, address: &str) -> Result<(), Refusal> {
+fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Refusal> {
     let refuse = |text: String| (ErrorCode::Member, text);
     if !cx.store.cluster.has_peers() {
         return Err(refuse("a single node cannot hand off".into()));
@@ -73,7 +73,7 @@ fn start_handoff(cx: &mut SessionContext<'_>, address: &str) -> Result<(), Refus
 }
 
 /// Answers the client that requested a change.
-pub(crate) fn changed(cx: &mut SessionContext<'_>, result: Result<(), ChangeError>) {
+pub(crate) fn changed(cx: &mut ConnectionContext<'_>, result: Result<(), ChangeError>) {
     let result = result.map_err(|error| match error {
         ChangeError::Refused(text) => (ErrorCode::Member, text),
         // Clients repeat the request after this error, and so learn the outcome.
@@ -85,7 +85,7 @@ pub(crate) fn changed(cx: &mut SessionContext<'_>, result: Result<(), ChangeErro
 }
 
 /// Answers a handoff request that has failed, or whose target is this node.
-pub(crate) fn handoff_ended(cx: &mut SessionContext<'_>, result: Result<(), HandoffError>) {
+pub(crate) fn handoff_ended(cx: &mut ConnectionContext<'_>, result: Result<(), HandoffError>) {
     let pending = cx.pending_change.as_ref();
     if let Some(target) = pending.and_then(PendingChange::handoff_target) {
         let result = result.map_err(|error| ChangeError::Refused(format!("{target} {error}")));
@@ -94,7 +94,7 @@ pub(crate) fn handoff_ended(cx: &mut SessionContext<'_>, result: Result<(), Hand
 }
 
 fn reply(
-    cx: &mut SessionContext<'_>,
+    cx: &mut ConnectionContext<'_>,
     socket: SocketId,
     tag: Option<Tag>,
     result: &Result<(), Refusal>,

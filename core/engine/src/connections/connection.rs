@@ -1,6 +1,6 @@
 //! The lifecycle of one inbound connection: framing, authentication, backpressure and closing.
 
-use super::context::SessionContext;
+use super::context::ConnectionContext;
 use super::handler::{Endpoint, Handler};
 use super::limits::{SocketClass, Usage};
 use super::output::OutputBuffer;
@@ -21,15 +21,15 @@ use fairlock_protocol::{
 };
 use std::sync::Arc;
 
-/// A session yields to others after its requests, and the replies and records that they caused,
+/// A connection yields to others after its requests, and the replies and records that they caused,
 /// have reached this many bytes.
 pub(super) const TURN_BYTES: usize = 32 << 10;
 /// The cost of a request against [`TURN_BYTES`], in addition to its bytes.
 const REQUEST_COST: usize = 32;
 /// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
 const LISTING_STEP_COST: usize = TURN_BYTES / 8;
-/// A session stops executing requests while this many bytes of its replies and records wait at the
-/// gate.
+/// A connection stops executing requests while this many bytes of its replies and records wait at
+/// the gate.
 const MAX_DELAYED_BYTES: usize = 256 << 10;
 const REVOCATIONS_PER_TURN: usize = 256;
 /// The time for a new connection to authenticate, if the node requires credentials.
@@ -43,8 +43,8 @@ const SHUTDOWN_LINGER: Millis = Millis(100);
 
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
 
-#[allow(clippy::large_enum_variant, reason = "nearly every session is open")]
-enum SessionPhase {
+#[allow(clippy::large_enum_variant, reason = "nearly every connection is open")]
+enum ConnectionPhase {
     /// The driver has not completed the TLS handshake.
     Connecting,
     AwaitingFirstLine,
@@ -65,9 +65,9 @@ enum SessionPhase {
     Closed,
 }
 
-pub(super) struct ServerSession {
+pub(super) struct ClientConnection {
     endpoint: Endpoint,
-    phase: SessionPhase,
+    phase: ConnectionPhase,
     /// When the phase began or, while open, when input last arrived.
     since: Time,
     /// The end of [`TIMEOUT_GRACE`], once it has started.
@@ -82,18 +82,18 @@ pub(super) struct ServerSession {
     reading_paused: bool,
     /// The work done since the last flush, against [`TURN_BYTES`].
     turn_cost: usize,
-    /// The size of the records that the session has caused and not yet charged at the gate.
+    /// The size of the records that the connection has caused and not yet charged at the gate.
     record_bytes: usize,
     output: OutputBuffer,
     /// The connection's identity after it has left the engine, for revoking its grants.
     owner: Option<Arc<Owner>>,
 }
 
-impl ServerSession {
-    pub(super) fn new(cx: &SessionContext<'_>, endpoint: Endpoint) -> Self {
+impl ClientConnection {
+    pub(super) fn new(cx: &ConnectionContext<'_>, endpoint: Endpoint) -> Self {
         Self {
             endpoint,
-            phase: SessionPhase::Connecting,
+            phase: ConnectionPhase::Connecting,
             since: cx.now.time,
             grace_end: None,
             slot: SocketClass::Connecting,
@@ -110,7 +110,7 @@ impl ServerSession {
 
     pub(super) fn handler(&mut self) -> Option<&mut Handler> {
         match &mut self.phase {
-            SessionPhase::Open(handler) => Some(handler),
+            ConnectionPhase::Open(handler) => Some(handler),
             _ => None,
         }
     }
@@ -119,14 +119,14 @@ impl ServerSession {
         &mut self.output
     }
 
-    fn enter(&mut self, cx: &mut SessionContext<'_>, phase: SessionPhase) {
+    fn enter(&mut self, cx: &mut ConnectionContext<'_>, phase: ConnectionPhase) {
         self.since = cx.now.time;
         self.grace_end = None;
-        if let SessionPhase::Open(_) = phase {
+        if let ConnectionPhase::Open(_) = phase {
             debug_assert!(self.slot == SocketClass::Unauthenticated);
             self.slot = SocketClass::Client;
         }
-        if let SessionPhase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
+        if let ConnectionPhase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
             // Only a close by the client's side can start `release_after_disconnect`, because the
             // client may not notice any other (Disconnected holders 1 and 2).
             let by = if self.eof {
@@ -142,15 +142,21 @@ impl ServerSession {
     }
 
     fn discards_input(&self) -> bool {
-        matches!(self.phase, SessionPhase::Flushing | SessionPhase::Lingering) || self.is_closing()
+        matches!(
+            self.phase,
+            ConnectionPhase::Flushing | ConnectionPhase::Lingering
+        ) || self.is_closing()
     }
 
     fn is_closing(&self) -> bool {
-        matches!(self.phase, SessionPhase::Closing | SessionPhase::Closed)
+        matches!(
+            self.phase,
+            ConnectionPhase::Closing | ConnectionPhase::Closed
+        )
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.phase, SessionPhase::Closed)
+        matches!(self.phase, ConnectionPhase::Closed)
     }
 
     /// Prevents a login, because clients use all of `max_connections`.
@@ -164,12 +170,12 @@ impl ServerSession {
         self.slot == SocketClass::Excess
     }
 
-    pub(super) fn connected(&mut self, cx: &mut SessionContext<'_>) {
-        if !matches!(self.phase, SessionPhase::Connecting) {
+    pub(super) fn connected(&mut self, cx: &mut ConnectionContext<'_>) {
+        if !matches!(self.phase, ConnectionPhase::Connecting) {
             return;
         }
         tracing::debug!(address = %self.endpoint.remote, "connection accepted");
-        self.enter(cx, SessionPhase::AwaitingFirstLine);
+        self.enter(cx, ConnectionPhase::AwaitingFirstLine);
         if !self.is_excess() {
             self.slot = SocketClass::Unauthenticated;
             cx.counters.accepted += 1;
@@ -186,8 +192,8 @@ impl ServerSession {
         match self.phase {
             _ if self.reading_paused => 0,
             // The input may have to be buffered.
-            SessionPhase::AwaitingFirstLine | SessionPhase::AwaitingProof(_) => LINE_BYTES,
-            SessionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
+            ConnectionPhase::AwaitingFirstLine | ConnectionPhase::AwaitingProof(_) => LINE_BYTES,
+            ConnectionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
             _ => MAX_READ,
         }
     }
@@ -199,32 +205,33 @@ impl ServerSession {
     /// Returns whether there are requests to execute or rows to produce.
     fn has_work(&self) -> bool {
         self.has_line()
-            || matches!(&self.phase, SessionPhase::Open(handler) if handler.is_listing())
+            || matches!(&self.phase, ConnectionPhase::Open(handler) if handler.is_listing())
     }
 
-    /// Returns whether the session has work that it can do now.
-    pub(super) fn needs_turn(&self, cx: &SessionContext<'_>) -> bool {
-        // A closed session revokes its unsent grants in batches, one per turn.
+    /// Returns whether the connection has work that it can do now.
+    pub(super) fn needs_turn(&self, cx: &ConnectionContext<'_>) -> bool {
+        // A closed connection revokes its unsent grants in batches, one per turn.
         (self.has_work() && self.can_run(cx)) || (self.is_closed() && self.output.has_grants())
     }
 
     /// Applies backpressure: a client can cause more replies and records only as fast as it reads
     /// the replies and as the records are committed.
     #[inline(always)]
-    fn can_run(&self, cx: &SessionContext<'_>) -> bool {
-        // Only `Sessions::receive` hands over a peer's socket, so a proof must never be buffered.
-        if let SessionPhase::AwaitingProof(_) = self.phase {
+    fn can_run(&self, cx: &ConnectionContext<'_>) -> bool {
+        // Only `ClientConnections::receive` hands over a peer's socket, so a proof must never be
+        // buffered.
+        if let ConnectionPhase::AwaitingProof(_) = self.phase {
             return true;
         }
         matches!(
             self.phase,
-            SessionPhase::AwaitingFirstLine | SessionPhase::Open(_)
+            ConnectionPhase::AwaitingFirstLine | ConnectionPhase::Open(_)
         ) && self.output.unsent() == 0
             && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
     }
 
-    pub(super) fn receive(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
-        if let SessionPhase::Open(_) = self.phase {
+    pub(super) fn receive(&mut self, cx: &mut ConnectionContext<'_>, data: &[u8], budget: usize) {
+        if let ConnectionPhase::Open(_) = self.phase {
             self.since = cx.now.time;
             self.grace_end = None;
         }
@@ -233,7 +240,7 @@ impl ServerSession {
 
     /// Processes the buffered input and then `data`, until the turn has cost `budget`. Buffers
     /// the rest.
-    pub(super) fn run(&mut self, cx: &mut SessionContext<'_>, data: &[u8], budget: usize) {
+    pub(super) fn run(&mut self, cx: &mut ConnectionContext<'_>, data: &[u8], budget: usize) {
         let mut buffered = std::mem::take(&mut self.input);
         let mut input = if buffered.is_empty() {
             data
@@ -282,7 +289,7 @@ impl ServerSession {
     }
 
     /// Processes the first line of `input`, and returns its length if it was consumed.
-    fn process_line(&mut self, cx: &mut SessionContext<'_>, input: &[u8]) -> Option<usize> {
+    fn process_line(&mut self, cx: &mut ConnectionContext<'_>, input: &[u8]) -> Option<usize> {
         if self.handler().is_none() && input.starts_with(TLS_HANDSHAKE_RECORD) {
             self.reject_tls(cx);
             return None;
@@ -307,11 +314,11 @@ impl ServerSession {
             },
             None => self.process_first_line(cx, line),
         }
-        (!matches!(self.phase, SessionPhase::Authenticating)).then_some(len)
+        (!matches!(self.phase, ConnectionPhase::Authenticating)).then_some(len)
     }
 
-    fn process_first_line(&mut self, cx: &mut SessionContext<'_>, line: &[u8]) {
-        if let SessionPhase::AwaitingProof(handshake) = &mut self.phase {
+    fn process_first_line(&mut self, cx: &mut ConnectionContext<'_>, line: &[u8]) {
+        if let ConnectionPhase::AwaitingProof(handshake) = &mut self.phase {
             let handshake = std::mem::take(&mut **handshake);
             return self.accept_peer(cx, handshake, line);
         }
@@ -350,16 +357,16 @@ impl ServerSession {
             Ok(request) => {
                 let mut handler = Handler::connect(cx, self.endpoint, Login::default());
                 handler.handle(cx, &request, line);
-                self.enter(cx, SessionPhase::Open(handler));
+                self.enter(cx, ConnectionPhase::Open(handler));
             }
         }
     }
 
-    fn challenge_peer(&mut self, cx: &mut SessionContext<'_>, greeting: &[u8]) {
+    fn challenge_peer(&mut self, cx: &mut ConnectionContext<'_>, greeting: &[u8]) {
         match InboundHandshake::start(greeting, cx.nonces.generate()) {
             Some((handshake, challenge)) => {
                 self.output.push(&challenge, None);
-                self.enter(cx, SessionPhase::AwaitingProof(Box::new(handshake)));
+                self.enter(cx, ConnectionPhase::AwaitingProof(Box::new(handshake)));
             }
             None => self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake"),
         }
@@ -367,7 +374,7 @@ impl ServerSession {
 
     fn accept_peer(
         &mut self,
-        cx: &mut SessionContext<'_>,
+        cx: &mut ConnectionContext<'_>,
         handshake: InboundHandshake,
         line: &[u8],
     ) {
@@ -381,51 +388,52 @@ impl ServerSession {
         };
         let responder = cx.store.cluster.responder(&request);
         let (phase, outcome) = match cx.store.cluster.accept(cx.now.time, &request) {
-            Ok((peer, version)) => (SessionPhase::Peer(peer), Ok(version)),
-            Err(error) => (SessionPhase::Flushing, Err(error.to_string())),
+            Ok((peer, version)) => (ConnectionPhase::Peer(peer), Ok(version)),
+            Err(error) => (ConnectionPhase::Flushing, Err(error.to_string())),
         };
         if let Err(reason) = &outcome {
             self.record_peer_rejection(cx, reason);
         }
         let verdict = HandshakeVerdict { responder, outcome };
         self.output.push(&dialer.answer(&verdict), None);
-        // An accepted socket leaves this session before the next flush.
+        // An accepted socket leaves the table before the next flush.
         self.send(cx);
         self.enter(cx, phase);
     }
 
-    fn reject_peer(&mut self, cx: &mut SessionContext<'_>, code: ErrorCode, reason: &str) {
+    fn reject_peer(&mut self, cx: &mut ConnectionContext<'_>, code: ErrorCode, reason: &str) {
         self.record_peer_rejection(cx, reason);
         self.fail(cx, &connection_error(code, reason));
     }
 
-    fn record_peer_rejection(&self, cx: &mut SessionContext<'_>, reason: &str) {
+    fn record_peer_rejection(&self, cx: &mut ConnectionContext<'_>, reason: &str) {
         let address = self.endpoint.remote;
         log_rate_limited!(cx.now.time, error, %address, reason, "rejected peer connection");
         cx.counters.auth_failures += 1;
     }
 
-    /// If this is a peer, ends the session and returns the link and the input after the handshake.
+    /// If this is a peer, gives up the socket and returns the link and the input after the
+    /// handshake.
     pub(super) fn take_peer(&mut self) -> Option<(PeerOwner, Vec<u8>)> {
-        let SessionPhase::Peer(link) = self.phase else {
+        let ConnectionPhase::Peer(link) = self.phase else {
             return None;
         };
-        self.phase = SessionPhase::Closed;
+        self.phase = ConnectionPhase::Closed;
         Some((link, std::mem::take(&mut self.input)))
     }
 
-    fn authenticate(&mut self, cx: &mut SessionContext<'_>, hello: &Hello<'_>) {
+    fn authenticate(&mut self, cx: &mut ConnectionContext<'_>, hello: &Hello<'_>) {
         let Endpoint { socket, remote, .. } = self.endpoint;
         let auth = hello.auth.map(|auth| auth.decode());
         match cx.acl.authenticate(socket, remote.ip(), auth.as_deref()) {
             AuthResult::Accepted(login) => {
                 let mut handler = Handler::connect(cx, self.endpoint, login);
                 handler.hello(cx, hello);
-                self.enter(cx, SessionPhase::Open(handler));
+                self.enter(cx, ConnectionPhase::Open(handler));
             }
             AuthResult::Pending(check) => {
                 cx.outputs.extend(check.map(Output::CheckPassword));
-                self.enter(cx, SessionPhase::Authenticating);
+                self.enter(cx, ConnectionPhase::Authenticating);
             }
             AuthResult::Rejected => self.reject_credentials(cx, self.claimed_client(cx, hello)),
             AuthResult::Busy => {
@@ -436,9 +444,9 @@ impl ServerSession {
         }
     }
 
-    pub(super) fn password_checked(&mut self, cx: &mut SessionContext<'_>, rejected: bool) {
+    pub(super) fn password_checked(&mut self, cx: &mut ConnectionContext<'_>, rejected: bool) {
         match self.phase {
-            SessionPhase::Authenticating if rejected => {
+            ConnectionPhase::Authenticating if rejected => {
                 let line = split_line(&self.input).ok().flatten();
                 let client = match line.map(|(line, _)| Request::parse(line)) {
                     Some(Ok(Request::Hello(hello))) => self.claimed_client(cx, &hello),
@@ -447,12 +455,12 @@ impl ServerSession {
                 self.reject_credentials(cx, client);
             }
             // The hello is still in the input, and the next turn authenticates it again.
-            SessionPhase::Authenticating => self.enter(cx, SessionPhase::AwaitingFirstLine),
+            ConnectionPhase::Authenticating => self.enter(cx, ConnectionPhase::AwaitingFirstLine),
             _ => {}
         }
     }
 
-    fn reject_credentials(&mut self, cx: &mut SessionContext<'_>, client: Arc<Owner>) {
+    fn reject_credentials(&mut self, cx: &mut ConnectionContext<'_>, client: Arc<Owner>) {
         let text = "wrong or missing secret";
         cx.counters.auth_failures += 1;
         cx.record_failed_login(client, text);
@@ -460,16 +468,16 @@ impl ServerSession {
     }
 
     /// Returns what is known about the client, for an incident.
-    pub(super) fn client(&self, cx: &SessionContext<'_>) -> Arc<Owner> {
+    pub(super) fn client(&self, cx: &ConnectionContext<'_>) -> Arc<Owner> {
         let known = match &self.phase {
-            SessionPhase::Open(handler) => handler.owner(cx),
+            ConnectionPhase::Open(handler) => handler.owner(cx),
             _ => self.owner.clone(),
         };
         known.unwrap_or_else(|| Owner::anonymous(self.endpoint.remote))
     }
 
     /// Like [`Self::client`], for a hello that was not accepted.
-    fn claimed_client(&self, cx: &SessionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
+    fn claimed_client(&self, cx: &ConnectionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
         let user = hello
             .auth
             .and_then(|auth| cx.acl.claimed_user(&auth.decode()));
@@ -478,13 +486,13 @@ impl ServerSession {
         Arc::new(Owner::new(None, user, name, &address.to_string()))
     }
 
-    fn reject_excess(&mut self, cx: &mut SessionContext<'_>) {
+    fn reject_excess(&mut self, cx: &mut ConnectionContext<'_>) {
         cx.record_limit(Limit::Connections, Some(self.client(cx)), None);
         let text = format!("max_connections reached: {}", cx.config.max_connections);
         self.fail(cx, &connection_error(ErrorCode::Busy, &text));
     }
 
-    fn reject_tls(&mut self, cx: &mut SessionContext<'_>) {
+    fn reject_tls(&mut self, cx: &mut ConnectionContext<'_>) {
         let (address, reason) = (self.endpoint.remote, "TLS connection to a plaintext port");
         log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
         cx.counters.tls_errors += 1;
@@ -495,56 +503,56 @@ impl ServerSession {
     }
 
     /// Sends `error` and closes the connection without executing further requests.
-    pub(super) fn fail(&mut self, cx: &mut SessionContext<'_>, error: &Reply<'_>) {
+    pub(super) fn fail(&mut self, cx: &mut ConnectionContext<'_>, error: &Reply<'_>) {
         // Only the code is logged, because the rest can echo a line that has a secret.
         if let Reply::Error { code, .. } = error {
             tracing::debug!(address = %self.endpoint.remote, code, "closing connection after an error");
         }
         cx.reply(self.endpoint.socket, error);
-        self.enter(cx, SessionPhase::Flushing);
+        self.enter(cx, ConnectionPhase::Flushing);
     }
 
     /// Closes the connection after the replies that have passed the gate.
-    pub(super) fn close(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn close(&mut self, cx: &mut ConnectionContext<'_>) {
         if !self.discards_input() {
-            self.enter(cx, SessionPhase::Flushing);
+            self.enter(cx, ConnectionPhase::Flushing);
         }
     }
 
-    pub(super) fn end_of_input(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn end_of_input(&mut self, cx: &mut ConnectionContext<'_>) {
         self.eof = true;
         self.close_if_done(cx);
     }
 
-    pub(super) fn drain(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn drain(&mut self, cx: &mut ConnectionContext<'_>) {
         self.draining = true;
         self.close_if_done(cx);
     }
 
-    fn close_if_done(&mut self, cx: &mut SessionContext<'_>) {
+    fn close_if_done(&mut self, cx: &mut ConnectionContext<'_>) {
         let ending = match self.phase {
-            SessionPhase::Connecting
-            | SessionPhase::AwaitingFirstLine
-            | SessionPhase::AwaitingProof(_) => self.eof,
-            SessionPhase::Open(_) => self.eof || self.draining,
+            ConnectionPhase::Connecting
+            | ConnectionPhase::AwaitingFirstLine
+            | ConnectionPhase::AwaitingProof(_) => self.eof,
+            ConnectionPhase::Open(_) => self.eof || self.draining,
             _ => false,
         };
         // The requests that arrived before a half-close or a shutdown are still answered.
         if ending && !self.has_work() {
-            self.enter(cx, SessionPhase::Flushing);
+            self.enter(cx, ConnectionPhase::Flushing);
         }
     }
 
     /// Closes the socket without sending the remaining replies.
-    fn abort(&mut self, cx: &mut SessionContext<'_>) {
+    fn abort(&mut self, cx: &mut ConnectionContext<'_>) {
         if !self.is_closing() {
             cx.outputs.push_back(Output::Close(self.endpoint.socket));
-            self.enter(cx, SessionPhase::Closing);
+            self.enter(cx, ConnectionPhase::Closing);
         }
     }
 
     /// Closes the socket because `limit` was reached.
-    pub(super) fn evict(&mut self, cx: &mut SessionContext<'_>, limit: Limit) {
+    pub(super) fn evict(&mut self, cx: &mut ConnectionContext<'_>, limit: Limit) {
         let already_rejected = self.is_excess() && self.discards_input();
         if !already_rejected {
             cx.record_limit(limit, Some(self.client(cx)), None);
@@ -553,18 +561,18 @@ impl ServerSession {
     }
 
     /// Like [`Self::closed`], when the client's side has reset the connection.
-    pub(super) fn reset(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn reset(&mut self, cx: &mut ConnectionContext<'_>) {
         self.eof = true;
         self.closed(cx);
     }
 
-    pub(super) fn closed(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn closed(&mut self, cx: &mut ConnectionContext<'_>) {
         tracing::debug!(address = %self.endpoint.remote, eof = self.eof, "connection closed");
-        self.enter(cx, SessionPhase::Closed);
+        self.enter(cx, ConnectionPhase::Closed);
     }
 
     /// Passes the queued replies to the driver.
-    pub(super) fn send(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn send(&mut self, cx: &mut ConnectionContext<'_>) {
         if !self.is_closing()
             && let Some(data) = self.output.start_send()
         {
@@ -574,18 +582,18 @@ impl ServerSession {
     }
 
     /// Ends a turn, after the gate has released its replies.
-    pub(super) fn flush(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
         let socket = self.endpoint.socket;
         self.turn_cost = 0;
         self.send(cx);
         let flushed = self.output.unsent() == 0 && cx.gate.delayed_bytes(socket) == 0;
         match self.phase {
-            SessionPhase::Flushing if flushed => {
+            ConnectionPhase::Flushing if flushed => {
                 cx.outputs.push_back(Output::CloseWrite(socket));
-                self.enter(cx, SessionPhase::Lingering);
+                self.enter(cx, ConnectionPhase::Lingering);
             }
             // Only now is it certain which grants the client cannot have received (Locks 9).
-            SessionPhase::Closed => {
+            ConnectionPhase::Closed => {
                 for grant in self.output.discard(REVOCATIONS_PER_TURN) {
                     if let Some(owner) = &self.owner {
                         (cx.store.engine).revoke_undelivered(cx.now.time, owner, grant);
@@ -595,7 +603,7 @@ impl ServerSession {
             _ => {}
         }
         // No more input can arrive, so closing cannot reset the connection.
-        if self.eof && matches!(self.phase, SessionPhase::Lingering) {
+        if self.eof && matches!(self.phase, ConnectionPhase::Lingering) {
             self.abort(cx);
         }
         if self.reading_paused && !self.has_line() && !self.is_closing() {
@@ -615,32 +623,32 @@ impl ServerSession {
         }
     }
 
-    pub(super) fn deadline(&self, cx: &SessionContext<'_>) -> Option<Time> {
+    pub(super) fn deadline(&self, cx: &ConnectionContext<'_>) -> Option<Time> {
         let timeout = match &self.phase {
-            SessionPhase::AwaitingFirstLine if self.is_excess() || self.draining => {
+            ConnectionPhase::AwaitingFirstLine if self.is_excess() || self.draining => {
                 SHORT_HANDSHAKE_TIMEOUT
             }
-            SessionPhase::AwaitingProof(_) => HANDSHAKE_TIMEOUT,
-            SessionPhase::AwaitingFirstLine if cx.acl.requires_auth() => HANDSHAKE_TIMEOUT,
-            SessionPhase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
-            SessionPhase::Lingering if self.draining => SHUTDOWN_LINGER,
-            SessionPhase::Lingering => LINGER,
+            ConnectionPhase::AwaitingProof(_) => HANDSHAKE_TIMEOUT,
+            ConnectionPhase::AwaitingFirstLine if cx.acl.requires_auth() => HANDSHAKE_TIMEOUT,
+            ConnectionPhase::Open(handler) if handler.has_client_id() => cx.config.idle_timeout,
+            ConnectionPhase::Lingering if self.draining => SHUTDOWN_LINGER,
+            ConnectionPhase::Lingering => LINGER,
             _ => return None,
         };
         Some(self.grace_end.unwrap_or(self.since.after(timeout)))
     }
 
-    pub(super) fn handle_timeout(&mut self, cx: &mut SessionContext<'_>) {
+    pub(super) fn handle_timeout(&mut self, cx: &mut ConnectionContext<'_>) {
         let now = cx.now.time;
         if self.deadline(cx).is_none_or(|deadline| deadline > now) {
             return;
         }
         match self.phase {
-            SessionPhase::Lingering => self.abort(cx),
+            ConnectionPhase::Lingering => self.abort(cx),
             // The client is not idle: the node has stopped reading.
             _ if self.has_line() => (self.since, self.grace_end) = (now, None),
             _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
-            SessionPhase::Open(_) => self.evict(cx, Limit::IdleTimeout),
+            ConnectionPhase::Open(_) => self.evict(cx, Limit::IdleTimeout),
             _ if self.is_excess() => self.reject_excess(cx),
             _ if self.draining => self.abort(cx),
             _ => self.evict(cx, Limit::HandshakeTimeout),
