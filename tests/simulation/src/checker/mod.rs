@@ -251,14 +251,14 @@ impl Checker {
 
     pub(crate) fn serving(&mut self, now: Micros, nodes: &[usize]) {
         self.fifo.serving(now, nodes);
-        let outage = now - self.last_served;
-        if !nodes.is_empty() {
-            if self.model.may_stop_waiting(outage) {
+        if let Some(&node) = nodes.first() {
+            if self.model.may_stop_waiting(now, node, self.last_served) {
                 self.survivors.discard_journals();
             }
             self.last_served = now;
         } else if self.model.must_have_served(now, self.last_served) {
-            let message = format!("no node has served for {:.1} s", seconds(outage));
+            let outage = seconds(now - self.last_served);
+            let message = format!("no node has served for {outage:.1} s");
             self.fail(now, Property::Availability, message);
         }
         if nodes.len() > 1 && !self.model.allowed().split_brain {

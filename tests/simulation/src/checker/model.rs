@@ -16,6 +16,8 @@ const SETTLE_TIME: Micros = 4 * SECOND;
 const SETTLE_FSYNCS: u64 = 8;
 /// The longest outage that ordinary operations may cause, and how many fsyncs it may take in addition.
 const OUTAGE: (Micros, u64) = (4 * SECOND, 4);
+/// How long a rebooted node may take to replace its previous process's connections.
+const CONNECT_TIME: Micros = 1500 * MS;
 /// The settle time for nodes that start together with empty disks.
 const STARTUP_TIME: Micros = SECOND;
 /// How long a journal may stay failed after its disk is repaired (Durability 6).
@@ -133,10 +135,16 @@ impl Model {
         self.ordinary && up().count() >= self.quorum && now > since + limit
     }
 
-    /// Returns whether a node may have given up on its peers after an outage of this length.
-    pub(super) fn may_stop_waiting(&self, outage: Micros) -> bool {
+    /// Returns whether `node` may have given up on its peers, of which none has served since `time`.
+    pub(super) fn may_stop_waiting(&self, now: Micros, node: usize, time: Micros) -> bool {
+        let node = &self.nodes[node];
+        // A node that has not found the last active one has been waiting since its own start.
+        let since = match time < node.online_at.max(node.started_at) + CONNECT_TIME {
+            true => node.started_at,
+            false => time,
+        };
         // Its clock may run fast.
-        outage > self.discovery_timeout * 97 / 100
+        now - since > self.discovery_timeout * 97 / 100
     }
 
     /// Returns how long the nodes that are `up` may wait for the others (Clustering 3).
