@@ -13,6 +13,7 @@
 
 use crate::api::{Host, ReplicaConfig, Stream};
 use crate::health::Probe;
+use crate::replica::COMMIT_TIMEOUT_FACTOR;
 use crate::types::{
     ClusterIdentity, RaftMember, Snapshot, SnapshotData, Types, Vote, decode, encode, lock,
 };
@@ -282,7 +283,10 @@ impl PeerClient {
         if let Some(response) = self.network.call_shared(self.target, request.clone()).await {
             return Ok(response);
         }
-        self.send(request).await
+        // Openraft never cancels these calls, and each election adds another.
+        let limit = self.network.config.failure_timeout * COMMIT_TIMEOUT_FACTOR;
+        let response = time::timeout(limit, self.send(request)).await;
+        response.map_err(Unreachable::from_string)?
     }
 
     fn encode(&self, call: RaftCall) -> Vec<u8> {

@@ -115,8 +115,10 @@ async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Resul
             && let Ok(Some((request, caller))) = timeout_at(next_probe, calls.recv()).await
         {
             if !caller.is_closed() {
+                // A call that waits for a disk must not block the probes. The caller repeats it on
+                // its own connection.
                 let response = connection.exchange(&request, config.failure_timeout);
-                let _ = caller.send(response.await?);
+                let _ = caller.send(timeout(config.failure_timeout, response).await??);
             }
         }
     }

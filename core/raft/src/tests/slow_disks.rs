@@ -1,6 +1,7 @@
 //! Clusters whose disks are slow but work.
 
 use super::world::World;
+use crate::types::lock;
 use fairlock_engine::raft::{MembershipChange, RaftRequest};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -133,4 +134,22 @@ async fn members_change() {
         .await;
     let remove = MembershipChange::Remove("1".into());
     world.change(0, remove).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_continue_while_a_vote_hangs() {
+    let mut world = slow_cluster(0).await;
+    let forever = Duration::from_secs(3600);
+    // Node 2 sends no probes, so it is reachable only while it answers them.
+    world.kill(2).await;
+    lock(&world.network).dial_times.insert(2, forever);
+    world.start(2);
+    world.run_for(1000).await;
+    world.nodes[2].files.set_fsync_time(forever);
+    world.request(0, RaftRequest::Leave);
+    world.until(|world| world.leader() == Some(1)).await;
+    for _ in 0..40 {
+        world.run_for(100).await;
+        assert!(world.nodes[1].app.status.members[2].is_reachable);
+    }
 }
