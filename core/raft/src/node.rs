@@ -72,9 +72,10 @@ pub(crate) struct Abstention {
     pub(crate) resigning: bool,
     /// Its application does not respond.
     pub(crate) stalled: bool,
-    /// An election is in progress. Or it is overloaded, and the others have not yet had their
-    /// chance to win one.
+    /// It is overloaded, and the others have not yet had their chance to win an election.
     pub(crate) yielding: bool,
+    /// An election is waiting for disks.
+    pub(crate) electing: bool,
 }
 
 pub(crate) struct RaftNode {
@@ -102,7 +103,7 @@ pub(crate) struct RaftNode {
     commits: Mutex<CommitSamples>,
     /// When a misdirected message was last logged.
     warned_at: Mutex<Option<Instant>>,
-    /// When a leader last announced a transfer.
+    /// When a transfer was last announced, unless by a leader that had been replaced.
     transfer_began_at: Mutex<Option<Instant>>,
     abstention: Mutex<Abstention>,
 }
@@ -181,7 +182,8 @@ impl RaftNode {
         let (mut reasons, config) = (lock(&self.abstention), self.raft.runtime_config());
         change(&mut reasons);
         config.heartbeat(!reasons.resigning && !reasons.stalled);
-        config.elect(!reasons.leaving && !reasons.stalled && !reasons.yielding);
+        let abstains = reasons.leaving || reasons.stalled || reasons.yielding || reasons.electing;
+        config.elect(!abstains);
     }
 
     /// Waits until the application has handled every update that has been sent.
@@ -551,7 +553,9 @@ impl RaftNode {
             }
             RaftCall::Transfer(request) => {
                 let request = TransferLeaderRequest::from(request);
-                *lock(&self.transfer_began_at) = Some(Instant::now());
+                if *request.from_leader() >= self.metrics().vote {
+                    *lock(&self.transfer_began_at) = Some(Instant::now());
+                }
                 if *request.to_node_id() == self.network.id {
                     lock(&self.backoff).nominate();
                 }

@@ -436,8 +436,10 @@ impl Replica {
             self.had_quorum_at = Instant::now();
         }
         let limit = node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
-        let yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
-        node.abstain(|reasons| reasons.yielding = yielding || node.is_electing());
+        node.abstain(|reasons| {
+            reasons.yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
+            reasons.electing = node.is_electing();
+        });
         // A slow leader still commits, and another would be no faster unless a majority is.
         let tolerated = node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)

@@ -395,6 +395,23 @@ async fn slow_dials_allow_failover_preemption_and_handoff() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stale_transfer_does_not_delay_a_failover() {
+    let mut world = World::running(3, 0).await;
+    world.nodes[1].app.idle = true;
+    lock(&world.network).cut.insert((0, 2));
+    world.request(0, RaftRequest::Leave);
+    world.until(|world| world.leader() == Some(1)).await;
+    world.run_for(1000).await;
+    let term = world.nodes[2].app.status.term;
+    world.kill(1).await;
+    world.run_for(900).await;
+    // Node 2 receives the transfer shortly before its election is due.
+    world.heal();
+    world.run_for(950).await;
+    assert!(world.nodes[2].app.status.term > term);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_whose_dials_hang_hands_off() {
     let mut world = World::running(3, 0).await;
     world.run_for(1000).await;
