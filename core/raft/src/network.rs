@@ -8,8 +8,9 @@
 //! can exceed.
 //!
 //! The server sends a zero byte after each read of an incomplete request, and at intervals while it
-//! handles a call. A call times out only if the server is silent, so it can cross a slow link and
-//! wait for a slow disk.
+//! handles a call. A call times out if the server is silent, so it can cross a slow link and wait
+//! for a slow disk. The server abandons a call after [`IDLE_TIMEOUT`], unless it is installing a
+//! snapshot. The client abandons a vote or a transfer sooner.
 
 use crate::api::{Host, ReplicaConfig, Stream};
 use crate::health::Probe;

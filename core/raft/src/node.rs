@@ -20,6 +20,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, V
 use openraft::{Instant as _, LogIdOptionExt, Raft, RaftMetrics, SnapshotPolicy, StepDownPolicy};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{io, mem};
 use tokio::sync::{Notify, OnceCell, mpsc, oneshot};
 use tokio::task::{self, JoinSet};
@@ -478,10 +479,15 @@ impl RaftNode {
                 }
                 PeerMessage::Probe(request) => encode(&self.answer_probe(request)),
                 PeerMessage::Call(header, call) => {
+                    let limit = match *call {
+                        // Its write may take any time, and a retry would send every chunk again.
+                        RaftCall::SnapshotEnd { .. } => Duration::MAX,
+                        _ => IDLE_TIMEOUT,
+                    };
                     let response = self.handle(header, *call, &mut chunks);
                     let response =
                         connection.keep_alive(self.config().heartbeat_interval, response);
-                    let response = timeout(IDLE_TIMEOUT, response).await??;
+                    let response = timeout(limit, response).await??;
                     response.map_err(io::Error::other)?
                 }
             };

@@ -153,3 +153,22 @@ async fn probes_continue_while_a_vote_hangs() {
         assert!(world.nodes[1].app.status.members[2].is_reachable);
     }
 }
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn snapshot_is_sent_once_however_long_its_write_takes() {
+    let mut world = World::running(3, 0).await;
+    world.kill(2).await;
+    world.commit(50).await;
+    world.nodes[0].app.idle = true;
+    world.run_for(5000).await;
+    world.nodes[2].files.set_fsync_time(Duration::from_secs(70));
+    world.start(2);
+    world.run_for(10_000).await;
+    let chunks_sent = lock(&world.network).chunks_sent;
+    assert!(chunks_sent > 0);
+    for _ in 0..3 {
+        world.run_for(40_000).await;
+    }
+    assert_eq!(lock(&world.network).chunks_sent, chunks_sent);
+}
