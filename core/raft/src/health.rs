@@ -25,7 +25,7 @@ pub(crate) struct ProbeReport {
     pub(crate) backing_off: bool,
     /// Whether it is behind with TLS handshakes or with writes to its log, which makes it the last
     /// choice of successor.
-    pub(crate) overloaded: bool,
+    pub(crate) slow: bool,
     /// Its committed membership, if that lacks the receiver.
     pub(crate) excludes_receiver: Option<Version>,
     /// Whether its application keeps up with its log. If not, it would be slow to take over.

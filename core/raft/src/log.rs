@@ -34,7 +34,7 @@ pub(crate) struct RaftLog {
     slow_after: Duration,
     /// Until when the last vote counts as in progress, or `None` while it is being written.
     voting_until: Arc<Mutex<Option<Instant>>>,
-    /// A vote that is written with the next entries.
+    /// A vote that is written with the next entries. Only openraft's own clone writes either.
     deferred_vote: Option<Write>,
 }
 
@@ -149,11 +149,10 @@ async fn write_jobs(
         let deadline = Instant::now() + slow_after;
         lock(&slow_from).get_or_insert(deadline);
         #[cfg(test)]
-        (writer
-            .files
-            .disk
-            .simulate_fsyncs(replacement.map_or(1, |_| 2)))
-        .await;
+        {
+            let count = if replacement.is_some() { 2 } else { 1 };
+            writer.files.disk.simulate_fsyncs(count).await;
+        }
         let task = tokio::task::spawn_blocking(move || match replacement {
             Some(_) => writer.replace(&writes).map(|()| writer),
             None => writer.append(&writes).map(|()| writer),
@@ -208,10 +207,14 @@ impl RaftLogStorage<Types> for RaftLog {
         self.clone()
     }
 
+    /// Openraft saves a vote again to mark its candidate as the winner, and handles no message
+    /// meanwhile. Contrary to the trait's contract, that mark is not durable on return.
+    ///
+    /// Losing it is safe. The term and the candidate are durable, and no other vote is ordered
+    /// between the two forms, so the node rejects the same candidates and leaders after a crash. It
+    /// only restarts without the leader's lease, on which no read relies.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let write = Write::Vote((*vote).into());
-        // Openraft saves a vote again when its candidate has won, and handles no message meanwhile.
-        // Only the term and the candidate must be durable, and they are already.
         let previous = lock(&self.contents).vote.replace(*vote);
         if previous.is_some_and(|previous| previous.leader_id == vote.leader_id) {
             self.deferred_vote = Some(write);

@@ -428,7 +428,7 @@ impl RaftNode {
             advertise: self.config().advertise.clone(),
             connected,
             backing_off: lock(&self.backoff).is_active(),
-            overloaded: self.is_overloaded() || self.log.is_slow(),
+            slow: self.is_overloaded() || self.log.is_slow(),
             excludes_receiver: version(committed)
                 .filter(|_| committed.get_node(&receiver).is_none()),
             applied: lock(&self.applied_at)

@@ -301,12 +301,12 @@ impl Replica {
             true => Duration::ZERO,
             false => config.preempt_delay.filter(|_| !self.pinned)?,
         };
-        let (overloaded, others): (Vec<_>, Vec<_>) = self
+        let (slow, others): (Vec<_>, Vec<_>) = self
             .status
             .members
             .iter()
-            .partition(|member| self.is_overloaded(member.id));
-        let last_resort = overloaded.into_iter().filter(|_| must_leave);
+            .partition(|member| self.is_slow(member.id));
+        let last_resort = slow.into_iter().filter(|_| must_leave);
         for member in others.into_iter().chain(last_resort) {
             match requested {
                 _ if must_leave => {}
@@ -478,15 +478,16 @@ impl Replica {
         self.status.has_quorum && self.status.leader.is_none()
     }
 
-    fn is_overloaded(&self, id: u64) -> bool {
+    /// Returns whether a member is overloaded or has a slow disk.
+    fn is_slow(&self, id: u64) -> bool {
         let probes = lock(&self.node.probes);
-        probes.report(id).is_some_and(|peer| peer.overloaded)
+        probes.report(id).is_some_and(|peer| peer.slow)
     }
 
     /// Returns whether the other voters that are fit to lead are a majority.
     fn others_form_majority(&self) -> bool {
         let synced = self.synced_since.keys();
-        let fit = synced.filter(|id| !self.is_overloaded(**id)).count() as u64;
+        let fit = synced.filter(|id| !self.is_slow(**id)).count() as u64;
         fit * 2 > self.status.voters()
     }
 

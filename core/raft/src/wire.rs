@@ -242,8 +242,10 @@ impl From<raft::VoteRequest<Types>> for VoteRequest {
 impl VoteRequest {
     /// Converts the request for a node whose vote is `current`.
     ///
-    /// A transfer overrides only the lease of the leader that asked for it. The message does not
-    /// name that leader, but its term precedes the candidate's.
+    /// The message does not name the leader that asked for a transfer, so a transfer overrides the
+    /// lease of any leader whose term precedes the candidate's. That may be another leader, because
+    /// openraft allows several in one term. The cost is one election: leases only prevent
+    /// disruption, and neither commits nor reads rely on them.
     pub(crate) fn into_request(self, current: Vote) -> raft::VoteRequest<Types> {
         let overrides_lease = self.is_transfer && current.leader_id.term < self.vote.term;
         raft::VoteRequest {

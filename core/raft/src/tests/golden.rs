@@ -171,7 +171,7 @@ fn messages_and_records_are_unchanged() {
         advertise: advertise(),
         connected: true,
         backing_off: false,
-        overloaded: false,
+        slow: false,
         excludes_receiver: Some((3, 11)),
         applied: true,
         cluster: Some(CLUSTER),

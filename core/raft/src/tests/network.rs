@@ -147,7 +147,7 @@ fn probe_and_its_response_may_gain_last_fields() {
         advertise: "public:21".to_owned(),
         connected: true,
         backing_off: false,
-        overloaded: true,
+        slow: true,
         excludes_receiver: None,
         applied: true,
         cluster: None,
