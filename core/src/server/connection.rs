@@ -125,10 +125,7 @@ impl OpenConnection {
         while !self.eof && buffer.remaining() > 0 {
             let before = buffer.remaining();
             match self.stream.as_mut().poll_read(cx, buffer) {
-                Poll::Pending if self.stream.is_at_read_limit() => {
-                    self.registration.wake();
-                    return ReadStatus::BufferFull;
-                }
+                Poll::Pending if self.stream.is_at_read_limit() => return ReadStatus::BufferFull,
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
                     self.registration.wake();

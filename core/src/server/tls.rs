@@ -9,7 +9,7 @@ use crate::net::tls::{
     ServerFiles, describe_server_error,
 };
 use crate::reload::Reloader;
-use crate::sys::socket::Socket;
+use crate::sys::socket::{READ_TURN, Socket};
 use fairlock_engine::cluster::auth::alpn_name;
 use fairlock_engine::log_rate_limited;
 use fairlock_engine::secret::Secret;
@@ -198,9 +198,10 @@ async fn closed(socket: &Socket) {
 
 async fn answer(
     acceptor: &Acceptor,
-    hello: StartHandshake<Socket>,
+    mut hello: StartHandshake<Socket>,
     address: SocketAddr,
 ) -> ConnectOutcome {
+    hello.io.limit_reads(Some(READ_TURN));
     match hello.into_stream(acceptor.config()).into_fallible().await {
         Ok(stream) => ConnectOutcome::Connected(Box::pin(stream)),
         Err((error, socket)) => rejected(address, &error, Some(socket)),
@@ -350,6 +351,47 @@ mod tests {
             assert!(buffer.filled().len() < 500, "{}", buffer.filled().len());
             received += buffer.filled().len();
         }
+    }
+
+    /// rustls skips many records of early data while it waits for a second ClientHello.
+    #[tokio::test]
+    async fn handshake_yields_while_records_arrive() {
+        let dir = TempDir::new("early");
+        certificates::write_all(dir.path());
+        let settings = Settings {
+            tls_cert: Some(dir.join("server.pem")),
+            tls_key: Some(dir.join("server.key")),
+            ..Settings::default()
+        };
+        let acceptor = acceptor(&settings).unwrap().unwrap();
+        // A minimal ClientHello, which ends with an empty `key_share` and with `early_data`.
+        let input = [
+            &b"\x16\x03\x01\x00\x50\x01\x00\x00\x4c\x03\x03"[..],
+            &[0; 32],
+            b"\x00\x00\x02\x13\x01\x01\x00\x00\x21\x00\x2b\x00\x03\x02\x03\x04",
+            b"\x00\x0a\x00\x04\x00\x02\x00\x1d\x00\x0d\x00\x04\x00\x02\x04\x03",
+            b"\x00\x33\x00\x02\x00\x00\x00\x2a\x00\x00",
+            &b"\x17\x03\x03\x00\x01x".repeat(5000),
+            b"not a record",
+        ];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut stranger = Socket::connect(address).await.unwrap();
+        stranger.write_all(&input.concat()).await.unwrap();
+        let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
+        let (socket, remote) = accepted.await.unwrap();
+        let outcome = accept(acceptor, alpn(None, &[]), socket, remote).await;
+        let ConnectOutcome::ClientHello { turn, mut rest, .. } = outcome else {
+            panic!("no ClientHello");
+        };
+        drop(turn);
+        let queue = ReadyQueue::default();
+        let registration = queue.register(ReadySource::Control);
+        queue.drain_into(&mut Vec::new());
+        registration.rearm();
+        assert!(rest.as_mut().poll(&mut registration.context()).is_pending());
+        timeout(STEP_TIMEOUT / 2, queue.wait()).await.unwrap();
+        assert!(matches!(rest.await, ConnectOutcome::TlsFailed(_)));
     }
 
     #[test]

@@ -10,6 +10,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+/// The read limit that follows one that has run out.
+pub(crate) const READ_TURN: usize = 16 << 10;
+
 /// A `TcpStream` that forked children do not inherit and that never raises `SIGPIPE`.
 ///
 /// Vectored writes are deliberately not implemented: `writev` cannot suppress `SIGPIPE`.
@@ -19,6 +22,8 @@ pub struct Socket {
     _close_on_fork: CloseOnFork,
     stream: TcpStream,
     read_limit: Option<usize>,
+    /// The number of reads that the current limit has deferred.
+    deferred: u8,
 }
 
 impl Socket {
@@ -30,6 +35,7 @@ impl Socket {
             _close_on_fork,
             stream,
             read_limit: None,
+            deferred: 0,
         };
         socket.stream.writable().await?;
         match socket.stream.take_error()? {
@@ -67,6 +73,7 @@ impl Socket {
             _close_on_fork,
             stream,
             read_limit: None,
+            deferred: 0,
         };
         Poll::Ready(Ok((socket, remote.expect("set with the stream"))))
     }
@@ -76,13 +83,13 @@ impl Socket {
         &self.stream
     }
 
-    /// Once `limit` more bytes have been read, reads return `Pending` without registering a waker.
-    /// The last read may exceed the limit.
+    /// Once `limit` more bytes have been read, the reader has to yield, and then does so again
+    /// after each [`READ_TURN`]. The last read may exceed the limit.
     ///
     /// A TLS stream reads for as long as records arrive, even if they contain no data.
-    #[cfg(feature = "server")]
     pub(crate) fn limit_reads(&mut self, limit: Option<usize>) {
         self.read_limit = limit;
+        self.deferred = 0;
     }
 
     pub(crate) fn is_at_read_limit(&self) -> bool {
@@ -118,7 +125,13 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.is_at_read_limit() {
-            return Poll::Pending;
+            // A handshake in tokio-rustls yields only after two pending reads in a row.
+            if self.deferred < 2 {
+                self.deferred += 1;
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            self.limit_reads(Some(READ_TURN));
         }
         let before = buffer.remaining();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
