@@ -196,6 +196,7 @@ fn flood(targets: &[SocketAddr], hello: &[u8], is_done: impl Fn() -> bool) {
 #[test]
 fn raft_elects_a_leader_during_a_flood() {
     let dir = TempDir::new("flood");
+    // Generating this key can take half a minute on a busy machine.
     let mut tls = tls_arguments(&dir, 4096);
     let secret = dir.file("secret");
     std::fs::write(&secret, "only for peers").expect("write the secret");
@@ -215,10 +216,17 @@ fn raft_elects_a_leader_during_a_flood() {
     drop(listener);
     cluster.start_node(0);
     cluster.until_logged(0, "to=active");
-    let builder = Client::builder().servers(cluster.servers());
-    let builder = builder.ca_file(dir.join("rsa.pem")).retry_for(TIMEOUT);
-    let client = builder.build().expect("a client");
-    let lock = client.acquire("k").lease(TIMEOUT).block().expect("free");
+    for index in 1..3 {
+        cluster.until_logged(index, "to=standby");
+    }
+    // An election over open connections would need no handshake.
+    cluster.kill(2);
+    cluster.kill(0);
+    let promotions = |cluster: &Cluster| {
+        let logs = cluster.log(1) + &cluster.log(2);
+        logs.matches("to=active").count()
+    };
+    let before = promotions(&cluster);
 
     let targets = [cluster.address(1), cluster.address(2)];
     std::thread::scope(|scope| {
@@ -226,14 +234,8 @@ fn raft_elects_a_leader_during_a_flood() {
         let running = Arc::new(());
         let watcher = Arc::downgrade(&running);
         scope.spawn(move || flood(&targets, &hello, || watcher.strong_count() == 0));
-        for index in 1..3 {
-            cluster.until_logged(index, OVERLOADED);
-        }
-        cluster.kill(0);
-        let start = Instant::now();
-        lock.renew().block().expect("still held");
-        let elapsed = start.elapsed();
-        println!("renewed after {elapsed:?}");
-        assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+        cluster.until_logged(1, OVERLOADED);
+        cluster.start_node(2);
+        eventually("a new leader", || promotions(&cluster) > before);
     });
 }
