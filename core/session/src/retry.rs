@@ -6,6 +6,10 @@
 //!
 //! A stalled connection may only be slow. A call that may wait has a place in a queue to lose, so
 //! it stays until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
+//!
+//! A call retries on the next connection, at once and later with a backoff. A failover restarts
+//! both counts of Clients 5, and so does the active node's answer to a ping after a retry. If a
+//! call may wait, the time that a silent dial takes to fail does not count towards `retry_for`.
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};

@@ -3,6 +3,10 @@
 //! Reading a ClientHello is cheap, but answering it takes a key exchange and a signature. When
 //! clients dial faster than the node can answer, the oldest are about to give up, so serving them
 //! in order would complete no handshake. The newest is answered first instead.
+//!
+//! Answered handshakes are finished before another is answered. Peers and clients have separate
+//! queues, which alternate. A peer's dial is recognized by its ALPN name, which is derived from any
+//! of the cluster secrets and the dialed address. The name selects only the queue.
 
 use fairlock_engine::SocketId;
 use fairlock_engine::time::Time;

@@ -3,6 +3,10 @@
 //!
 //! A client can cause incidents at any rate. The log and the history are therefore shared out by
 //! kind, and within a kind by *source*, so that a flood displaces only its own kind and source.
+//!
+//! A source is a user or, for a client without one, its host and name. A refused client's name does
+//! not count, and failed logins are counted by user and host. When the history is full, the most
+//! frequent kind gives up its oldest incident, starting with sources that exceed their share.
 
 #[cfg(test)]
 mod tests;

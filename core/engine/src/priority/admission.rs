@@ -7,6 +7,14 @@
 //!
 //! A listener that has not proved the cluster secret has no standing, so it never excludes this
 //! node. It may be an active peer with a mistyped secret, so it still blocks this node's startup.
+//!
+//! A rejecting peer does not block the startup if it is excluded itself. Nor does it if it is
+//! neither active nor accepted by any node, while another peer accepts this one
+//! (Misconfiguration 5).
+//!
+//! An excluded node that was active resumes in a new term. Its grants are not merged into a node
+//! that rejects it. If two active nodes exclude each other, the one that resumes may have stopped
+//! serving until its next dial (Misconfiguration 3).
 
 use super::link::{HandshakeResult, Link};
 use crate::cluster::NodeId;

@@ -7,6 +7,10 @@
 //! snapshot that replaces it has its grants and tombstones (Clustering 13). Every round starts the
 //! merge again, which covers lost frames and a change of active node. A node that cannot reach the
 //! active node merges through a peer, but does not replicate.
+//!
+//! When the active node changes, a node that was active or synced defers requests and does not name
+//! the new one until that has its grants. A standby gives up after `failure_timeout`, and
+//! redirects.
 
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
 use super::merge::{MAX_PART_BYTES, MergeMessage, MergeSender, RETRY_INTERVAL};
