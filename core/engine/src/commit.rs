@@ -377,7 +377,7 @@ impl CommitGate {
             // redirect would orphan the lock of a client without an ID.
             ServingState::Frozen { after_pause } => (true, after_pause),
             // After a step-down, leases become redirects. A client must not follow one before the
-            // active node has this node's grants (Clustering 18).
+            // active node has this node's grants (Clustering 17).
             state => (state.is_merging(), state.is_merging()),
         };
         let mut abandoned = BTreeSet::new();

@@ -406,7 +406,7 @@ impl Replica {
     async fn refresh(&mut self) -> io::Result<()> {
         let node = self.node.clone();
         let mut status = node.status();
-        // `leader` names only other nodes, so this lasts until one of them leads (Clustering 20).
+        // `leader` names only other nodes, so this lasts until one of them leads (Clustering 18).
         self.pinned &= status.leader.is_none();
         let outranked = status.members.first().is_some_and(|first| !first.is_self);
         status.preemption_suspended =

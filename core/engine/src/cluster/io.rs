@@ -66,7 +66,7 @@ impl ServingState {
     }
 
     /// Returns whether the new active node has yet to confirm that it has this node's grants. Until
-    /// then, the requests from this node's time as the active node get no reply (Clustering 18).
+    /// then, the requests from this node's time as the active node get no reply (Clustering 17).
     pub fn is_merging(self) -> bool {
         matches!(
             self,

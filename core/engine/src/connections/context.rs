@@ -69,7 +69,7 @@ impl ConnectionContext<'_> {
             self.grant_ended(&ended);
         }
         // After a step-down, completions stay in the engine until the active node has this node's
-        // grants (Clustering 18).
+        // grants (Clustering 17).
         while !self.store.state().is_merging()
             && let Some(done) = self.store.engine.poll_completion()
         {

@@ -10,7 +10,7 @@
 //!
 //! A rejecting peer does not block the startup if it is excluded itself. Nor does it if it is
 //! neither active nor accepted by any node, while another peer accepts this one
-//! (Misconfiguration 5).
+//! (Misconfiguration 4).
 //!
 //! An excluded node that was active resumes in a new term. Its grants are not merged into a node
 //! that rejects it. If two active nodes exclude each other, the one that resumes may have stopped

@@ -198,7 +198,7 @@ impl MergeSender {
             let shared = position.is_within(self.history.iter().copied());
             let Some(entry) = entry.filter(|_| !shared && *budget > 0) else {
                 // Without a shared entry, the backlog or the budget has run out. Changes may be
-                // missing, so the active node must wait for the table (Clustering 19).
+                // missing, so the active node must wait for the table (Clustering 17).
                 if shared {
                     self.coverage = MergeCoverage::Changes;
                 }

@@ -40,7 +40,7 @@ enum Condition {
     Inconsistent,
 }
 
-/// Whether the source has confirmed that it has this node's grants (Clustering 18).
+/// Whether the source has confirmed that it has this node's grants (Clustering 17).
 #[derive(Clone, Copy)]
 enum Confirmation {
     /// It has, or this node has none that matter.
@@ -153,14 +153,14 @@ impl LocalReplica {
         }
     }
 
-    /// Returns whether clients may be sent to the source (Clustering 18).
+    /// Returns whether clients may be sent to the source (Clustering 17).
     pub(super) fn allows_redirects(&self, now: Time) -> bool {
         !matches!(self.confirmation, Confirmation::Required(_)) && !self.awaits_confirmation(now)
     }
 
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
         // The new source may lack grants that this node has. A holder that was redirected too early
-        // would be told that its lock is lost (Clustering 18).
+        // would be told that its lock is lost (Clustering 17).
         if self.source.replace(source) != Some(source) {
             let deadline = now.after(self.failure_timeout);
             match self.confirmation {

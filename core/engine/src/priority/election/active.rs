@@ -173,7 +173,7 @@ impl Active {
                     return None;
                 }
                 // No peer has replaced this node, but one may have served during the pause and
-                // stepped down since (Clustering 19).
+                // stepped down since (Clustering 17).
                 self.pending_merges = Some(expected_merges(cx));
                 None
             }
@@ -324,7 +324,7 @@ impl Active {
         // An offer may still be accepted, so a request has no result until that has ended.
         match self.requested.filter(|_| self.handoff.is_none()) {
             // A request follows the role through a redirect, so it succeeds only on its target
-            // (Clustering 20).
+            // (Clustering 18).
             Some((to, _)) if to == cx.id => {
                 if !self.is_shutting_down() {
                     self.tenure = Tenure::Pinned;
@@ -572,7 +572,7 @@ fn probe_indirect_rival(cx: &mut ElectionContext) -> Option<PendingProbe> {
 }
 
 /// Returns the peers whose logs may have branched off this node's, and the deadline for their
-/// merges (Clustering 19). Recovered grants are never merged.
+/// merges (Clustering 17). Recovered grants are never merged.
 fn expected_merges(cx: &ElectionContext) -> (NodeSet, Time) {
     let own = cx.replica.position;
     let mut peers = NodeSet::default();
