@@ -111,10 +111,6 @@ impl Fifo {
         }
     }
 
-    pub(super) fn forget(&mut self, id: AcquireId) {
-        self.waiters.remove(&id);
-    }
-
     pub(super) fn detach_all(
         &mut self,
         now: Micros,
@@ -139,6 +135,8 @@ impl Fifo {
         let executed_at = request.read_at.max(serving_since.unwrap_or(0));
         let kept = |waiter: &Waiter| {
             !request.backpressured
+                // Otherwise it may have had its turn, and the grant expired before it was durable.
+                && waiter.lease > model.fsync_lag()
                 && waiter
                     .retry_by
                     .is_none_or(|deadline| executed_at <= deadline)

@@ -566,15 +566,8 @@ impl Checker {
             }
             Reply::Error {
                 code: "unavailable",
-                text,
                 ..
-            } => {
-                self.coverage.hit(Case::Unavailable);
-                // The request has had its turn, but the disk was slower than its lease.
-                if let Some(acquire) = request.acquire.filter(|_| text.contains("lease expired")) {
-                    self.fifo.forget(acquire.id);
-                }
-            }
+            } => self.coverage.hit(Case::Unavailable),
             Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
             Reply::Error { .. } if request.opcode == Opcode::Members => {
                 self.coverage.hit(Case::HandoffRefused)

@@ -122,8 +122,13 @@ impl Model {
 
     /// Returns how long a settled cluster may take to get a change into every node's journal.
     pub(super) fn replication_lag(&self) -> Micros {
+        self.replication_lag + self.fsync_lag()
+    }
+
+    /// Returns how long a slow disk may take to make a change durable.
+    pub(super) fn fsync_lag(&self) -> Micros {
         // A compaction adds fsyncs to the one in progress and the change's own.
-        self.replication_lag + 5 * self.slowest_fsync
+        5 * self.slowest_fsync
     }
 
     /// Returns whether ordinary operations have left the cluster enough time to serve since `time`.
