@@ -29,13 +29,14 @@ pub(crate) struct ClientFiles {
 
 impl ClientFiles {
     fn load(&self) -> Result<Arc<ClientConfig>, ConfigError> {
+        let builder = ClientConfig::builder_with_provider(pem::provider()?)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(ConfigError::UnusableProvider)?;
         let roots = Arc::new(pem::trusted_roots(self.root_certs.as_deref())?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
             .expect("there is a root, and no revocation list");
-        let builder = ClientConfig::builder_with_provider(pem::provider()?)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(ConfigError::UnusableProvider)?
+        let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Bounded(verifier)));
         let mut config = match &self.identity {
