@@ -158,7 +158,7 @@ pub enum Command {
     FinishLock { lock: LockId },
     /// Releases a lock of this session: `Confirmed` or `Stale`.
     ReleaseLock { lock: LockId },
-    /// Renews a lock of this session, by default for its current lease: `Done`.
+    /// Renews a lock of this session, by default for the lease of its acquire: `Done`.
     RenewLock { lock: LockId, lease: Option<Millis> },
     /// Waits until a lock of this session is no longer held: `Ended`.
     WaitLost { lock: LockId },

@@ -63,6 +63,11 @@ impl LockLease {
         self.regular.length
     }
 
+    /// Returns that length or, if it is shorter, the length of the lease that expires last.
+    pub(crate) fn shortest_length(self) -> Millis {
+        self.regular.length.min(self.last.length)
+    }
+
     pub(crate) fn expires_at(self) -> Timestamp {
         self.last.expires_at()
     }

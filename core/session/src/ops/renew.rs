@@ -107,7 +107,8 @@ impl RenewOp {
         };
         let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires.
-        let retransmit = Retransmit::every(interval(lease.min(lock.lease.length())), cx.now);
+        let retransmit =
+            Retransmit::every(interval(lease.min(lock.lease.shortest_length())), cx.now);
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), retransmit);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));

@@ -219,6 +219,20 @@ fn unanswered_renewal_loses_lock() {
 }
 
 #[test]
+fn renewal_is_resent_within_a_short_extension() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 8_000, false).lock;
+    idle(&mut h, 6_900 * MS);
+    let lease = Some(Millis(1_200));
+    h.submit(Command::RenewLock { lock, lease });
+    let (index, line) = h.all_lines().pop().expect("a renewal");
+    h.reply(index, &format!("K k ok {}", tag(&line)));
+    h.submit(Command::RenewLock { lock, lease: None });
+    let lines = idle(&mut h, 900 * MS);
+    assert!(lines.len() >= 8, "every twelfth of 1.2 s: {lines:?}");
+}
+
+#[test]
 fn loss_is_reported_before_expiry() {
     let mut h = Harness::connected(&["a:1"]);
     let grant = h.hold("k", 8_000, false);
