@@ -1,9 +1,9 @@
 //! The three ways in which a client dials again in search of a node that answers.
 //!
 //! - It has no connection, and two dials to its only address are unanswered:
-//!   [`replace_silent_dial`] replaces the later one (Clients 5).
+//!   [`replace_silent_dial`] replaces the later one.
 //! - It has requests in flight on a stalled connection, and no other connection to that node:
-//!   [`probe`] dials a spare one (Clients 4).
+//!   [`probe`] dials a spare one.
 //! - Its connections through a load balancer respond, but none leads to the active node:
 //!   [`reopen_seed`] reopens one after another (Clients 16).
 //!

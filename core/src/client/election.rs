@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 /// A leader election, created by [`Client::election`].
 ///
-/// The leader is the holder of an exclusive lock, and the other candidates wait in its queue. A
-/// leader can be deposed like any holder, so it must watch
+/// The leader holds an exclusive lock that its campaign acquired, and the other candidates wait in
+/// the queue. A leader can be deposed like any holder, so it must watch
 /// [`Lock::wait_lost`](crate::Lock::wait_lost) and fence its writes. See "Elections" under
 /// "Clients" in `docs/semantics.md`.
 ///
