@@ -35,7 +35,10 @@ func (c *counter) record(token uint64) error {
 func (c *counter) read(token uint64) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.value, c.record(token)
+	if err := c.record(token); err != nil {
+		return 0, err
+	}
+	return c.value, nil
 }
 
 // write checks the token atomically with the write.
