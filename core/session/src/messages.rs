@@ -23,7 +23,7 @@ pub(crate) fn quote_key(key: &Key) -> String {
     quote(&key.decode())
 }
 
-/// Describes the locks that outlive a call to close the client.
+/// Describes the locks that outlive the client, which was closed or whose process is exiting.
 pub(crate) fn still_held(keys: &[&Key]) -> String {
     const MAX_KEYS: usize = 10;
     let mut names: Vec<_> = keys.iter().take(MAX_KEYS).map(|k| quote_key(k)).collect();
@@ -32,7 +32,7 @@ pub(crate) fn still_held(keys: &[&Key]) -> String {
     }
     let names = names.join(", ");
     format!(
-        "the client closed with locks that stay held until they are released or expire: {names}"
+        "the client shut down with locks that stay held until they are released or expire: {names}"
     )
 }
 

@@ -590,7 +590,7 @@ impl Session {
                     Opcode::Renew if cx.lock_of(id).is_none() => ("detach_failed", "detach"),
                     _ => continue,
                 };
-                let message = format!("{action} was not confirmed before the client closed");
+                let message = format!("{action} was not confirmed before the client shut down");
                 cx.log(LogLevel::Warn, event, &key, message);
             }
         }
