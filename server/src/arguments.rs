@@ -186,7 +186,7 @@ trailing newline. Clients authenticate with the secret USER:PASSWORD.";
 const BENCH_HELP: &str = "\
 Runs all workloads by default, against the first server address, which must be the active node. \
 The held, queue and expiry workloads are sized by --count; the others run for --seconds. \
-Passing --connections or --depth without --workload runs one custom workload of uncontended locks. \
+Passing --connections, --depth or --rate without --workload runs one workload of uncontended locks. \
 A pair is one acquire and one release. Ctrl+C stops the benchmark and prints partial results.";
 
 const COMPLETIONS_HELP: &str = "\
@@ -589,6 +589,9 @@ pub(crate) struct BenchArgs {
     /// Comma-separated workloads to run [default: all]
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
     pub(crate) workload: Vec<WorkloadName>,
+    /// Start this many pairs per second, at random times [default: as many as possible]
+    #[arg(long, value_name = "N", conflicts_with = "workload", value_parser = clap::value_parser!(u32).range(10..), allow_hyphen_values = true)]
+    pub(crate) rate: Option<u32>,
     /// Number of keys or waiters for held, queue and expiry [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000), allow_hyphen_values = true)]
     pub(crate) count: Option<u32>,

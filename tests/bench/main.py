@@ -1,12 +1,11 @@
 """Compares fairlock with other lock servers and libraries, and measures how it scales.
 
-Prints the tables of docs/performance.md, and logs every sample to standard error. The `server`
-section also rewrites docs/throughput.svg, and `contention` in all languages docs/waits.svg. Use an
-idle Linux machine with at least two cores. `instructions` needs valgrind, and `contention` needs
-PostgreSQL.
+Prints the tables of docs/performance.md, and logs every sample to standard error. The `contention`
+section in all languages also rewrites docs/waits.svg. Use an idle Linux machine with at least two
+cores. Building etcd needs Go, `instructions` needs valgrind, and `contention` needs PostgreSQL.
 
 FAIRLOCK_PROFILE selects another Cargo profile than `release`. BUILD=no skips Cargo.
-REDIS_SERVER and VALKEY_SERVER select other programs than those of conda-forge.
+REDIS_SERVER selects another program than that of conda-forge.
 """
 
 import argparse
@@ -24,7 +23,7 @@ from pathlib import Path
 from builds import LANGUAGES, Build, build_generator, build_working_tree
 from measure import Bench
 from sections import SECTIONS
-from systems import CORES, BenchmarkError, Redis, Valkey
+from systems import CORES, BenchmarkError, Redis
 
 # In cores.
 MAX_BACKGROUND_LOAD = 0.15
@@ -59,8 +58,10 @@ def parse_arguments():
     )
     add("--generator", type=path, metavar="FILE", help="use a prebuilt fairlock-load")
     add("--rounds", type=int, help="samples per result (default: 5)")
-    add("--seconds", type=float, help="duration of each sample (default: 1)")
-    add("--quick", action="store_true", help="only check that everything runs; keeps the charts")
+    add(
+        "--seconds", type=float, help="duration of most samples; the longer ones scale (default: 1)"
+    )
+    add("--quick", action="store_true", help="only check that everything runs; keeps the chart")
     options = parser.parse_intermixed_args()
 
     options.sections = options.sections or list(SECTIONS)
@@ -98,7 +99,6 @@ def describe(bench):
 
     commands = {
         "Redis": [Redis.program, "--version"],
-        "Valkey": [Valkey.program, "--version"],
         "etcd": ["etcd", "--version"],
         "Python": [sys.executable, "--version"],
         "Node.js": ["node", "--version"],

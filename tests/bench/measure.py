@@ -63,8 +63,7 @@ class Bench:
 
             def counters_at_next_line():
                 generator.stdout.readline()
-                cpu = cpu_seconds(server), cpu_seconds(generator)
-                return time.monotonic(), *cpu, system.bytes_written()
+                return time.monotonic(), cpu_seconds(server), cpu_seconds(generator)
 
             start, stop = counters_at_next_line(), counters_at_next_line()
             rss = proc_field(server, "status", "VmRSS") * 1024 if server.poll() is None else 0
@@ -73,14 +72,11 @@ class Bench:
             raise BenchmarkError(f"the workload {workload} failed against {server.args[0]}")
         settle(system.processes)
         sample = json.loads(output)
-        del sample["workload"]
-        deltas = (b - a for a, b in zip(start, stop, strict=True))
-        seconds, server_cpu, generator_cpu, written = deltas
+        seconds, server_cpu, generator_cpu = (b - a for a, b in zip(start, stop, strict=True))
         return sample | {
             "server_cpu": server_cpu / seconds,
             "generator_cpu": generator_cpu / seconds,
             "cpu_per_pair": server_cpu / sample["pairs"] * 1e6,
-            "written_per_pair": written / sample["pairs"],
             "rss": rss,
         }
 

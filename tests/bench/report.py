@@ -1,4 +1,4 @@
-"""Formats numbers, Markdown tables and the charts."""
+"""Formats numbers, Markdown tables and the chart."""
 
 import math
 from statistics import median
@@ -44,25 +44,6 @@ def table(rows):
     return "\n".join([header, "|---" * len(headings) + "|", *body])
 
 
-def throughput_chart(groups):
-    """Returns an SVG image. Each group is a peer and fairlock's ratios to it, and has two bars."""
-    width, height, left = 710, 50 + 60 * len(groups), 190
-    scale = 310 / max(1, *(median(ratios) for _, ratios in groups.values()))
-    title = "Pairs per second, relative to the faster of Redis and Valkey"
-    lines = [f'<text x="16" y="26" font-weight="bold">{title}</text>']
-    for index, (label, (peer, ratios)) in enumerate(groups.items()):
-        top = 46 + 60 * index
-        lines.append(f'<text x="16" y="{top + 26}">{label}</text>')
-        for y, value, colour, text in [
-            (top, median(ratios), "#2563eb", f"fairlock {ratio_with_range(ratios)}"),
-            (top + 22, 1, "#9ca3af", peer),
-        ]:
-            length = round(value * scale)
-            lines.append(f'<rect x="{left}" y="{y}" width="{length}" height="20" fill="{colour}"/>')
-            lines.append(f'<text x="{left + length + 8}" y="{y + 15}">{text}</text>')
-    return svg(width, height, lines)
-
-
 def waits_chart(groups):
     """Returns an SVG image of waits. Each group maps names to p50, p99 and maximum microseconds."""
     width, left, decade, top, step = 736, 264, 68, 92, 22
@@ -99,10 +80,7 @@ def waits_chart(groups):
             lines.append(text(x(waits[-1]) + 10, y, duration(waits[-1])))
             y += step
         y += 12
-    return svg(width, bottom + 30, lines)
-
-
-def svg(width, height, lines):
+    height = bottom + 30
     lines = [f'<rect width="{width}" height="{height}" fill="#fff"/>', *lines]
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}"'

@@ -1,10 +1,8 @@
 """The sections of docs/performance.md. Each function yields blocks of Markdown."""
 
 import shutil
-import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from statistics import median
 
 from builds import LANGUAGES, ROOT
 from report import (
@@ -14,30 +12,23 @@ from report import (
     percent,
     ratio_with_range,
     table,
-    throughput_chart,
     waits_chart,
     with_range,
 )
 from systems import (
-    LOAD_CORE,
-    SERVER_CORE,
     BenchmarkError,
     Callgrind,
-    Echo,
     Etcd,
     Fairlock,
     PostgreSQL,
     Proxy,
     Redis,
     RedisAof,
-    RedisLua,
-    Valkey,
     ZooKeeper,
-    cpu_seconds,
 )
 from workers import CONTENDERS, WARM_UP, Workers
 
-THROUGHPUT_CHART, WAITS_CHART = ROOT / "docs/throughput.svg", ROOT / "docs/waits.svg"
+WAITS_CHART = ROOT / "docs/waits.svg"
 # By the names that the programs in clients/ use: the label, and the server.
 PEERS = {
     "redis-py": ("redis-py `Lock`", Redis),
@@ -65,8 +56,13 @@ REDIS_CLIENTS = [
 ]
 # In microseconds. Forwarding and the timer's slack bring the added round-trip time to about 0.5 ms.
 DELAY = 330
-# A limit, not an allocation. Ten million locks are charged 14 GB, but use far less.
-LARGE_BUDGET = ("--max-memory", "20GiB")
+# The default admits fewer than a million locks.
+LARGE_BUDGET = ("--max-memory", "4GiB")
+THREE_NODES = {"size": 3, "cores": [None] * 3}
+# fairlock compacts its journal at this size, and Redis rewrites its append-only file.
+COMPACTION_BYTES = 64 << 20
+# A pair adds between these numbers of bytes to either file.
+MIN_PAIR_BYTES, MAX_PAIR_BYTES = 125, 200
 
 
 @contextmanager
@@ -79,6 +75,10 @@ def running(systems):
 
 def fairlocks(bench, *arguments, **options):
     return {name: Fairlock(build, *arguments, **options) for name, build in bench.builds.items()}
+
+
+def raft_clusters(bench):
+    return fairlocks(bench, "--cluster-mode", "raft", **THREE_NODES) | {"etcd": Etcd(**THREE_NODES)}
 
 
 def rates(results):
@@ -103,58 +103,70 @@ def cpu_use(results):
 
 def server(bench):
     """Server throughput"""
-    peers = {
-        "Redis": Redis(),
-        "Valkey": Valkey(),
-        "Redis, AOF": RedisAof(),
-        "Redis, Lua": RedisLua(),
-        "Echo server": Echo(bench.generator),
-    }
-    default, sleeping = fairlocks(bench), fairlocks(bench, "--busy-poll", "off")
-    cases = {
-        "1 connection": (default, {"workload": "single"}),
-        "1 connection, no polling": (sleeping, {"workload": "single"}),
-        "64 connections": (default, {"workload": "connections"}),
-        "Pipelined": (default, {"workload": "pipelined"}),
-        "Pipelined, 45-byte keys": (default, {"workload": "pipelined", "key_bytes": 45}),
-    }
+    peers = {"Redis": Redis(), "Redis with AOF": RedisAof()}
+    default, polling = fairlocks(bench), fairlocks(bench, "--busy-poll", "150")
+    rows, cpu_rows = [], []
+    with running(default), running(polling), running(peers):
+        for label, ours, workload in [
+            ("1 connection", default, "single"),
+            ("1 connection, with polling", polling, "single"),
+            ("64 connections", default, "connections"),
+            ("Pipelined", default, "pipelined"),
+        ]:
+            results = bench.interleave(label, ours | peers, partial(bench.load, workload=workload))
+            cpu_rows.append({"CPU use: server / load generator": label} | cpu_use(results))
+            samples = results.pop("fairlock")
+            cells = {f"To {n}": ratio_with_range(samples.ratios(s)) for n, s in results.items()}
+            rows.append({"Workload": label, "fairlock": number(samples.median("rate"))} | cells)
+    yield table(rows)
+    yield table(cpu_rows)
 
-    def contend(system):
-        # Passing a lock on takes at least one round trip, so the limit is that of one connection.
-        options = {"connections": 1} if system.protocol == "echo" else {}
-        return bench.load(system, "hot-key", **options)
 
-    with running(default), running(sleeping), running(peers):
-        measured = {
-            label: bench.interleave(label, ours | peers, partial(bench.load, **options))
-            for label, (ours, options) in cases.items()
-        }
-        # Redis has no queue, so its result would depend only on the retry interval.
-        subjects = default | {"Echo server": peers["Echo server"]}
-        hot_key = measured["Hot key"] = bench.interleave("Hot key", subjects, contend)
+def fill_log(bench, system, size):
+    """Grows the log to `size` bytes, in shrinking steps."""
+    while (missing := size - system.log_bytes()) > 0:
+        # The generator stops a few milliseconds late, which is megabytes when it pipelines.
+        workload = "pipelined" if missing > 8 << 20 else "connections"
+        bench.load(system, workload, pairs=missing // MAX_PAIR_BYTES + 1)
 
-    def faster_peer(results):
-        ratios = {peer: results["fairlock"].ratios(results[peer]) for peer in ["Redis", "Valkey"]}
-        return min(ratios.items(), key=lambda item: median(item[1]))
 
-    image = throughput_chart({label: faster_peer(measured[label]) for label in cases})
-    if not bench.quick:
-        THROUGHPUT_CHART.write_text(image)
-    yield f"![The table's ratios to the faster of Redis and Valkey]({THROUGHPUT_CHART.name})"
+def latency(bench):
+    """Latency at a fixed rate"""
+    seconds = 5 * bench.seconds
+    # With pipelines this deep, a stalled server does not delay the sending of requests.
+    load = partial(bench.load, workload="connections", depth=64, seconds=seconds)
+    rows, ratio_rows = [], []
 
-    def ratio_row(label, results):
-        row = {"Workload": label, "fairlock": number(results["fairlock"].median("rate"))}
+    def through_compaction(system, rate):
+        with system:
+            if not system.log_files:
+                return load(system, rate=rate)
+            # The log reaches its limit near the middle of the run.
+            size = COMPACTION_BYTES - int(0.6 * seconds * rate * MIN_PAIR_BYTES)
+            fill_log(bench, system, bench.size(size))
+            sample = load(system, rate=rate)
+            if not bench.quick and system.log_bytes() >= size:
+                raise BenchmarkError(f"{system.protocol} did not compact its log during the run")
+            return sample
+
+    def add_rows(label, results, peer):
+        metrics = {"p50": "p50", "p99": "p99", "p99.9": "p999", "CPU per pair": "cpu_per_pair"}
+        ours, theirs = results["fairlock"], results[peer]
         for name, samples in results.items():
-            if name != "fairlock":
-                row[f"Ratio to {name}"] = ratio_with_range(results["fairlock"].ratios(samples))
-        return row
+            row = {"Rate": label, "System": name, "Achieved": number(samples.median("rate"))}
+            rows.append(row | {h: duration(samples.median(m)) for h, m in metrics.items()})
+        cells = {h: ratio_with_range(ours.ratios(theirs, m)) for h, m in metrics.items()}
+        ratio_rows.append({"Rate": label, "Ratio to": peer} | cells)
 
-    yield table([ratio_row(label, results) for label, results in measured.items()])
-    yield table([{"Pairs per second": label} | rates(r) for label, r in measured.items()])
-    heading = "CPU use: server / load generator"
-    yield table([{heading: label} | cpu_use(results) for label, results in measured.items()])
-    fairness = {name: f"{max(hot_key[name].values('unfairness')):.3f}" for name in bench.builds}
-    yield table([{"Hot key": "Most grants of a client, over the fewest"} | fairness])
+    systems = fairlocks(bench) | {"Redis with AOF": RedisAof(), "Redis": Redis()}
+    for rate in [5000, 10_000, 20_000]:
+        results = bench.interleave(rate, systems, partial(through_compaction, rate=rate))
+        add_rows(f"{rate:,}", results, "Redis with AOF")
+    with running(raft_clusters(bench)) as systems:
+        results = bench.interleave("Raft", systems, partial(load, rate=1000, core=None))
+    add_rows("1,000, Raft mode", results, "etcd")
+    yield table(rows)
+    yield table(ratio_rows)
 
 
 def instructions(bench):
@@ -163,8 +175,7 @@ def instructions(bench):
         raise BenchmarkError("valgrind is not installed")
 
     def sample(build, workload):
-        # Polling would add instructions in proportion to the time spent waiting.
-        with Callgrind(build, "--busy-poll", "off") as system:
+        with Callgrind(build) as system:
             pairs = bench.load(system, workload, pairs=bench.size(50_000))["pairs"]
             return {"instructions": system.stop_and_count() / pairs}
 
@@ -178,60 +189,23 @@ def instructions(bench):
     yield table(rows)
 
 
-def replication(bench):
-    """Replication"""
-    # The standbys share the generator's core, which leaves the active node idle at times. With
-    # `busy_poll`, that time would count as work.
-    arguments = ("--busy-poll", "off")
-    layouts = {
-        "alone": fairlocks(bench, *arguments),
-        "cluster": fairlocks(bench, *arguments, size=3, cores=[SERVER_CORE, LOAD_CORE, LOAD_CORE]),
-    }
-    systems = {f"{name} {kind}": layouts[kind][name] for name in bench.builds for kind in layouts}
-    with running(systems):
-        results = bench.interleave("replication", systems, lambda s: bench.load(s, "pipelined"))
-
-    def row(label, cell):
-        cells = {n: cell(results[f"{n} alone"], results[f"{n} cluster"]) for n in bench.builds}
-        return {"`pipelined`": label} | cells
-
-    def cost(samples):
-        return f"{number(samples.median('cpu_per_pair'))} µs"
-
-    yield table(
-        [
-            row("CPU time per pair, single node", lambda alone, _: cost(alone)),
-            row("CPU time per pair, active node with two standbys", lambda _, both: cost(both)),
-            row("Ratio", lambda alone, both: ratio_with_range(both.ratios(alone, "cpu_per_pair"))),
-            row("Pairs per second with two standbys", lambda _, both: number(both.median("rate"))),
-        ]
-    )
-
-
 def raft(bench):
     """Raft mode"""
-    rate_rows, cpu_rows, measured = [], [], {}
-    layout = {"size": 3, "cores": [None] * 3}
-    systems = fairlocks(bench, "--cluster-mode", "raft", **layout) | {"etcd": Etcd(**layout)}
-    with running(systems):
+    rate_rows, cpu_rows = [], []
+    with running(raft_clusters(bench)) as systems:
         for workload in ["single", "connections", "pipelined", "hot-key"]:
             label, sample = f"`{workload}`", partial(bench.load, workload=workload, core=None)
-            results = measured[workload] = bench.interleave(f"Raft {label}", systems, sample)
+            results = bench.interleave(f"Raft {label}", systems, sample)
             rate_rows.append({"Workload": label} | rates(results) | ratios(bench, results, "etcd"))
             cpu_rows.append({"CPU use: leader / load generator": label} | cpu_use(results))
-    written = {
-        name: f"{number(samples.median('written_per_pair') / 1000, 2)} KB"
-        for name, samples in measured["single"].items()
-    }
     yield table(rate_rows)
     yield table(cpu_rows)
-    yield table([{"Disk writes in `single`": "Per node and pair"} | written])
 
 
 def memory(bench):
     """Memory and timers"""
     factories = {n: partial(Fairlock, build, *LARGE_BUDGET) for n, build in bench.builds.items()}
-    peers, rows = {"Redis": Redis, "Valkey": Valkey}, []
+    rows = []
 
     def add_row(workload, label, cell, others=None, **options):
         def sample(factory):
@@ -251,30 +225,18 @@ def memory(bench):
         return f"{duration(samples.median('p99'))} at p99, {early} early"
 
     keys, waiters, leases = map(bench.size, [1_000_000, 10_000, 100_000])
-    for key_bytes in [20, 45]:
-        label = f"Memory per lock, with {keys:,} {key_bytes}-byte keys"
-        add_row("held", label, size, peers, count=keys, key_bytes=key_bytes)
+    add_row("held", f"Memory per lock, with {keys:,} keys", size, {"Redis": Redis}, count=keys)
     add_row("queue", "Memory per waiter on a shared connection", size, count=waiters)
     label = "Memory per waiter with its own connection"
     add_row("queue", label, size, count=waiters, connections=waiters)
     add_row("expiry", f"Delay when {leases:,} leases expire together", delay, count=leases)
-
-    with running(fairlocks(bench) | {name: peer() for name, peer in peers.items()}) as systems:
-        time.sleep(bench.seconds)
-        before = {name: cpu_seconds(system.processes[0]) for name, system in systems.items()}
-        time.sleep(seconds := 10 * bench.seconds)
-        idle = {
-            name: f"{(cpu_seconds(system.processes[0]) - before[name]) / seconds:.3%}"
-            for name, system in systems.items()
-        }
-    rows.append({"Workload": "", "Measurement": "CPU use of an idle node"} | idle)
     yield table(rows)
 
 
 @contextmanager
 def libraries(bench, language, peers, raft=False, processes=1, delay=0):
     """Starts fairlock's client and its peers in one language, each with its own servers."""
-    layout = {"size": 3, "cores": [None] * 3} if raft else {"cores": [None]}
+    layout = THREE_NODES if raft else {"cores": [None]}
     arguments = ["--cluster-mode", "raft"] if raft else []
     subjects = {
         name: (build, "fairlock", Fairlock(build, *arguments, **layout))
@@ -311,19 +273,15 @@ def compare_clients(bench, language, peers, workloads, **options):
                 yield label, name, ours | {"Peer": results[name]}
 
 
-def client_tables(bench, comparisons):
-    rate_rows, cost_rows = [], []
-    for label, peer, results in comparisons:
-        row = {"Client": label, "Compared with": peer}
-        rate_rows.append(row | rates(results) | ratios(bench, results, "Peer"))
-        costs = {
-            name: f"{duration(s.median('p99'))} / {duration(s.median('cpu_per_pair'))}"
-            for name, s in results.items()
-        }
-        cost_rows.append(row | costs)
-    yield table(rate_rows)
-    yield "Per pair: p99 latency / client's CPU time"
-    yield table(cost_rows)
+def client_table(bench, comparisons):
+    return table(
+        [
+            {"Client": label, "Compared with": peer}
+            | rates(results)
+            | ratios(bench, results, "Peer")
+            for label, peer, results in comparisons
+        ]
+    )
 
 
 def clients(bench):
@@ -334,7 +292,7 @@ def clients(bench):
     # ZooKeeper acknowledges a lock once a majority has it on disk, and so does only Raft mode.
     workloads = {"Java in Raft mode, one thread": 1, "Java in Raft mode, 64 threads": 64}
     comparisons += compare_clients(bench, "java", ["curator"], workloads, raft=True)
-    yield from client_tables(bench, comparisons)
+    yield client_table(bench, comparisons)
 
 
 def network(bench):
@@ -358,7 +316,7 @@ def network(bench):
         # A client could follow a redirect to the server's own address.
         if any(min(samples.values("p50")) < 2 * DELAY for samples in results.values()):
             raise BenchmarkError(f"a pair took less than two round trips: {label}")
-    yield from client_tables(bench, comparisons)
+    yield client_table(bench, comparisons)
 
 
 def contention(bench):
@@ -428,7 +386,6 @@ def scaling(bench):
                     "Pairs per second": number(samples.median("rate")),
                     "p50": duration(samples.median("p50")),
                     "p99": duration(samples.median("p99")),
-                    "Slowest request": duration(max(samples.values("max"))),
                     "Server CPU": percent(samples.median("server_cpu")),
                     "Generator CPU": percent(samples.median("generator_cpu")),
                     "Server RSS": mebibytes(samples.median("rss")),
@@ -443,28 +400,20 @@ def scaling(bench):
         with Fairlock(build) as system:
             return bench.load(system, "connections", connections=count, seconds=seconds)
 
-    counts = {count: count for count in map(bench.size, [1, 10, 100, 1000, 10_000])}
+    counts = {count: count for count in map(bench.size, [1, 100, 10_000])}
     yield scaling_table("Connections", bench.interleave("connections", counts, with_connections))
 
-    sizes = map(bench.size, [1000, 10_000, 100_000, 1_000_000, 10_000_000])
+    sizes = map(bench.size, [1000, 1_000_000])
     with running({size: Fairlock(build, *LARGE_BUDGET) for size in sizes}) as systems:
         for size, system in systems.items():
             bench.load(system, "held", count=size)
-        results = bench.interleave("held keys", systems, partial(bench.load, workload="pipelined"))
+        # With a million keys, a cycle of compaction takes seconds. A round must span several.
+        sample = partial(bench.load, workload="pipelined", seconds=8 * bench.seconds)
+        results = bench.interleave("held keys", systems, sample)
     yield scaling_table("Held keys", results)
 
 
 SECTIONS = {
     s.__name__: s
-    for s in [
-        server,
-        instructions,
-        replication,
-        raft,
-        memory,
-        clients,
-        network,
-        contention,
-        scaling,
-    ]
+    for s in [server, latency, instructions, raft, memory, clients, network, contention, scaling]
 }

@@ -68,6 +68,7 @@ class System:
     """A server or a cluster. As a context manager, it runs with an empty data directory."""
 
     protocol = None
+    log_files = None
     user = None
     stop_signal = signal.SIGKILL
     # Not /tmp, which may be in memory and would make fsync free.
@@ -75,7 +76,6 @@ class System:
 
     def __init__(self, size=1, cores=(SERVER_CORE,)):
         self.size, self.cores = size, cores
-        self.processes = []
 
     def command(self, index):
         raise NotImplementedError
@@ -84,6 +84,7 @@ class System:
         raise NotImplementedError
 
     def __enter__(self):
+        self.processes = []
         self.directory = Path(tempfile.mkdtemp("-bench", dir=self.parent_directory))
         # etcd needs a second address for its peers, and ZooKeeper also a third.
         addresses = free_addresses(3 * self.size)
@@ -128,13 +129,14 @@ class System:
                     pass
             time.sleep(0.02)
 
-    def bytes_written(self):
-        """Returns the mean over the nodes."""
-        return sum(proc_field(node, "io", "write_bytes") for node in self.processes) / self.size
+    def log_bytes(self):
+        """Returns the size of the newest file of a single node's log."""
+        return max(self.directory.glob(self.log_files)).stat().st_size
 
 
 class Fairlock(System):
     protocol = "fairlock"
+    log_files = "0/journal/*.log"
 
     def __init__(self, build, *arguments, **options):
         super().__init__(**options)
@@ -186,20 +188,12 @@ class Redis(System):
         return request(address, "PING") == "+PONG\n"
 
 
-class RedisLua(Redis):
-    protocol = "redis-lua"
-
-
 class RedisAof(Redis):
     # Like fairlock's journal by default, the file is written before each reply, but not fsynced.
     arguments = ("--appendonly", "yes", "--appendfsync", "no")
+    log_files = "appendonlydir/*.incr.aof"
     # SIGKILL would leave behind a child that is rewriting the file.
     stop_signal = signal.SIGTERM
-
-
-class Valkey(Redis):
-    protocol = "valkey"
-    program = os.environ["VALKEY_SERVER"]
 
 
 class Etcd(System):
@@ -283,20 +277,6 @@ class PostgreSQL(System):
     def is_serving(self, address):
         command = [self.program("pg_isready"), "-qd", f"postgresql://postgres@{address}"]
         return subprocess.run(command).returncode == 0
-
-
-class Echo(System):
-    protocol = "echo"
-
-    def __init__(self, generator):
-        super().__init__()
-        self.generator = generator
-
-    def command(self, index):
-        return [self.generator, "echo", self.addresses[index]]
-
-    def is_serving(self, address):
-        return request(address, "P") == "P\n"
 
 
 class Proxy(System):

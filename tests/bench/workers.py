@@ -15,7 +15,7 @@ import subprocess
 import sys
 
 from builds import CLIENTS, java_libraries
-from systems import ENVIRONMENT, BenchmarkError, cpu_seconds, settle, spawn
+from systems import ENVIRONMENT, BenchmarkError, settle, spawn
 
 CONTENDERS = 8
 # In seconds. The compilers of Node.js and Java need this long to optimize.
@@ -57,26 +57,23 @@ class Workers:
             process.wait()
 
     def run(self, workload, tasks, seconds):
-        """Returns the elapsed seconds, the CPU seconds, and the microseconds of each task."""
+        """Returns the elapsed seconds, and the microseconds of each task."""
         try:
-            before = sum(map(cpu_seconds, self.processes))
             for process in self.processes:
                 print(workload, tasks // self.count, seconds, file=process.stdin, flush=True)
             elapsed = max(float(process.stdout.readline()) for process in self.processes)
-            cpu = sum(map(cpu_seconds, self.processes)) - before
             micros = [task for p in self.processes for task in json.loads(p.stdout.readline())]
         except (OSError, ValueError) as error:
             raise BenchmarkError(f"the {self.language} client of {self.library} failed") from error
         settle(self.processes + self.system.processes)
-        return elapsed, cpu, micros
+        return elapsed, micros
 
     def pairs(self, tasks, seconds):
-        elapsed, cpu, micros = self.run("pairs", tasks, seconds)
-        pairs = sum(map(len, micros))
-        return {"rate": pairs / elapsed, "cpu_per_pair": cpu / pairs * 1e6} | percentiles(micros)
+        elapsed, micros = self.run("pairs", tasks, seconds)
+        return {"rate": sum(map(len, micros)) / elapsed} | percentiles(micros)
 
     def contend(self, seconds):
-        _, _, micros = self.run("contend", CONTENDERS, seconds)
+        _, micros = self.run("contend", CONTENDERS, seconds)
         grants = list(map(len, micros))
         # Each contender's last turn ends after the round, which is how its last wait gets measured.
         rate = (sum(grants) - CONTENDERS) / seconds

@@ -27,19 +27,20 @@ pub(super) trait LockConnection {
     fn acquire(&mut self, id: usize, key: &Key, lease: Millis, wait: Wait);
     fn release(&mut self, id: usize, key: &Key, token: Token);
     fn ping(&mut self);
+    /// Must be cancel safe.
     async fn recv(&mut self) -> Result<LockReply, Failure>;
 }
 
 /// A connection to a fairlock server.
 pub(super) struct BenchConnection {
-    pub(super) stream: PipelinedStream,
+    stream: PipelinedStream,
     /// The number of tagged requests so far.
     sequence: u32,
     keepalive: Interval,
 }
 
 impl BenchConnection {
-    pub(super) fn new(stream: PipelinedStream) -> BenchConnection {
+    fn new(stream: PipelinedStream) -> BenchConnection {
         BenchConnection {
             stream,
             sequence: 0,

@@ -9,6 +9,7 @@
 mod connection;
 mod host;
 mod report;
+mod schedule;
 mod stats;
 mod stream;
 mod task;
@@ -130,7 +131,10 @@ impl Runner {
                 progress.set_position(pairs);
             } else if shared.is_running() {
                 progress.set_position(elapsed.as_millis() as u64);
-                noise.sample(elapsed, pairs);
+                // Random arrivals vary the throughput on purpose.
+                if workload.rate.is_none() {
+                    noise.sample(elapsed, pairs);
+                }
                 if elapsed >= self.duration && pairs > 0 {
                     shared.stop();
                 }
@@ -177,6 +181,11 @@ fn selected_workloads(arguments: &BenchArgs) -> Vec<Workload> {
         }
     };
     match &arguments.workload[..] {
+        [] if arguments.rate.is_some() => vec![Workload {
+            name: "fixed-rate",
+            rate: arguments.rate,
+            ..configure(&WorkloadName::Connections)
+        }],
         [] if arguments.connections.is_some() || arguments.depth.is_some() => vec![Workload {
             name: "custom",
             ..configure(&WorkloadName::Single)

@@ -18,13 +18,15 @@ struct BenchReport<'a> {
 #[derive(Serialize)]
 struct Row {
     name: &'static str,
-    /// The measured interval: request to reply, release to next grant, or expiry to next grant.
+    /// The measured interval: request to reply, or planned start, release or expiry to grant.
     latency_kind: &'static str,
     connections: u32,
     depth: u32,
     seconds: f64,
     pairs: u64,
     pairs_per_second: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seconds_behind: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     latency_us: Option<Latency>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -85,6 +87,7 @@ impl Row {
         Row {
             name: workload.name,
             latency_kind: match workload.kind {
+                _ if workload.rate.is_some() => "plan_to_grant",
                 Kind::Uncontended | Kind::Held => "request",
                 Kind::HotKey | Kind::Queue => "release_to_grant",
                 Kind::Expiry => "expiry_delay",
@@ -94,6 +97,7 @@ impl Row {
             seconds,
             pairs: stats.pairs,
             pairs_per_second: (stats.pairs as f64 / seconds.max(1e-9)).round(),
+            seconds_behind: stats.lag.map(|lag| lag.as_secs_f64()),
             latency_us: (!stats.latency.is_empty()).then(|| Latency {
                 p50: micros(0.5),
                 p90: micros(0.9),
@@ -172,6 +176,14 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)])
             HumanCount(fairness.max_grants)
         )?;
     }
+    for row in &rows {
+        if let Some(lag) = row.seconds_behind.filter(|lag| *lag > row.seconds / 20.0) {
+            writeln!(
+                out,
+                "warning: rate not sustained: {lag:.2}s behind schedule"
+            )?;
+        }
+    }
     for row in rows.iter().filter(|row| !row.noise.reliable) {
         writeln!(
             out,
@@ -199,18 +211,12 @@ fn rows(results: &[(&Workload, Measurements)]) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::WorkloadName;
     use std::time::Duration;
 
     #[test]
     fn computes_percentiles() {
-        let workload = Workload {
-            name: "test",
-            kind: Kind::HotKey,
-            connections: 2,
-            depth: 1,
-            count: 0,
-            key_bytes: 20,
-        };
+        let workload = Workload::from(WorkloadName::HotKey);
         let mut stats = Measurements::new();
         for micros in 1..=1000 {
             stats.record(Duration::from_micros(micros));

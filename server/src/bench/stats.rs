@@ -13,6 +13,8 @@ pub(super) struct Measurements {
     pub(super) grants: Vec<u64>,
     /// Leases that ended before their time, for the expiry workload.
     pub(super) early_expiries: u64,
+    /// How far a fixed-rate workload was behind its schedule at the end.
+    pub(super) lag: Option<Duration>,
     pub(super) interrupted: bool,
     /// Server memory per held key or waiter.
     pub(super) bytes_per_entry: Option<f64>,
@@ -29,6 +31,7 @@ impl Measurements {
             pairs: 0,
             grants: Vec::new(),
             early_expiries: 0,
+            lag: None,
             interrupted: false,
             bytes_per_entry: None,
             noise: Noise::default(),

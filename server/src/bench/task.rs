@@ -2,6 +2,7 @@
 
 use super::connection::{LockConnection, LockReply, unexpected_reply};
 use super::host::Process;
+use super::schedule::Schedule;
 use super::stats::Measurements;
 use super::workload::{Kind, Workload};
 use crate::exit::Failure;
@@ -24,6 +25,7 @@ pub(super) struct WorkloadState {
     /// When the latest reply arrived on any connection.
     pub(super) last_reply: Cell<Instant>,
     workload: Workload,
+    schedule: Option<Schedule>,
     server: Option<Process>,
     initial_memory: Option<u64>,
     start: Cell<Instant>,
@@ -44,6 +46,7 @@ impl WorkloadState {
             stats: RefCell::new(Measurements::new()),
             last_reply: Cell::new(Instant::now()),
             workload,
+            schedule: workload.rate.map(Schedule::new),
             server,
             initial_memory: server.and_then(Process::memory),
             start: Cell::new(Instant::now()),
@@ -57,7 +60,9 @@ impl WorkloadState {
     /// Ends the measurement. The tasks then release their locks and return.
     pub(super) fn stop(&self) {
         if !self.stopped.replace(true) {
-            self.stats.borrow_mut().time = self.start.get().elapsed();
+            let mut stats = self.stats.borrow_mut();
+            stats.time = self.start.get().elapsed();
+            stats.lag = self.schedule.as_ref().map(Schedule::lag);
         }
     }
 
@@ -114,6 +119,9 @@ pub(super) struct LoadTask<C> {
 
 impl<C: LockConnection> LoadTask<C> {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
+        if let Some(schedule) = &self.shared.clone().schedule {
+            return self.scheduled_pairs(schedule).await;
+        }
         match self.shared.workload.kind {
             Kind::Uncontended | Kind::HotKey => self.pairs().await,
             Kind::Held => {
@@ -180,6 +188,43 @@ impl<C: LockConnection> LoadTask<C> {
         if contended {
             let grants = workers.iter().map(|worker| worker.grants);
             self.shared.stats.borrow_mut().grants.extend(grants);
+        }
+        Ok(())
+    }
+
+    /// Starts pairs on schedule, and measures each acquire from its planned start. The latency thus
+    /// includes the wait for a free slot, if every connection's pipeline is full.
+    async fn scheduled_pairs(&mut self, schedule: &Schedule) -> Result<(), Failure> {
+        let mut slots = vec![(self.key(0), Instant::now()); self.depth()];
+        let mut free: Vec<usize> = (0..slots.len()).collect();
+        let mut keys_used = 0;
+        while self.shared.is_running() || free.len() < slots.len() {
+            let can_start = self.shared.is_running() && !free.is_empty();
+            if can_start && let Some(planned) = schedule.take_due() {
+                let id = free.pop().expect("a free slot");
+                let key = self.key(keys_used);
+                keys_used += 1;
+                self.connection.acquire(id, &key, PAIR_LEASE, Wait::Forever);
+                slots[id] = (key, planned);
+                continue;
+            }
+            let (reply, now) = tokio::select! {
+                biased;
+                reply = self.recv() => reply?,
+                () = schedule.wait(), if can_start => continue,
+            };
+            match reply {
+                LockReply::Granted { id, token } => {
+                    let (key, planned) = slots.get(id).ok_or_else(unexpected_reply)?;
+                    self.shared.record_latency(now - *planned);
+                    self.connection.release(id, key, token);
+                }
+                LockReply::Released { id } if id < slots.len() => {
+                    self.shared.count_pair();
+                    free.push(id);
+                }
+                _ => return Err(unexpected_reply()),
+            }
         }
         Ok(())
     }

@@ -32,6 +32,8 @@ pub(crate) struct Workload {
     pub(super) count: u32,
     /// At least 20.
     pub(super) key_bytes: u16,
+    /// Pairs per second in an uncontended workload. `None` runs it as fast as possible.
+    pub(super) rate: Option<u32>,
 }
 
 impl Workload {
@@ -73,6 +75,7 @@ impl From<WorkloadName> for Workload {
             depth,
             count,
             key_bytes: 20,
+            rate: None,
         }
     }
 }

@@ -124,6 +124,7 @@ fn rejects_invalid_arguments() {
     invalid(&["bench", "--connections", "0"], "--connections");
     invalid(&["bench", "--connections", "-1"], "--connections");
     invalid(&["bench", "--key-bytes", "19"], "--key-bytes");
+    invalid(&["bench", "--rate", "0"], "--rate");
     invalid(&["bench", "--depth", "many"], "--depth");
     invalid(&["bench", "--seconds", "0"], "--seconds");
     invalid(&["bench", "--seconds", "NaN"], "--seconds");

@@ -151,6 +151,30 @@ fn bench_runs_custom_workload() {
 }
 
 #[test]
+fn bench_keeps_fixed_rate() {
+    let server = Server::start();
+    let outcome = server.run(&["bench", "--rate=200", "--seconds=1", "--json"]);
+    let report: Value = serde_json::from_str(&outcome.out).expect("JSON");
+    let rate = report["workloads"][0]["pairs_per_second"].as_f64();
+    assert!((100.0..280.0).contains(&rate.expect("a rate")), "{report}");
+}
+
+#[test]
+fn bench_reports_unsustained_rate() {
+    let server = Server::start();
+    let outcome = server.run(&["bench", "--rate=1000000000", "--seconds=1"]);
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    assert!(outcome.out.contains("rate not sustained"), "{outcome:?}");
+    // Every start was planned for the first instant, so the latency is the time since then.
+    let row = outcome.out.lines().nth(1).expect("one workload");
+    let max = row.split_whitespace().nth(8).expect("the maximum");
+    assert!(
+        max.parse::<f64>().expect("microseconds") > 900_000.0,
+        "{row}"
+    );
+}
+
+#[test]
 fn interrupted_bench_prints_results() {
     let server = Server::start();
     let bench = Process::start(server.fairlock([

@@ -1,4 +1,8 @@
-//! etcd's lock service (`v3lock.proto`). Each worker has one lease, as an etcd session does.
+//! etcd's mutex, as `concurrency.Mutex` of its Go client implements it. Each connection has one
+//! lease, as a session does.
+//!
+//! An uncontended acquire sends the mutex's transaction, which is faster than the lock service. A
+//! contended one calls the lock service, which runs the same mutex and its watch in the server.
 
 use crate::connection::{LockConnection, LockReply, unexpected_reply};
 use crate::exit::Failure;
@@ -15,69 +19,92 @@ const TOKEN: Token = Token::new(1).expect("valid token");
 const VARINT: u64 = 0;
 const BYTES: u64 = 2;
 
+/// `Compare.CompareTarget.CREATE`
+const COMPARE_CREATE_REVISION: u64 = 1;
+/// `RangeRequest.SortOrder.ASCEND`
+const ASCENDING: u64 = 1;
+/// `RangeRequest.SortTarget.CREATE`
+const BY_CREATE_REVISION: u64 = 2;
+
 pub(crate) struct Etcd {
     channel: Channel<LockReply>,
-    workers: Vec<PipelineSlot>,
-}
-
-#[derive(Default)]
-struct PipelineSlot {
     lease: u64,
-    /// Identifies the held lock to `Unlock`. Empty once that call has returned.
-    ownership_key: Vec<u8>,
-    /// An acquire that waits for the worker's release. etcd does not order concurrent calls, and
+    /// Allows only one lock at a time.
+    contended: bool,
+    releasing: bool,
+    /// A contended acquire that waits for the release. etcd does not order concurrent calls, and
     /// would grant the lock again to the lease that still holds it.
-    deferred: Option<Key>,
+    deferred: Option<(LockReply, Message)>,
 }
 
 impl Etcd {
-    /// Requests may use the IDs below `workers`.
-    pub(crate) async fn open(target: &BenchTarget, workers: u32) -> Result<Etcd, Failure> {
-        let mut etcd = Etcd {
-            channel: Channel::open(target).await?,
-            workers: Vec::new(),
-        };
-        let mut request = Vec::new();
-        put_number(&mut request, 1, LEASE_SECONDS);
-        for _ in 0..workers {
-            let path = "/etcdserverpb.Lease/LeaseGrant";
-            etcd.channel.call(LockReply::Pong, path, &request);
-        }
-        for _ in 0..workers {
-            let (_, response) = etcd.channel.recv().await?;
-            let (lease, _) = field(&response, 2).ok_or_else(unexpected_reply)?;
-            etcd.workers.push(PipelineSlot {
-                lease,
-                ..PipelineSlot::default()
-            });
-        }
-        Ok(etcd)
+    pub(crate) async fn open(target: &BenchTarget, contended: bool) -> Result<Etcd, Failure> {
+        let mut channel = Channel::open(target).await?;
+        let request = Message::default().number(1, LEASE_SECONDS);
+        channel.call(
+            LockReply::Pong,
+            "/etcdserverpb.Lease/LeaseGrant",
+            &request.0,
+        );
+        let (_, response) = channel.recv().await?;
+        Ok(Etcd {
+            channel,
+            lease: field(&response, 2).ok_or_else(unexpected_reply)?,
+            contended,
+            releasing: false,
+            deferred: None,
+        })
     }
 
-    fn lock(&mut self, id: usize, key: &Key) {
-        let mut request = Vec::new();
-        put_bytes(&mut request, 1, key.bytes());
-        put_number(&mut request, 2, self.workers[id].lease);
-        let granted = LockReply::Granted { id, token: TOKEN };
-        self.channel.call(granted, "/v3lockpb.Lock/Lock", &request);
+    /// This lease's entry in the queue of a lock.
+    fn entry(&self, key: &Key) -> Vec<u8> {
+        [key.bytes(), format!("/{:x}", self.lease).as_bytes()].concat()
+    }
+
+    /// Creates the entry unless it exists, and reads the oldest one.
+    fn transaction(&self, key: &Key) -> Message {
+        let entry = self.entry(key);
+        let absent = Message::default()
+            .number(2, COMPARE_CREATE_REVISION)
+            .bytes(3, &entry)
+            .number(5, 0);
+        let put = Message::default().bytes(1, &entry).number(3, self.lease);
+        let get = Message::default().bytes(1, &entry);
+        let get_oldest = Message::default()
+            .bytes(1, &[key.bytes(), b"/"].concat())
+            .bytes(2, &[key.bytes(), b"0"].concat())
+            .number(3, 1)
+            .number(5, ASCENDING)
+            .number(6, BY_CREATE_REVISION);
+        let operation = |kind, request: &Message| Message::default().bytes(kind, &request.0).0;
+        Message::default()
+            .bytes(1, &absent.0)
+            .bytes(2, &operation(2, &put))
+            .bytes(2, &operation(1, &get_oldest))
+            .bytes(3, &operation(1, &get))
+            .bytes(3, &operation(1, &get_oldest))
     }
 }
 
 impl LockConnection for Etcd {
     fn acquire(&mut self, id: usize, key: &Key, _: Millis, _: Wait) {
-        if self.workers[id].ownership_key.is_empty() {
-            self.lock(id, key);
+        let granted = LockReply::Granted { id, token: TOKEN };
+        if self.contended {
+            let request = Message::default().bytes(1, key.bytes());
+            self.deferred = Some((granted, request.number(2, self.lease)));
         } else {
-            self.workers[id].deferred = Some(key.clone());
+            let request = self.transaction(key);
+            self.channel
+                .call(granted, "/etcdserverpb.KV/Txn", &request.0);
         }
     }
 
-    fn release(&mut self, id: usize, _: &Key, _: Token) {
-        let mut request = Vec::new();
-        put_bytes(&mut request, 1, &self.workers[id].ownership_key);
-        let released = LockReply::Released { id };
+    fn release(&mut self, id: usize, key: &Key, _: Token) {
+        let request = Message::default().bytes(1, &self.entry(key));
+        let path = "/etcdserverpb.KV/DeleteRange";
         self.channel
-            .call(released, "/v3lockpb.Lock/Unlock", &request);
+            .call(LockReply::Released { id }, path, &request.0);
+        self.releasing = true;
     }
 
     fn ping(&mut self) {
@@ -86,51 +113,52 @@ impl LockConnection for Etcd {
     }
 
     async fn recv(&mut self) -> Result<LockReply, Failure> {
-        let (response, message) = self.channel.recv().await?;
-        match response {
-            LockReply::Granted { id, .. } => {
-                let (_, key) = field(&message, 2).ok_or_else(unexpected_reply)?;
-                self.workers[id].ownership_key.extend_from_slice(key);
-            }
-            LockReply::Released { id } => {
-                self.workers[id].ownership_key.clear();
-                if let Some(key) = self.workers[id].deferred.take() {
-                    self.lock(id, &key);
-                }
-            }
-            LockReply::Pong => {}
+        if let Some((granted, request)) = self.deferred.take_if(|_| !self.releasing) {
+            self.channel
+                .call(granted, "/v3lockpb.Lock/Lock", &request.0);
         }
-        Ok(response)
+        let (reply, response) = self.channel.recv().await?;
+        self.releasing = false;
+        // Only a success has this field: `succeeded`, the lock's `key`, or the number `deleted`.
+        field(&response, 2).ok_or_else(unexpected_reply)?;
+        Ok(reply)
     }
 }
 
-fn put_number(message: &mut Vec<u8>, field: u64, value: u64) {
-    put_varint(message, field << 3 | VARINT);
-    put_varint(message, value);
-}
+/// An encoded protobuf message. The field numbers are those of `rpc.proto` and `v3lock.proto`.
+#[derive(Default)]
+struct Message(Vec<u8>);
 
-fn put_bytes(message: &mut Vec<u8>, field: u64, value: &[u8]) {
-    put_varint(message, field << 3 | BYTES);
-    put_varint(message, value.len() as u64);
-    message.extend_from_slice(value);
-}
-
-fn put_varint(message: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        message.push(value as u8 | 0x80);
-        value >>= 7;
+impl Message {
+    fn number(self, field: u64, value: u64) -> Message {
+        self.varint(field << 3 | VARINT).varint(value)
     }
-    message.push(value as u8);
+
+    fn bytes(self, field: u64, value: &[u8]) -> Message {
+        let mut message = self.varint(field << 3 | BYTES).varint(value.len() as u64);
+        message.0.extend_from_slice(value);
+        message
+    }
+
+    fn varint(mut self, mut value: u64) -> Message {
+        while value >= 0x80 {
+            self.0.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.0.push(value as u8);
+        self
+    }
 }
 
-/// Returns the value of a numeric field, or the length and contents of a length-delimited one.
-fn field(mut message: &[u8], number: u64) -> Option<(u64, &[u8])> {
+/// Returns the value of a numeric field, or the length of a length-delimited one.
+fn field(mut message: &[u8], number: u64) -> Option<u64> {
     loop {
         let (tag, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
-        let length = if tag & 7 == BYTES { value as usize } else { 0 };
-        let contents = message.split_off(..length)?;
         if tag >> 3 == number {
-            return Some((value, contents));
+            return Some(value);
+        }
+        if tag & 7 == BYTES {
+            message = message.get(value as usize..)?;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The load generator, the echo server and the delaying proxy of `tests/bench/run`.
+//! The load generator and the delaying proxy of `tests/bench/run`.
 //!
 //! The workloads are the source files of `fairlock bench`. This crate adds the other systems'
 //! protocols, so that they stay out of the shipped binary.
@@ -8,6 +8,8 @@ mod connection;
 #[path = "../../../server/src/bench/host.rs"]
 #[allow(dead_code)]
 mod host;
+#[path = "../../../server/src/bench/schedule.rs"]
+mod schedule;
 #[path = "../../../server/src/bench/stats.rs"]
 #[allow(dead_code)]
 mod stats;
@@ -16,10 +18,10 @@ mod stream;
 #[path = "../../../server/src/bench/task.rs"]
 mod task;
 #[path = "../../../server/src/bench/workload.rs"]
+#[allow(dead_code)]
 mod workload;
 
 mod delay;
-mod echo;
 mod etcd;
 mod exit;
 mod grpc;
@@ -27,10 +29,11 @@ mod redis;
 
 use clap::{Args, Parser, ValueEnum};
 use connection::{BenchConnection, LockConnection};
+use etcd::Etcd;
 use exit::Failure;
 use fairlock::__internal::net::Address;
 use host::Process;
-use redis::{Redis, Release};
+use redis::Redis;
 use serde_json::json;
 use stats::Measurements;
 use std::process::ExitCode;
@@ -42,14 +45,13 @@ use tokio::task::{JoinSet, LocalSet};
 use workload::{Kind, Workload, WorkloadName};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const WARM_UP: Duration = Duration::from_millis(200);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Parser)]
 enum Command {
     /// Run one workload. Prints `start` and `stop` around the measurement, and then JSON
     Run(Options),
-    /// Return every byte to its sender
-    Echo { address: String },
     /// Forward connections to a server, and delay their requests
     Delay {
         address: String,
@@ -67,9 +69,11 @@ struct Options {
     connections: Option<u32>,
     #[arg(long)]
     count: Option<u32>,
-    #[arg(long, value_parser = clap::value_parser!(u16).range(20..=512))]
-    key_bytes: Option<u16>,
-    /// Duration of a timed workload, after a warm-up of a fifth of that
+    #[arg(long)]
+    depth: Option<u32>,
+    #[arg(long)]
+    rate: Option<u32>,
+    /// Duration of a timed workload, after the warm-up
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
     /// Stop after this many pairs instead, without a warm-up
@@ -81,17 +85,13 @@ struct Options {
 enum Protocol {
     Fairlock,
     Redis,
-    RedisLua,
-    Valkey,
     Etcd,
-    Echo,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run(options) => LocalSet::new().run_until(run(&options)).await,
-        Command::Echo { address } => echo::serve(&address).await.map_err(Failure::other),
         Command::Delay {
             address,
             server,
@@ -117,26 +117,19 @@ async fn run(options: &Options) -> Result<(), Failure> {
     let workload = Workload {
         connections: options.connections.unwrap_or(defaults.connections),
         count: options.count.unwrap_or(defaults.count),
-        key_bytes: options.key_bytes.unwrap_or(defaults.key_bytes),
+        depth: options.depth.unwrap_or(defaults.depth),
+        rate: options.rate,
         ..defaults
     };
     // Created before connecting, so that the memory per waiter includes its connection.
     let server = Process::listening_on(&options.address);
     let shared = Rc::new(WorkloadState::new(workload, server));
     let target = &target;
-    let redis = |release| move || Redis::open(target, release);
+    let contended = workload.kind == Kind::HotKey;
     let tasks = match options.protocol {
         Protocol::Fairlock => spawn(workload, &shared, || BenchConnection::open(target)).await,
-        Protocol::Redis => spawn(workload, &shared, redis(Release::Delex)).await,
-        Protocol::RedisLua => spawn(workload, &shared, redis(Release::Script)).await,
-        Protocol::Valkey => spawn(workload, &shared, redis(Release::Delifeq)).await,
-        Protocol::Etcd => {
-            spawn(workload, &shared, || {
-                etcd::Etcd::open(target, workload.depth)
-            })
-            .await
-        }
-        Protocol::Echo => spawn(workload, &shared, || echo::Echo::open(target)).await,
+        Protocol::Redis => spawn(workload, &shared, || Redis::open(target)).await,
+        Protocol::Etcd => spawn(workload, &shared, || Etcd::open(target, contended)).await,
     }?;
     shared.last_reply.set(Instant::now());
     Load { shared, tasks }.measure(&workload, options).await
@@ -180,7 +173,7 @@ impl Load {
     async fn measure(&mut self, workload: &Workload, options: &Options) -> Result<(), Failure> {
         let duration = Duration::from_secs_f64(options.seconds);
         if workload.is_timed() && options.pairs.is_none() {
-            self.run_for(duration / 5).await?;
+            self.run_for(duration.min(WARM_UP)).await?;
             self.shared.stats.replace(Measurements::new());
         }
         println!("start");
@@ -202,17 +195,14 @@ impl Load {
 
         let stats = self.shared.stats.borrow();
         let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1000.0;
-        let grants = stats.grants.iter().max().zip(stats.grants.iter().min());
         let result = json!({
-            "workload": workload.name,
             "pairs": stats.pairs,
             "rate": stats.pairs as f64 / seconds,
             "p50": micros(0.5),
             "p99": micros(0.99),
-            "max": micros(1.0),
+            "p999": micros(0.999),
             "bytes": stats.bytes_per_entry,
             "early": stats.early_expiries,
-            "unfairness": grants.map(|(&most, &fewest)| most as f64 / fewest.max(1) as f64),
         });
         println!("{result}");
         Ok(())

@@ -2,47 +2,28 @@
 //!
 //! Redis has no queue, so a contended acquire is an error here.
 
-use crate::connection::{LockConnection, LockReply, unexpected_reply};
+use crate::connection::{LockConnection, LockReply};
 use crate::exit::Failure;
 use crate::stream::{BenchTarget, PipelinedStream};
 use bytes::BytesMut;
 use fairlock::__internal::protocol::{Key, Millis, Token, Wait};
 use std::collections::VecDeque;
 
-const RELEASE_SCRIPT: &[u8] =
-    b"if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
 /// As long as the random value that redis-py stores.
 const OWNER: &[u8] = b"5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f";
 /// Redis issues no tokens.
 const TOKEN: Token = Token::new(1).expect("valid token");
 
-#[derive(Clone, Copy)]
-pub(crate) enum Release {
-    /// Redis 8.4 and later.
-    Delex,
-    /// Valkey 9.0 and later.
-    Delifeq,
-    /// A preloaded Lua script.
-    Script,
-}
-
 pub(crate) struct Redis {
     stream: PipelinedStream,
-    release: Release,
-    script_hash: Vec<u8>,
     /// For each request in flight, the reply that means success, and its meaning.
     pending: VecDeque<(&'static [u8], LockReply)>,
 }
 
 impl Redis {
-    pub(crate) async fn open(target: &BenchTarget, release: Release) -> Result<Redis, Failure> {
-        let mut stream = PipelinedStream::connect(target).await?;
-        encode(&mut stream.output, &[b"SCRIPT", b"LOAD", RELEASE_SCRIPT]);
-        expect_line(&mut stream, b"$40").await?;
+    pub(crate) async fn open(target: &BenchTarget) -> Result<Redis, Failure> {
         Ok(Redis {
-            script_hash: stream.read_line().await?.to_vec(),
-            stream,
-            release,
+            stream: PipelinedStream::connect(target).await?,
             pending: VecDeque::new(),
         })
     }
@@ -59,13 +40,8 @@ impl LockConnection for Redis {
     }
 
     fn release(&mut self, id: usize, key: &Key, _: Token) {
-        let key = key.bytes();
-        let command: &[&[u8]] = match self.release {
-            Release::Delex => &[b"DELEX", key, b"IFEQ", OWNER],
-            Release::Delifeq => &[b"DELIFEQ", key, OWNER],
-            Release::Script => &[b"EVALSHA", &self.script_hash, b"1", key, OWNER],
-        };
-        encode(&mut self.stream.output, command);
+        let command: [&[u8]; 4] = [b"DELEX", key.bytes(), b"IFEQ", OWNER];
+        encode(&mut self.stream.output, &command);
         self.pending.push_back((b":1", LockReply::Released { id }));
     }
 
@@ -75,21 +51,14 @@ impl LockConnection for Redis {
     }
 
     async fn recv(&mut self) -> Result<LockReply, Failure> {
-        let (success, response) = self.pending.pop_front().ok_or_else(unexpected_reply)?;
-        expect_line(&mut self.stream, success).await?;
-        Ok(response)
+        let line = self.stream.read_line().await?;
+        match self.pending.pop_front() {
+            Some((success, reply)) if line == success => Ok(reply),
+            _ => Err(Failure::other(format!(
+                "unexpected reply from Redis: {line:?}"
+            ))),
+        }
     }
-}
-
-async fn expect_line(stream: &mut PipelinedStream, expected: &[u8]) -> Result<(), Failure> {
-    let line = stream.read_line().await?;
-    if line == expected {
-        return Ok(());
-    }
-    let line = line.escape_ascii();
-    Err(Failure::other(format!(
-        "unexpected reply from Redis: {line}"
-    )))
 }
 
 /// Appends a command as a RESP array of bulk strings.
