@@ -45,9 +45,9 @@ export interface FencedOptions {
  * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
  * @throws `RangeError` if the lock is shared, a permit, released or detached, if the client is
  * in a transaction, or if the call is inside the body of another with the same `db` or `lock`.
- * @throws `Error` if the table is missing, if the claim times out behind another holder's open
- * transaction, or if `body` ignored the failure of a statement, after which PostgreSQL cannot
- * commit. Other errors of `pg` are passed on.
+ * @throws `Error` if the table is missing or invalid, if the claim times out behind another
+ * holder's open transaction, or if `body` ignored the failure of a statement, after which
+ * PostgreSQL cannot commit. Other errors of `pg` are passed on.
  *
  * @example
  * await client.withLock('invoice:42', async (lock) => {

@@ -11,7 +11,7 @@ import pytest
 import fairlock
 from holders import NAMESPACE, Reference, Worker
 from polling import wait_for
-from servers import DATABASES, start_nodes
+from servers import DATABASES, start_nodes, table_sql
 
 ALL = tuple(DATABASES)
 # MySQL differs from MariaDB in its SQL, which the core writes, so two helpers are enough for it.
@@ -105,6 +105,15 @@ def db(databases, dialect):
     database = databases(dialect)
     database.clear()
     return database
+
+
+@pytest.fixture
+def without_table(db):
+    """Request this before `reference`, whose open transactions would block the cleanup."""
+    db.sql("DROP TABLE fairlock_fence")
+    yield
+    db.sql("DROP TABLE IF EXISTS fairlock_fence")
+    db.sql(table_sql(db.dialect))
 
 
 @pytest.fixture

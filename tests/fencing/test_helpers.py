@@ -4,6 +4,7 @@ A test with `fenced=False` is a control: the same steps in ordinary transactions
 """
 
 import contextlib
+import re
 
 import pytest
 
@@ -276,19 +277,27 @@ def test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key):
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 
-def test_missing_table_error_has_the_statement(db, worker, key):
+def test_missing_table_error_has_the_statement(db, worker, key, without_table):
     table = table_sql(db.dialect)
     worker.lock(key)
-    db.sql("DROP TABLE fairlock_fence")
-    try:
-        with pytest.raises(WorkerError) as error:
-            worker.begin()
-    finally:
-        db.sql(table)
-    assert table in " ".join(str(error.value).split())
+    with pytest.raises(WorkerError, match=re.escape(table)):
+        worker.begin()
     if db.dialect != "sqlite":
         assert worker.sql(db.show_limit) == str(db.sql(db.show_limit))
+    db.sql(table)
     worker.save(worker.load())
+    worker.release()
+
+
+def test_table_without_a_unique_name_is_refused(db, worker, key, without_table):
+    """MySQL accepts the claim, so it can only refuse the table once a key has two rows."""
+    table = table_sql(db.dialect)
+    db.sql(table.replace(" PRIMARY KEY", ""))
+    if db.dialect == "mysql":
+        worker.deposit(key)
+    worker.lock(key)
+    with pytest.raises(WorkerError, match=f"not unique.*{re.escape(table)}"):
+        worker.load()
     worker.release()
 
 

@@ -725,6 +725,17 @@ def test_thread_outlives_a_cancelled_async_view(
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
 
 
+def test_django_model_declares_the_table(db, alias, lock, without_table):
+    with override_settings(INSTALLED_APPS=["examples.fencing"]):
+        from examples.fencing.django_table import FairlockFence
+    assert FairlockFence.check(databases=[alias]) == []
+    with connections[alias].schema_editor() as editor:
+        editor.create_model(FairlockFence)
+    db.sql("INSERT INTO fairlock_fence VALUES (?, 1)", lock.key_bytes)
+    with fairlock.django.fenced(alias, lock):
+        assert FairlockFence.objects.using(alias).get().token == lock.token
+
+
 def test_django_refuses_manual_transactions(alias, lock):
     transaction.set_autocommit(False, alias)
     with refused(), fairlock.django.fenced(alias, lock):

@@ -74,6 +74,18 @@ def test_check_fails_in_a_permissive_sql_mode(db, reference, key):
         holder.check()
 
 
+@each_level
+def test_table_without_a_unique_name_fails_closed(db, without_table, reference, isolation, key):
+    db.sql(table_sql(db.dialect).replace(" PRIMARY KEY", ""))
+    slow, fast = reference(isolation), reference(isolation)
+    slow.assume(key, 1)
+    fast.assume(key, 2)
+    with pytest.raises(ERRORS, match="ON CONFLICT|more than 1 row"):
+        balance = slow.load()
+        fast.claim_once()
+        slow.save(balance)
+
+
 @pytest.mark.parametrize("dialect", ["postgresql", "mariadb"])
 def test_check_fails_outside_a_transaction(db, reference, key):
     holder = reference()

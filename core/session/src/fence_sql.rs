@@ -62,20 +62,22 @@ impl SqlDialect {
     fn when_stale(self, rows: &[FenceRow]) -> String {
         let branch = |FenceRow { name, token }: &FenceRow| {
             let name = self.bytes(name);
-            let lock = if self == Self::Sqlite {
-                ""
-            } else {
-                " FOR UPDATE"
+            let row = format!("FROM fairlock_fence WHERE name = {name}");
+            let is_stale = match self {
+                Self::PostgreSql => {
+                    format!("NOT EXISTS (SELECT 1 {row} AND token = {token} FOR UPDATE)")
+                }
+                // Only MySQL accepts a claim if `name` is not unique. Each claim then adds a row,
+                // which makes this subquery raise.
+                Self::MySql => format!("COALESCE((SELECT token {row} FOR UPDATE), 0) <> {token}"),
+                Self::Sqlite => format!("NOT EXISTS (SELECT 1 {row} AND token = {token})"),
             };
             // Some ORMs quote the statement in every error, so it must not contain the whole phrase.
             let message = match self {
                 Self::MySql => format!("concat('stale', ' fencing token {token}')"),
                 Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
             };
-            format!(
-                "WHEN NOT EXISTS (SELECT 1 FROM fairlock_fence \
-                 WHERE name = {name} AND token = {token}{lock}) THEN {message}"
-            )
+            format!("WHEN {is_stale} THEN {message}")
         };
         rows.iter().map(branch).collect::<Vec<_>>().join(" ")
     }
@@ -264,10 +266,15 @@ pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error
 /// PostgreSQL's messages are often translated, so it is matched by SQLSTATE.
 pub(crate) fn explain(dialect: SqlDialect, message: &str) -> Option<String> {
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
+    let table = dialect.table();
     if mentions(&["42P01", "fairlock_fence' doesn't exist", "no such table"]) {
-        let table = dialect.table();
         Some(format!(
             "the fence table is missing; create it with: {table}"
+        ))
+    } else if mentions(&["42P10", "more than 1 row", "does not match any PRIMARY KEY"]) {
+        Some(format!(
+            "the fence table's column `name` is not unique; stop all holders, drop the table, \
+             and create it with: {table}"
         ))
     } else if mentions(&["55P03", "Lock wait timeout exceeded"]) {
         Some(

@@ -43,7 +43,7 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_
             has one of its keys, or the connection is in a transaction. An sqlite3 connection with
             `autocommit=False` always is.
         TypeError: The connection is asynchronous or has another driver. Use `Lock.fence_sql`.
-        Error: The table `fairlock_fence` is missing, an earlier holder's transaction stayed open
+        Error: The fence table is missing or invalid, an earlier holder's transaction stayed open
             for too long (SQLite raises its own error), or the block ended the transaction early.
     """
     # `async with` would fail before a generator could check the connection.

@@ -88,8 +88,8 @@ public final class FencedTransaction {
    * @throws StaleTokenException if the table has another token for a key; nothing is written
    * @throws IllegalArgumentException if the connection has an open transaction, the call is nested
    *     in another for the same database, or the lock is shared, a permit, released or detached
-   * @throws IllegalStateException if the table is missing, the wait for an earlier holder's
-   *     transaction times out, or {@code body} ends the transaction
+   * @throws IllegalStateException if the table is missing or invalid, the wait for an earlier
+   *     holder's transaction times out, or {@code body} ends the transaction
    */
   public <T extends @Nullable Object> T execute(Connection connection, Body<T> body)
       throws SQLException {

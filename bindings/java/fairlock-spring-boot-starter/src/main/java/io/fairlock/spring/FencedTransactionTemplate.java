@@ -57,8 +57,8 @@ public final class FencedTransactionTemplate {
    * @throws IllegalArgumentException if a transaction is active, or the lock is shared, a permit,
    *     released or detached
    * @throws IllegalStateException if an open-in-view {@code EntityManager} is bound, the manager
-   *     has no JDBC connection, the table is missing, the wait for an earlier holder's transaction
-   *     times out, or {@code body} ends the transaction
+   *     has no JDBC connection, the table is missing or invalid, the wait for an earlier holder's
+   *     transaction times out, or {@code body} ends the transaction
    */
   public <T extends @Nullable Object> T execute(LockHandle lock, TransactionCallback<T> body) {
     return execute(FencedTransaction.of(lock), body);
