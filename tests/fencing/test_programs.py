@@ -20,6 +20,19 @@ def test_node_pg(db, server):
     subprocess.run([*node, "tests/fencing/pg.test.mjs", db.url], env=env, check=True)
 
 
+def test_pglite_with_fake_timers(client, key):
+    *node, _worker = worker_command("node-drizzle") or pytest.skip("the toolchain is missing")
+    program = """
+        Date.now = () => 1_800_000_000_123
+        const db = new (require('@electric-sql/pglite').PGlite)()
+        const run = async () => { for (const sql of process.argv.slice(1)) await db.query(sql) }
+        run().catch((error) => { throw error.message }).then(() => db.close())
+    """
+    with client.lock(key) as lock:
+        sql = lock.fence_sql("postgresql")
+    subprocess.run([*node, "-e", program, sql.table, sql.claim, "BEGIN", sql.check], check=True)
+
+
 def test_go_sqlfence(db, server):
     if not worker_command("go"):
         pytest.skip("the toolchain is missing")

@@ -19,8 +19,8 @@ worker_command() { # worker
         local directory=$out/$1 packages=(pg@8.23.1)
         case $1 in
         node-prisma) packages+=({prisma,@prisma/client,@prisma/adapter-pg}@7.10.1) ;;
-        node-drizzle) packages+=(drizzle-orm@0.45.4) ;;
-        node-knex) packages+=(knex@3.3.0) ;;
+        node-drizzle) packages+=(drizzle-orm@0.45.4 @electric-sql/pglite@0.6.4) ;;
+        node-knex) packages+=(knex@3.3.0 mysql2@3.27.0) ;;
         esac
         # Prisma would download its migration engine, which is not on npm and is not needed.
         modules=$(npm_config_ignore_scripts=true node_tools "fencing${1#node}" "${packages[@]}") || return

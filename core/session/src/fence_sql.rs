@@ -162,8 +162,11 @@ impl FenceSql {
                 dialect.values(rows),
                 tighten_settings(&claim_limits),
             ),
+            // The timestamps are equal outside a transaction. That proves nothing if the clock counts
+            // whole milliseconds, as PGlite's does.
             check: format!(
-                "SELECT CAST(CASE WHEN transaction_timestamp() = statement_timestamp() \
+                "SELECT CAST(CASE WHEN now() = statement_timestamp() \
+                 AND now() <> date_trunc('milliseconds', now()) \
                  THEN 'the fence must be checked inside a transaction' {} \
                  ELSE set_config('fairlock.{MARKER}', '1', true) END AS integer) WHERE {}",
                 dialect.when_stale(rows),
