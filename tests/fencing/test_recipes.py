@@ -5,21 +5,24 @@ A test with `fenced=False` is a control: the same steps in ordinary transactions
 
 import pytest
 
+import test_helpers
 from holders import WorkerError
+from polling import wait_for
 from test_helpers import overtake, with_control
 
-RECIPES = [
-    "python-asyncpg",
-    "node-prisma",
-    "node-drizzle",
-    "node-knex",
-    "go-pgx",
-    "go-gorm",
-    pytest.param("rust-sqlx", marks=pytest.mark.nightly),
+NAMES = ["python-asyncpg", "node-prisma", "node-drizzle", "node-knex", "go-pgx", "go-gorm"]
+POSTGRESQL = [
+    *((name, "postgresql") for name in NAMES),
+    pytest.param("rust-sqlx", "postgresql", marks=pytest.mark.nightly),
 ]
-pytestmark = [pytest.mark.dialects("postgresql"), pytest.mark.parametrize("language", RECIPES)]
+MYSQL = [("node-knex", "mysql"), ("node-knex", "mariadb")]
 
 
+def each(recipes):
+    return pytest.mark.parametrize(("language", "dialect"), recipes)
+
+
+@each(POSTGRESQL + MYSQL)
 @with_control
 def test_pause_between_transactions(db, worker, reference, key, force_release, fenced):
     worker.lock(key)
@@ -29,6 +32,7 @@ def test_pause_between_transactions(db, worker, reference, key, force_release, f
     assert db.totals() == ({"deposits": 1, "lost": 0} if fenced else {"deposits": 2, "lost": 1})
 
 
+@each(POSTGRESQL + MYSQL)
 @with_control
 def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
     """The idle limit closes the worker's connection, and the worker must survive that."""
@@ -50,6 +54,7 @@ def test_pause_inside_a_transaction(db, worker, reference, key, fenced):
     assert db.totals() == {"deposits": 2, "lost": 0 if fenced else 1}
 
 
+@each(POSTGRESQL + MYSQL)
 def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_release):
     """Both have a namespace."""
     helper = workers("python-dbapi")
@@ -61,8 +66,43 @@ def test_recipe_and_helper_fence_each_other(db, worker, workers, key, force_rele
     assert db.totals() == {"deposits": 2, "lost": 0}
 
 
+@each(POSTGRESQL)
 def test_grants_leave_no_prepared_statements(db, worker, key):
     for _ in range(3):
         worker.deposit(key)
     query = "SELECT count(*) FROM pg_prepared_statements WHERE statement ~ 'fairlock[_]fence'"
     assert worker.sql(query) == "0"
+
+
+@each(MYSQL)
+def test_idle_limit_does_not_leak(db, worker, key):
+    test_helpers.test_idle_limit_is_the_lease_and_does_not_leak(db, worker, key)
+
+
+@each([("node-knex", "mysql")])
+def test_idle_limit_lasts_until_the_commit(db, worker, key, commit_gate, background):
+    """Otherwise a holder that pauses before its commit would block the key for hours."""
+    query = """
+        SELECT variable_value FROM performance_schema.variables_by_thread
+        JOIN performance_schema.threads USING (thread_id)
+        WHERE variable_name = 'wait_timeout' AND processlist_info LIKE 'COMMIT%'
+    """
+    worker.lock(key, lease=45)
+    worker.begin()
+    worker.write(0)
+    with commit_gate():
+        committed = background(worker.commit)
+        limit = wait_for(lambda: db.sql(query))
+    committed.result()
+    worker.release()
+    assert limit == "45"
+
+
+@each(MYSQL)
+def test_query_that_outlives_a_failed_body_is_rolled_back(db, worker, key):
+    worker.lock(key)
+    worker.begin()
+    worker.call("repeat INSERT INTO ledger VALUES (1)")
+    worker.rollback()
+    worker.release()
+    assert db.totals()["deposits"] == 0

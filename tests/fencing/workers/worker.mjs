@@ -45,14 +45,18 @@ const stacks = {
     return { db, fence, plain: (body) => db.transaction(body), query, isStale }
   },
   async 'node-knex'() {
-    const { fence } = await import(`${directory}/knex.mjs`)
+    const isMysql = poolOptions.connectionString.startsWith('mysql')
+    const { fence } = await import(`${directory}/${isMysql ? 'knex-mysql' : 'knex'}.mjs`)
     const db = require('knex')({
-      client: 'pg',
+      client: isMysql ? 'mysql2' : 'pg',
       connection: poolOptions.connectionString,
       pool: { min: 1, max: 1 },
       log: { warn: console.error, error: console.error },
     })
-    const query = async (db, text) => (await db.raw(text)).rows
+    const query = async (db, text) => {
+      const result = await db.raw(text)
+      return isMysql ? [result[0]].flat() : result.rows
+    }
     return { db, fence, plain: (body) => db.transaction(body), query, isStale: isStaleMessage }
   },
 }
@@ -123,6 +127,12 @@ const commands = {
       if (open?.db.connection?.stream.errored?.message.includes('ended early')) await leave(error)
       throw error
     }
+  },
+  /** Runs a statement until it fails, like a branch of `Promise.all` that outlives the body. */
+  repeat(text) {
+    const { db } = open
+    const next = () => stack.query(db, text).then(next, () => {})
+    next()
   },
   commit: () => leave(),
   rollback: () =>
