@@ -1,4 +1,5 @@
-// Fenced transactions for Drizzle on node-postgres.
+// Fenced transactions for Drizzle on node-postgres. On postgres.js, `fence` needs version 4 or
+// later: version 3 reconnects inside a transaction, and can then lose an update.
 //
 //   const db = drizzle(createPool({ connectionString }))
 //   const fenced = await fence(db, lock)
