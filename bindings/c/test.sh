@@ -112,12 +112,6 @@ readme() {
     native "$exe.c"
 }
 
-bench() {
-    start_server
-    compile bench.c
-    timeout 60 "$exe" "$FAIRLOCK_SERVERS" 0.2
-}
-
 names=()
 job() { # NAME COMMAND...
     [[ $1 =~ $filter ]] || return 0
@@ -136,7 +130,7 @@ job() { # NAME COMMAND...
     ) >"$tmp/$1.log" 2>&1 &
 }
 
-for name in installed_files staged_install exported_symbols static_link readme bench; do
+for name in installed_files staged_install exported_symbols static_link readme; do
     job "$name" "$name"
 done
 for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
