@@ -103,6 +103,7 @@ impl Encode for Error {
 pub(crate) fn option_name(name: &str) -> String {
     let java = match name {
         "wait" => "maxWait",
+        "deadline" => "deadlineNanoTime",
         "keep_alive" => "keepAlive",
         "min_hold" => "minHold",
         "max_hold" => "maxHold",

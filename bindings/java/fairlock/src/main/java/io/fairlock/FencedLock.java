@@ -92,7 +92,7 @@ public final class FencedLock implements Lock {
   FencedLock(Calls client, Bytes key, @Nullable Bytes candidate, LockOptions options) {
     if (options.limitsWait()) {
       throw new IllegalArgumentException(
-          "maxWait and deadline do not apply to a reentrant lock; use tryLock(time, unit)");
+          "maxWait and deadlineNanoTime do not apply to a reentrant lock; use tryLock(time, unit)");
     }
     this.client = client;
     this.key = Objects.requireNonNull(key);

@@ -157,7 +157,7 @@ public final class LockOptions {
   @Override
   public String toString() {
     var set = new TreeMap<>(values);
-    set.compute("deadline", (name, absent) -> deadline);
+    set.compute("deadlineNanoTime", (name, absent) -> deadline);
     set.compute("onLost", (name, absent) -> onLost);
     return "LockOptions" + set;
   }

@@ -101,9 +101,9 @@ class ClientTest extends Fixture {
             "lease must not be negative", () -> DEFAULTS.lease(Duration.ofSeconds(-1)),
             "maxHold requires keepAlive",
                 () -> client.lock("k", DEFAULTS.keepAlive(false).maxHold(Duration.ofSeconds(1))),
-            "maxWait and deadline do not apply",
+            "maxWait and deadlineNanoTime do not apply",
                 () -> client.tryLock("k", DEFAULTS.maxWait(Duration.ofSeconds(1))),
-            "maxWait and deadline cannot",
+            "maxWait and deadlineNanoTime cannot",
                 () -> client.lock("k", DEFAULTS.deadlineNanoTime(0).maxWait(Duration.ofSeconds(1))),
             "maxWait must be", () -> client.lock("k", DEFAULTS.maxWait(Duration.ofDays(400))),
             "limit must be positive", () -> client.lock("k", DEFAULTS.limit(-1)),
@@ -128,7 +128,8 @@ class ClientTest extends Fixture {
     assertNotEquals(options, options.deadlineNanoTime(8));
     assertNotEquals(options, options.onLost(reason -> {}));
     assertEquals(
-        "LockOptions{deadline=7, limit=2}", DEFAULTS.limit(2).deadlineNanoTime(7).toString());
+        "LockOptions{deadlineNanoTime=7, limit=2}",
+        DEFAULTS.limit(2).deadlineNanoTime(7).toString());
   }
 
   @Test
