@@ -117,6 +117,12 @@ class TransactionsTest {
 
     @Locked(key = "'order:' + #di")
     public void misspelled(long id) {}
+
+    @Locked(key = "#ids")
+    public void bare(Object ids) {}
+
+    @Locked(key = "'order:' + #ids")
+    public void prefixed(Object ids) {}
   }
 
   @EnableAsync
@@ -460,6 +466,19 @@ class TransactionsTest {
   @Test
   void unknownVariableIsNotAKey() {
     assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
+  }
+
+  @Test
+  void collectionIsNotAKey() {
+    for (Object ids : List.of(List.of(1, 2), new long[] {1, 2})) {
+      for (Executable call :
+          List.<Executable>of(() -> orders.bare(ids), () -> orders.prefixed(ids))) {
+        String message = assertThrows(IllegalArgumentException.class, call).getMessage();
+        assertTrue(message.contains("lockAll"), message);
+      }
+    }
+    orders.bare(1);
+    orders.prefixed(1);
   }
 
   static class ReturnsFuture {

@@ -41,7 +41,11 @@ import java.lang.annotation.Target;
 @Retention(RetentionPolicy.RUNTIME)
 @Target(ElementType.METHOD)
 public @interface Locked {
-  /** The key, as a SpEL expression in which arguments are {@code #name} or {@code #p0}. */
+  /**
+   * The key, as a SpEL expression in which arguments are {@code #name} or {@code #p0}. A collection
+   * or an array throws {@link IllegalArgumentException}; use {@link FairlockClient#lockAll} for
+   * several keys. Refer to an object by its ID, because its {@code toString} may not identify it.
+   */
   String key();
 
   /**

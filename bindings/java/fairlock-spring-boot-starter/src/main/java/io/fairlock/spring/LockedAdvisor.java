@@ -7,6 +7,7 @@ import io.fairlock.WaitTimeoutException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletionStage;
@@ -31,8 +32,11 @@ import org.springframework.core.ParameterNameDiscoverer;
 import org.springframework.core.ReactiveAdapterRegistry;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.core.convert.TypeDescriptor;
 import org.springframework.expression.Expression;
+import org.springframework.expression.TypeConverter;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
+import org.springframework.expression.spel.support.StandardTypeConverter;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
@@ -42,6 +46,19 @@ import org.springframework.util.ReflectionUtils;
 @SuppressWarnings("serial")
 final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private static final ParameterNameDiscoverer NAMES = new DefaultParameterNameDiscoverer();
+
+  /** Converts the result of an expression, and the operands of a concatenation. */
+  private static final TypeConverter KEY_CONVERTER =
+      new StandardTypeConverter() {
+        @Override
+        public @Nullable Object convertValue(
+            @Nullable Object value, @Nullable TypeDescriptor source, TypeDescriptor target) {
+          if (value != null && target.getType() == String.class) {
+            requireOneKey(value);
+          }
+          return super.convertValue(value, source, target);
+        }
+      };
 
   private final Supplier<FairlockClient> client;
   private final Map<Method, Settings> settings = new ConcurrentHashMap<>();
@@ -180,9 +197,21 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
             return value;
           }
         };
+    context.setTypeConverter(KEY_CONVERTER);
     String key = settings.key.getValue(context, String.class);
     if (key == null) {
       throw new IllegalArgumentException("the key of " + settings.method + " is null");
+    }
+    return key;
+  }
+
+  /** As a string, a collection would be a key that excludes none of its elements. */
+  static Object requireOneKey(Object key) {
+    if (key instanceof Collection || key.getClass().isArray()) {
+      throw new IllegalArgumentException(
+          "a key cannot be a collection or an array, got "
+              + key.getClass().getTypeName()
+              + "; use client.lockAll to lock several keys");
     }
     return key;
   }

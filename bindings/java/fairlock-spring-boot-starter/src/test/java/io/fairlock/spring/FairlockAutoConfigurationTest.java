@@ -150,11 +150,12 @@ class FairlockAutoConfigurationTest {
   }
 
   @Test
-  void registryCanBeInjectedWithItsTypeArgument() {
+  void registryCanBeInjectedWithItsTypeArgumentAndTakesOneKey() {
     record Service(LockRegistry<FencedLock> registry) {}
     try (var context = application(server.address()).run()) {
       Service service = context.getAutowireCapableBeanFactory().createBean(Service.class);
       assertSame(context.getBean(LockRegistry.class), service.registry());
+      assertThrows(IllegalArgumentException.class, () -> service.registry().obtain(new int[] {1}));
     }
   }
 
