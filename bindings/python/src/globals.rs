@@ -3,6 +3,7 @@
 //! PyO3's lazy cells release the GIL while they are being initialized. If another thread forks
 //! then, the child waits for the cell forever. `clippy.toml` keeps such cells out of this crate.
 
+use pyo3::exceptions::PyImportError;
 use pyo3::panic::PanicException;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PySequence, PyString};
@@ -31,7 +32,7 @@ pub(crate) fn globals() -> &'static Globals {
 pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     let intern = |name| PyString::intern(py, name).unbind();
-    let _ = GLOBALS.set(Globals {
+    let globals = Globals {
         errors: py.import("fairlock._errors")?.unbind(),
         modules: py.import("sys")?.getattr("modules")?.extract()?,
         asyncio: intern("asyncio"),
@@ -40,7 +41,14 @@ pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         enclosing: intern("_enclosing"),
         get: intern("get"),
         set: intern("set"),
-    });
+    };
+    // A second import would raise the exception classes of the first, which no `except` matches.
+    if GLOBALS.set(globals).is_err() {
+        return Err(PyImportError::new_err(
+            "fairlock can be imported only once per process; import it before anything saves and \
+             restores sys.modules, or under mod_wsgi set `WSGIApplicationGroup %{GLOBAL}`",
+        ));
+    }
     // PyO3 has cells of its own, for attaching a thread, fetching an exception and rejecting an
     // argument. The lint cannot see those, so use each of them once.
     py.detach(|| Python::attach(|_| ()));

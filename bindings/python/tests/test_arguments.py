@@ -117,6 +117,8 @@ def test_invalid_key(idle_server: FakeServer, key: Any, error: type[Exception]) 
     with pytest.raises(error), client.lock(key):
         pass
     with pytest.raises(error):
+        client.lock(lambda: key)(lambda: None)()
+    with pytest.raises(error):
         client.release(key, 1)
     with pytest.raises(error):
         client.renew(key, 1, 30)
@@ -408,8 +410,6 @@ def test_client_signatures_match() -> None:
 
 
 def test_attributes_are_read_only(client: fairlock.Client) -> None:
-    with pytest.raises(AttributeError):
-        client.servers = "elsewhere"  # type: ignore[attr-defined]
     with client.lock("key") as lock, pytest.raises(AttributeError):
         lock.token = 1  # type: ignore[misc]
 

@@ -90,13 +90,20 @@ def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
 
 def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None:
     reasons: list[str] = []
-    with pytest.warns(RuntimeWarning, match="lock 'key' was discarded") as caught:
+    with pytest.warns(RuntimeWarning, match="a lock was discarded") as caught:
         fairlock.Client(address).acquire("key", lease=1, keep_alive=True, on_lost=reasons.append)
     assert caught[0].filename == __file__
     with pytest.raises(fairlock.WaitTimeout):
         other.acquire("key", wait=1.2)
     assert other.force_release("key")
     until(lambda: reasons == ["taken"])
+
+
+def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Client) -> None:
+    with pytest.warns(RuntimeWarning) as caught:
+        for key in "a", "b":
+            client.acquire(key, lease=60)
+    assert len({str(warning.message) for warning in caught}) == 1
 
 
 def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlock.Client) -> None:

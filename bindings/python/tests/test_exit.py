@@ -200,7 +200,7 @@ threading.Thread(target=work, daemon=True).start()
 entered.wait()
 """
     result = run(PREAMBLE + source, address, strict=False)
-    assert "RuntimeWarning: lock 'discarded' was discarded" in result.stderr
+    assert "RuntimeWarning: a lock was discarded" in result.stderr
     held = {lock.key for lock in client.locks().locks}
     assert held == {"acquired", "discarded", "entered", "running"}
     (warning,) = re.findall("^fairlock: .* stay held .*", result.stderr, re.MULTILINE)

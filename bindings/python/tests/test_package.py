@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -82,6 +83,28 @@ def test_exports_and_metadata() -> None:
         fairlock.no_such_name  # type: ignore[attr-defined]  # noqa: B018
 
 
+def test_second_import_fails_with_the_remedy() -> None:
+    with mock.patch.dict(sys.modules), pytest.raises(ImportError, match="WSGIApplicationGroup"):
+        for name in [name for name in sys.modules if name.split(".")[0] == "fairlock"]:
+            del sys.modules[name]
+        importlib.import_module("fairlock")
+
+
+def test_methods_can_be_patched(fairlock_server: fairlock.Server, client: fairlock.Client) -> None:
+    async_client = fairlock.AsyncClient(fairlock_server.address)
+    with client.lock("key") as lock:
+        for instance, method in [
+            (client, "lock"),
+            (async_client, "lock"),
+            (client.election("key"), "campaign"),
+            (async_client.election("key"), "campaign"),
+            (lock, "check"),
+            (fairlock_server, "stop"),
+        ]:
+            with mock.patch.object(instance, method) as patched:
+                assert getattr(instance, method) is patched
+
+
 def test_module_runs_the_command() -> None:
     assert run_python("-m", "fairlock", "--version").startswith(f"fairlock {fairlock.__version__}")
 
@@ -108,7 +131,11 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
 @pytest.mark.slow
 def test_pytest_isolation(tmp_path: pathlib.Path, client: fairlock.Client, address: str) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\nfairlock_isolate = true")
-    (tmp_path / "conftest.py").write_text("import fairlock\nclient = fairlock.Client()")
+    (tmp_path / "conftest.py").write_text("""
+import atexit, fairlock
+client = fairlock.Client(retry_for=0)
+atexit.register(client.status)
+""")
     (tmp_path / "test_user.py").write_text("""
 import pytest
 from conftest import client
@@ -124,7 +151,9 @@ def test(long_lived, attempt):
     client.acquire("key", lease=600, blocking=False).detach()
 """)
     environment = {**os.environ, "FAIRLOCK_SERVERS": address, "FAIRLOCK_TLS": "true"}
-    assert "2 passed" in run_python("-m", "pytest", cwd=tmp_path, env=environment)
+    command = [sys.executable, "-m", "pytest"]
+    result = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, env=environment)
+    assert (result.returncode, result.stderr) == (0, "") and "2 passed in" in result.stdout
     assert not client.locked("key")
 
 

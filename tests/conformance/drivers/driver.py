@@ -31,7 +31,7 @@ class KeyLog(logging.Handler):
 
 # Scenarios lose locks and connections on purpose, and may end with locks held.
 logging.getLogger("fairlock").addHandler(KeyLog())
-warnings.filterwarnings("ignore", "lock .* was discarded", RuntimeWarning)
+warnings.filterwarnings("ignore", "a lock was discarded", RuntimeWarning)
 
 
 class ScopeError(Exception):

@@ -53,8 +53,6 @@ class AsyncCampaignScope(AsyncLockScope):
 class AsyncElection(BaseElection):
     """A leader election from `AsyncClient.election`. See `Election`."""
 
-    __slots__ = ()
-
     def campaign(self, value: str | bytes, **options: Unpack[CampaignOptions]) -> AsyncLockScope:
         """Return a scope that waits for leadership and resigns at exit. See `Election.campaign`."""
         value = _convert.encode(value, "value")
@@ -86,8 +84,6 @@ class AsyncClient(BaseClient):
     The client is not bound to an event loop. I/O and automatic renewal run on a background thread
     and continue while a loop is blocked. Other frameworks, such as trio, are not supported.
     """
-
-    __slots__ = ()
 
     async def connect(self) -> None:
         """Wait for a connection, or raise `ConnectionFailed`. Only needed to fail early."""

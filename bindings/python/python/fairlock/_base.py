@@ -17,8 +17,6 @@ L = TypeVar("L", bound="BaseLock")
 
 
 class BaseClient:
-    __slots__ = ("__weakref__", "_handle", "_options")
-
     def __init__(
         self, servers: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]
     ) -> None:
@@ -75,8 +73,6 @@ class BaseClient:
 
 
 class BaseElection:
-    __slots__ = ("_client", "_key")
-
     def __init__(self, client: BaseClient, key: Key) -> None:
         self._client = client
         self._key = _convert.encode(key)
@@ -97,13 +93,9 @@ class _DiscardWarning:
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         if not is_finalizing() and (outcome := self._handle.handle_collected()):
-            # ResourceWarning is hidden by default.
-            warnings.warn(
-                f"lock {_convert.describe(self._handle.keys)} was discarded without release() or "
-                f"detach(); {outcome}",
-                RuntimeWarning,
-                stacklevel=2,
-            )
+            # The text omits the key, because `warnings` keeps every distinct text forever.
+            message = f"a lock was discarded without release() or detach(); {outcome}"
+            warnings.warn(message, RuntimeWarning, stacklevel=2)  # ResourceWarning is hidden.
 
 
 def _report_loss(context: Context, on_lost: OnLost, end: object) -> None:

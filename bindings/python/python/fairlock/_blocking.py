@@ -54,8 +54,6 @@ class Election(BaseElection):
     The leader holds an exclusive lock and can lose it like any holder, so it must fence its writes.
     """
 
-    __slots__ = ()
-
     def campaign(self, value: str | bytes, **options: Unpack[CampaignOptions]) -> LockScope:
         """Return a scope that waits for leadership and resigns at exit.
 
@@ -102,8 +100,6 @@ class Client(BaseClient):
     or an asynchronous exception, such as Dramatiq's time limit, cancels them. Any request can raise
     `ConnectionFailed`, `Refused` or `ClientClosed`.
     """
-
-    __slots__ = ()
 
     def connect(self) -> None:
         """Wait for a connection, or raise `ConnectionFailed`. Only needed to fail early."""

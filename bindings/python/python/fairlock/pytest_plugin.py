@@ -1,5 +1,6 @@
 """Pytest fixtures that start embedded servers for each test, and the `fairlock_isolate` option."""
 
+import functools
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,8 @@ from .testing import Cluster
 # These configure access to the developer's server, and the embedded one would reject them.
 _CREDENTIALS = ("SECRET", "SECRET_FILE", "TLS", "CA_FILE", "CERT_FILE", "KEY_FILE", "SERVER_NAME")
 _ISOLATION = "fairlock_isolation"
+# It runs until the process exits, because module-level clients would warn if it stopped sooner.
+_shared_server = functools.cache(Server)
 
 
 class _Isolation:
@@ -43,10 +46,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     # conftest.py and other plugins may import the application, which creates its client.
     if early_config.getini("fairlock_isolate"):
-        server, environment = Server(), pytest.MonkeyPatch()
-        early_config.add_cleanup(server.kill)
+        environment = pytest.MonkeyPatch()
         early_config.add_cleanup(environment.undo)
-        environment.setenv("FAIRLOCK_SERVERS", server.address)
+        environment.setenv("FAIRLOCK_SERVERS", _shared_server().address)
         for name in _CREDENTIALS:
             environment.delenv(f"FAIRLOCK_{name}", raising=False)
         client = Client(namespace="")
