@@ -58,6 +58,8 @@ func ExampleClient_TryAcquire() {
 			fmt.Println("running the report")
 			return nil
 		})
+	} else if err == nil {
+		fmt.Println("skipped the report, because its key is held")
 	}
 	if err != nil {
 		log.Print(err)

@@ -10,7 +10,8 @@ export async function runOrSkip(key, job) {
     await client.withLock(key, { deadline: 0 }, job) // A past deadline tries once.
     return true
   } catch (error) {
-    if (error instanceof WaitTimeout && error.key === key) return false
-    throw error
+    if (!(error instanceof WaitTimeout && error.key === key)) throw error
+    console.log(`skipped ${key}`)
+    return false
   }
 }

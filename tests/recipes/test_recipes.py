@@ -158,7 +158,8 @@ def test_job_runs_or_skips(sandbox, client, language):
     first = expiry()
     eventually(lambda: expiry() > first + 5 or not client.locked("report"))
     assert client.locked("report")
-    assert sorted(job.communicate()[0] for job in jobs) == ["false\n", "false\n", "true\n"]
+    outputs = sorted(job.communicate()[0] for job in jobs)
+    assert outputs == ["skipped report\nfalse\n"] * 2 + ["true\n"]
     assert not client.locked("report")
 
 
@@ -358,6 +359,15 @@ def test_fastapi_with_more_waiters_than_connections(client, deposit):
             assert deposit(2) == 2
         assert sorted(balances) == list(range(1, 61))
     assert not client.locked("account:1")
+
+
+def test_abandoned_stream_releases_its_lock(sandbox, client):
+    spawn_python(sandbox, "uvicorn stream:app --port 7430")
+    url = sandbox.map_ports("http://127.0.0.1:7430/chats/1/reply")
+    with eventually(lambda: urlopen(url)) as response:
+        assert [response.readline() for _ in range(3)][-1] == b"word 2\n"
+        assert client.locked("chat:1")
+    client.acquire("chat:1", wait=20).release()
 
 
 # A worker whose first export for a customer fails in the way that the customer's name selects.

@@ -12,6 +12,8 @@ from ._scope import BaseLockScope
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
+# A `with` block inside a generator would keep its lock if the consumer abandoned the generator.
+_REMEDY = 'take the lock in the code that consumes it (see "Streamed responses" in docs/recipes.md)'
 
 
 class Decorator(BaseLockScope):
@@ -20,7 +22,7 @@ class Decorator(BaseLockScope):
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"cannot decorate generator {function!r}; use `with` in its body")
+            raise TypeError(f"cannot decorate generator {function!r}; {_REMEDY}")
         inner = inspect.unwrap(function)
         wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
 
@@ -34,8 +36,7 @@ class Decorator(BaseLockScope):
             ):
                 _cancel(result)
                 raise TypeError(
-                    f"{function!r} returned {result!r}, which would run without the lock; "
-                    "use `with` inside the generator or coroutine"
+                    f"{function!r} returned {result!r}, which would run without the lock; {_REMEDY}"
                 )
             return result
 
