@@ -193,7 +193,8 @@ export class Client implements AsyncDisposable {
    *
    * @example
    * await using lock = await client.tryAcquire('report')
-   * if (lock !== null) await buildReport()
+   * if (lock === null) console.log('skipped the report')
+   * else await buildReport()
    */
   tryAcquire(key: Key, options?: TryAcquireOptions): Promise<Lock | null>
 
@@ -739,8 +740,8 @@ export interface ServerOptions {
   failoverGraceMs?: number
   syncStandbys?: number
   drainTimeoutMs?: number
-  /** `'auto'`, `'off'` or a number of microseconds. */
-  busyPoll?: 'auto' | 'off' | number
+  /** In microseconds. */
+  busyPoll?: number
 }
 
 /**

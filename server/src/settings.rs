@@ -145,7 +145,6 @@ fn argument(setting: &Setting, defaults: &Settings) -> Arg {
         SettingKind::Number => argument.value_name("N"),
         SettingKind::Seconds => argument.value_name("DURATION"),
         SettingKind::Bytes => argument.value_name("BYTES"),
-        SettingKind::BusyPoll => argument.value_name("auto|off|MICROSECONDS"),
         SettingKind::Secret => argument.value_name("SECRET"),
         SettingKind::Choice(words) => argument.value_name(words.join("|")),
     }
@@ -394,12 +393,12 @@ fn lacks_quotes(text: &str, line: usize) -> bool {
 
 /// Converts a TOML value to text, or describes the expected type.
 fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static str> {
-    use SettingKind::{BusyPoll, Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
+    use SettingKind::{Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
 
     match (setting.kind, value) {
         (Flag, DeValue::Boolean(flag)) => Ok(flag.to_string()),
         (Flag, _) => Err("true or false, without quotes"),
-        (Number | Seconds | Bytes | BusyPoll, DeValue::Integer(number)) if number.radix() == 10 => {
+        (Number | Seconds | Bytes, DeValue::Integer(number)) if number.radix() == 10 => {
             Ok(number.as_str().to_owned())
         }
         (Number, _) => Err("an integer, without quotes"),
@@ -407,7 +406,6 @@ fn value_text(setting: &Setting, value: &DeValue<'_>) -> Result<String, &'static
         (_, DeValue::String(text)) => Ok(text.to_string()),
         (Seconds, _) => Err("a number of seconds, or a string such as \"5m\""),
         (Bytes, _) => Err("a number of bytes, or a string such as \"8MiB\""),
-        (BusyPoll, _) => Err("\"auto\", \"off\" or a number of microseconds"),
         _ if setting.name == "peers" => Err("one quoted string, with commas between the addresses"),
         (Text | Path | Secret | Choice(_), _) => Err("a quoted string"),
     }

@@ -54,8 +54,7 @@ def start_nodes(cleanup, count):
         # With a short failure timeout, a stalled node would start a new term.
         options = f"""
             --ephemeral --peers {",".join(peers)} --node {peer} --listen {address}
-            --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --busy-poll off
-            --log-level error
+            --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --log-level error
         """
         command = [os.environ["FAIRLOCK_BIN"], "serve", *options.split()]
         assert "listening on" in spawn(cleanup, command, stdout=subprocess.PIPE).stdout.readline()

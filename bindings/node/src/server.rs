@@ -99,7 +99,7 @@ fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
 
 /// Checks the type of a value and formats it for [`Settings::set`].
 fn format_value(kind: SettingKind, name: &str, value: OptionValue) -> Result<String> {
-    use SettingKind::{BusyPoll, Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
+    use SettingKind::{Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
 
     let actual = match &value {
         Either3::A(_) if matches!(kind, Secret) => "string".to_owned(),
@@ -117,12 +117,12 @@ fn format_value(kind: SettingKind, name: &str, value: OptionValue) -> Result<Str
             "{}ms",
             Millis::at_least(to_duration(name, millis)?).0
         )),
-        (Number | Bytes | BusyPoll, Either3::B(number)) => Ok(number.to_string()),
+        (Number | Bytes, Either3::B(number)) => Ok(number.to_string()),
         (Flag, Either3::C(flag)) => Ok(flag.to_string()),
-        (Text | Path | Secret | Choice(_) | Bytes | BusyPoll, Either3::A(text)) => Ok(text),
+        (Text | Path | Secret | Choice(_) | Bytes, Either3::A(text)) => Ok(text),
         (Seconds | Number, _) => expected("a number"),
         (Flag, _) => expected("a boolean"),
-        (Bytes | BusyPoll, _) => expected("a number or a string"),
+        (Bytes, _) => expected("a number or a string"),
         (Text | Path | Secret | Choice(_), _) => expected("a string"),
     }
 }

@@ -293,7 +293,7 @@ test('invalid server options are rejected', async () => {
       { maxLeaseMs: '1' },
       { maxConnections: '1' },
       { insecure: 1 },
-      { busyPoll: true },
+      { maxMemory: true },
       { listen: {} },
     ],
     RangeError: [
@@ -303,7 +303,7 @@ test('invalid server options are rejected', async () => {
       { maxLeaseMs: NaN },
       { maxConnections: 1.5 },
       { maxConnections: 0 },
-      { busyPoll: 'fast' },
+      { maxMemory: 'much' },
       { ephemeral: true, dataDir: '/tmp/x' },
     ],
   }

@@ -13,7 +13,7 @@ test('starts on a free port, serves, stops', async () => {
   const server = await Server.start({
     listen: '127.0.0.1:0',
     maxMemory: '1MiB',
-    busyPoll: 'off',
+    busyPoll: 50,
     maxOutputBuffer: '1MiB',
   })
   assert.match(server.address, /^127\.0\.0\.1:\d+$/)

@@ -6,7 +6,6 @@
 
 #![forbid(unsafe_code)]
 
-mod busy_poll;
 mod clock;
 mod command;
 mod connection;
@@ -33,6 +32,4 @@ pub(crate) mod view;
 pub use error::{ServerError, SettingError};
 pub use fairlock_engine::secret::Secret;
 pub use handle::{Server, ServerBuilder};
-pub use settings::{
-    BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, Settings,
-};
+pub use settings::{ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, Settings};

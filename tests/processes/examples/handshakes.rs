@@ -43,13 +43,7 @@ fn main() {
 }
 
 fn measure(name: &str, ca: &str, certificate: &str, key: &str) {
-    let arguments = [
-        "--tls-cert",
-        certificate,
-        "--tls-key",
-        key,
-        "--busy-poll=off",
-    ];
+    let arguments = ["--tls-cert", certificate, "--tls-key", key];
     let start = || Node::with_metrics(&arguments);
     let hello = client_hello(ca);
     let rounds = [(); ROUNDS].map(|()| {

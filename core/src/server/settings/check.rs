@@ -1,6 +1,6 @@
 //! Validation of settings, and values derived from them. Performs no I/O.
 
-use super::values::{BusyPoll, ClientAuth, ClusterMode, JournalSync};
+use super::values::{ClientAuth, ClusterMode, JournalSync};
 use super::{SettingError, Settings};
 use crate::server::handshakes::RECONNECT_WINDOW;
 use fairlock_engine::cluster::{ClusterConfig, Membership, MembershipError, Timing};
@@ -56,9 +56,7 @@ impl Settings {
         if self.max_output_buffer.0 < 64 << 10 || self.max_output_buffer.0 > MAX_OUTPUT_BUFFER {
             return Err(self.invalid("max_output_buffer", "must be between 64KiB and 1GiB"));
         }
-        if let BusyPoll::Micros(micros) = self.busy_poll
-            && micros > 1_000_000
-        {
+        if self.busy_poll > 1_000_000 {
             return Err(self.invalid("busy_poll", "must be at most 1000000 microseconds"));
         }
         self.check_raft()?;

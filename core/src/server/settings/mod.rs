@@ -13,7 +13,7 @@ mod values;
 pub(super) use check::{MAX_MEMORY_RANGE, MAX_OUTPUT_BUFFER};
 pub(super) use values::SettingValue;
 pub use values::{
-    BusyPoll, ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
+    ByteSize, ClientAuth, ClusterMode, JournalSync, LogFormat, LogLevel, SettingKind,
 };
 
 use super::error::SettingError;
@@ -176,9 +176,10 @@ settings! {
     sync_standbys: u32 = 0,
     /// Time limit for a graceful shutdown.
     drain_timeout: Duration = Timing::default().drain_timeout.duration(),
-    /// Time to busy-poll for requests before sleeping: `auto`, `off` or microseconds. Trades CPU
-    /// time for latency.
-    busy_poll: BusyPoll = BusyPoll::Auto,
+    /// Microseconds for which to poll for the next request before sleeping, or 0 for none. Polling
+    /// saves a few microseconds per request, and can use a whole core. Never use it under a CPU
+    /// quota.
+    busy_poll: u32 = 0,
     /// Format of the log on standard error: `text` or `json`. Ignored by embedded servers.
     log_format: LogFormat = LogFormat::Text,
     /// Minimum log level: `error`, `warn`, `info` or `debug`. Ignored by embedded servers.

@@ -92,7 +92,7 @@ fn parses_values() {
     assert_eq!(settings.listen_address(), "[::1]:0");
     assert_eq!(settings.max_lease, Duration::from_millis(500));
     assert_eq!(settings.max_output_buffer, ByteSize(1 << 20));
-    assert_eq!(settings.busy_poll, BusyPoll::Micros(50));
+    assert_eq!(settings.busy_poll, 50);
     assert!(settings.insecure);
     settings.check().expect("valid settings");
     assert_eq!(settings.show("secret"), None);
@@ -112,7 +112,6 @@ fn parse_error_names_setting_and_value() {
         ("max_output_buffer", "8 apples"),
         ("max_output_buffer", "99999999999999999999GiB"),
         ("ephemeral", "perhaps"),
-        ("busy_poll", "always"),
         ("data_dir", ""),
     ] {
         let error = settings.set(name, text).expect_err(text);
@@ -147,10 +146,7 @@ fn rejects_invalid_settings() {
             "max_output_buffer",
             refused(|s| s.max_output_buffer = ByteSize(1)),
         ),
-        (
-            "busy_poll",
-            refused(|s| s.busy_poll = BusyPoll::Micros(2_000_000)),
-        ),
+        ("busy_poll", refused(|s| s.busy_poll = 2_000_000)),
         ("secret", refused(|s| s.secret = Some(Secret::new("")))),
         (
             "secret",

@@ -22,22 +22,8 @@ pub enum SettingKind {
     Bytes,
     /// A secret. Not accepted on the command line, which other processes can read.
     Secret,
-    /// `auto`, `off` or a number of microseconds.
-    BusyPoll,
     /// One of the listed values.
     Choice(&'static [&'static str]),
-}
-
-/// How long the server busy-polls for requests before sleeping.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum BusyPoll {
-    /// Poll while recent polls have found requests and the CPU is not contended.
-    #[default]
-    Auto,
-    /// Never poll.
-    Off,
-    /// Poll for this many microseconds after each request.
-    Micros(u32),
 }
 
 /// A type that a setting can have.
@@ -149,27 +135,6 @@ impl SettingValue for Secret {
     }
     fn show(&self) -> Option<String> {
         None
-    }
-}
-
-impl SettingValue for BusyPoll {
-    const KIND: SettingKind = SettingKind::BusyPoll;
-    fn read(text: &str) -> Result<Self, &'static str> {
-        match text {
-            "auto" => Ok(BusyPoll::Auto),
-            "off" => Ok(BusyPoll::Off),
-            _ => text
-                .parse()
-                .map(BusyPoll::Micros)
-                .map_err(|_| "must be `auto`, `off` or a number of microseconds"),
-        }
-    }
-    fn show(&self) -> Option<String> {
-        Some(match self {
-            BusyPoll::Auto => "auto".to_owned(),
-            BusyPoll::Off => "off".to_owned(),
-            BusyPoll::Micros(micros) => micros.to_string(),
-        })
     }
 }
 

@@ -107,7 +107,6 @@ fn tls_arguments(dir: &TempDir, bits: u32) -> Vec<String> {
         format!("--tls-cert={certificate}"),
         format!("--tls-key={key}"),
         format!("--tls-ca={certificate}"),
-        "--busy-poll=off".to_owned(),
     ]
 }
 

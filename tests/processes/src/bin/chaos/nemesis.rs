@@ -103,7 +103,7 @@ impl Nemesis {
         assert!(!faults.is_empty(), "{:?} need Raft mode", options.faults);
 
         let network = Network::create(size + CLIENTS).expect("create the network");
-        let mut arguments = vec!["--insecure", "--busy-poll=off"];
+        let mut arguments = vec!["--insecure"];
         arguments.extend(is_raft.then_some("--cluster-mode=raft"));
         let cluster = Cluster::at(
             network.addresses()[..size].to_vec(),
