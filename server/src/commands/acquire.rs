@@ -76,8 +76,8 @@ fn acquire_interruptibly(
                 }
                 // Waits up to one second for the server.
                 let _ = client.close().block();
-                if signal.number == SIGINT {
-                    signal::reraise_interrupt();
+                if matches!(signal.number, SIGINT | SIGTERM) {
+                    signal::reraise(signal.number);
                 }
                 return Err(Failure::signal(signal.number));
             }

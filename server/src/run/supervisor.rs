@@ -10,7 +10,7 @@ use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
-use crate::sys::signal::{self, SIGINT, Signal};
+use crate::sys::signal::{self, SIGINT, SIGTERM, Signal};
 use crate::{connect, stderr};
 use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
@@ -41,6 +41,7 @@ pub(super) struct Supervisor {
     keys_to_free: usize,
     /// The last SIGINT that `run` received.
     interrupt: Option<Signal>,
+    received_sigterm: bool,
 }
 
 impl Supervisor {
@@ -67,6 +68,7 @@ impl Supervisor {
             loss_reported: false,
             keys_to_free: 0,
             interrupt: None,
+            received_sigterm: false,
         }
     }
 
@@ -89,15 +91,15 @@ impl Supervisor {
     }
 
     fn finish(self, code: u8) -> u8 {
-        // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
-        let was_fatal = code == exit::signal_code(SIGINT);
-        if self
-            .interrupt
-            .is_some_and(|signal| signal.sent_to_group || was_fatal)
-        {
-            stderr::flush();
-            signal::reraise_interrupt();
-        }
+        let was_fatal = |number| code == exit::signal_code(number);
+        let number = match self.interrupt {
+            // As with flock(1), Ctrl+C ends the calling script even if the command handled it.
+            Some(signal) if signal.sent_to_group || was_fatal(SIGINT) => SIGINT,
+            _ if self.received_sigterm && was_fatal(SIGTERM) => SIGTERM,
+            _ => return code,
+        };
+        stderr::flush();
+        signal::reraise(number);
         code
     }
 
@@ -143,6 +145,7 @@ impl Supervisor {
                 if signal.number == SIGINT {
                     self.interrupt = Some(signal);
                 }
+                self.received_sigterm |= signal.number == SIGTERM;
                 RunEvent::Signal(signal)
             }
             Received::Message(SupervisorMessage::Acquired(result)) => self.acquired(result),

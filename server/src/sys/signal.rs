@@ -135,11 +135,12 @@ mod imp {
         result
     }
 
-    /// Terminates this process by SIGINT. After Ctrl+C, a shell takes an exit code, even 130, to
-    /// mean that the script should continue. Returns in PID 1, which ignores the signal.
-    pub(crate) fn reraise_interrupt() {
-        set_default(SIGINT);
-        let _ = nix::sys::signal::raise(NixSignal::SIGINT);
+    /// Terminates this process by a signal, because an exit code of 128 + N means something else:
+    /// a shell continues its script after Ctrl+C, and systemd marks a stopped unit as failed.
+    /// Returns in PID 1, which ignores the signal.
+    pub(crate) fn reraise(number: i32) {
+        set_default(number);
+        let _ = signal_hook::low_level::raise(number);
     }
 
     pub(crate) fn set_default(number: i32) {
@@ -174,7 +175,7 @@ mod imp {
     pub(crate) const SIGTERM: i32 = 15;
 
     /// Windows reports an interrupt with the exit code alone.
-    pub(crate) fn reraise_interrupt() {}
+    pub(crate) fn reraise(_number: i32) {}
 
     macro_rules! source {
         ($stream:expr) => {{

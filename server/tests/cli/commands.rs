@@ -104,7 +104,7 @@ fn waiter_acquires_after_release() {
 fn signal_cancels_acquire() {
     let server = Server::start();
     server.acquire("k");
-    for (signal, code) in [(Signal::INT, -2), (Signal::TERM, 143), (Signal::HUP, 129)] {
+    for (signal, code) in [(Signal::INT, -2), (Signal::TERM, -15), (Signal::HUP, 129)] {
         let waiting = Process::start(server.fairlock(["acquire", "k"]));
         eventually("the request is queued", || server.state("k") == (true, 1));
         waiting.signal(signal);

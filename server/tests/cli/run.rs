@@ -3,7 +3,7 @@
 use crate::support::{Server, leads_session};
 use fairlock_test_support::{Process, TempDir, clean_command, eventually, is_alive, outcome, pid};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Stdio;
 
 /// The arguments that run a shell script under lock `k`.
@@ -189,7 +189,7 @@ fn close_spares_background_processes_after_a_signal() {
     let mut process = Process::start(server.fairlock(["run", "-o", "k", "--", "sh", "-c", text]));
     let service = pid_of(&process.line());
     process.signal(Signal::TERM);
-    assert_eq!(process.wait().code, 143);
+    assert_eq!(process.wait().code, -15);
     assert!(is_alive(service));
     kill_process(service, Signal::KILL).expect("send signal");
 }
@@ -335,7 +335,7 @@ fn signal_cancels_wait() {
     let token = server.acquire("k");
     for (signal, code) in [
         (Signal::INT, -2),
-        (Signal::TERM, 143),
+        (Signal::TERM, -15),
         (Signal::HUP, 129),
         (Signal::QUIT, 131),
         (Signal::USR1, 138),
@@ -424,7 +424,7 @@ fn sigterm_reaches_whole_job() {
     let server = Server::start();
     let (process, _, members) = start_tree(&server);
     process.signal(Signal::TERM);
-    assert_eq!(process.wait().code, 143);
+    assert_eq!(process.wait().code, -15);
     assert!(!members.into_iter().any(is_alive));
 }
 
@@ -506,7 +506,7 @@ fn signal_reaches_processes_that_are_being_forked() {
     assert_eq!(process.line(), "ready");
     process.signal(Signal::TERM);
     // A process that missed the signal would keep `run` waiting.
-    assert_eq!(process.wait().code, 143);
+    assert_eq!(process.wait().code, -15);
 }
 
 #[test]
@@ -517,7 +517,7 @@ fn command_cannot_leave_job() {
         Process::start(server.fairlock(["run", "k", "--", "setsid", "sh", "-c", text]));
     let child = pid_of(&process.line());
     process.signal(Signal::TERM);
-    assert_eq!(process.status().code(), Some(143));
+    assert_eq!(process.status().signal(), Some(15));
     assert!(!is_alive(child));
 }
 

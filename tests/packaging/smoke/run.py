@@ -84,7 +84,7 @@ class Process(subprocess.Popen):
             subprocess.run([sys.executable, "-c", CTRL_C, str(self.pid)], check=True)
             return 130
         self.terminate()
-        return 143
+        return -15
 
     def crash(self):
         self.kill()
