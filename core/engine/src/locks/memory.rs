@@ -31,9 +31,15 @@ pub(super) fn observer_bytes(key: &Key) -> u64 {
     request_bytes(key, Mode::Shared, None)
 }
 
-/// Returns how many deduplication entries are kept, and how many tombstones of stale releases.
-pub(super) fn history_capacity(max_memory: u64) -> usize {
+/// Returns how many deduplication entries are kept.
+pub(super) fn dedup_capacity(max_memory: u64) -> usize {
     usize::try_from(max_memory / HISTORY_DIVISOR / HISTORY_ENTRY_BYTES).unwrap_or(usize::MAX)
+}
+
+/// Returns how many tombstones of stale releases are kept. Unlike deduplication entries they never
+/// expire, so a large budget would only let them look like a leak.
+pub(super) fn stale_capacity(max_memory: u64) -> usize {
+    dedup_capacity(max_memory).min(100_000)
 }
 
 /// Bytes in use, in total and by each user.

@@ -125,3 +125,12 @@ fn tombstones_evict_oldest_of_largest_user() {
     assert_eq!(stale_counters(&f), Vec::from_iter((1..=15).chain([200])));
     assert_eq!(f.standby().contents(), f.contents());
 }
+
+#[test]
+fn tombstones_are_bounded_whatever_the_budget() {
+    let (mut f, []) = setup_with(|config| config.max_memory = 1 << 40);
+    for counter in 1..=100_010 {
+        stale_release(&mut f, 1, counter);
+    }
+    assert_eq!(stale_counters(&f).len(), 100_000);
+}
