@@ -244,5 +244,8 @@ mod tests {
             assert_eq!(ours.is_compatible(&theirs), agree, "{theirs:?}");
             assert_eq!(theirs.is_compatible(&ours), agree, "{theirs:?}");
         }
+        let ours = parse("a:1,b:2,-,d:4", "a:1").expect("valid list");
+        let reuses_position = parse("a:1,b:2,e:5,-", "b:2").expect("valid list");
+        assert!(ours.is_compatible(&reuses_position));
     }
 }
