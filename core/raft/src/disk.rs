@@ -12,7 +12,7 @@ pub(crate) trait RaftDisk: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     fn sync_directory(&self) -> io::Result<()>;
-    /// Waits for the duration of `count` fsyncs. Virtual time stands still while a thread blocks.
+    /// Waits for the duration of `count` fsyncs. Blocking would not advance virtual time.
     #[cfg(test)]
     fn simulate_fsyncs(&self, _count: u32) -> futures_util::future::BoxFuture<'_, ()> {
         Box::pin(async {})
