@@ -11,7 +11,6 @@ const TICK: Duration = Duration::from_millis(10);
 // Thresholds above which a result is flagged as unreliable. See `Noise` for the units.
 const MAX_OTHER_CPU: f64 = 0.15;
 const MAX_STEAL: f64 = 0.02;
-const MAX_SPREAD: f64 = 0.2;
 
 /// A server process on this host.
 #[derive(Clone, Copy)]
@@ -101,8 +100,6 @@ pub(super) struct NoiseMonitor {
     server: Option<Process>,
     start: Instant,
     counters: Option<CpuCounters>,
-    /// Samples of elapsed time and completed pairs.
-    progress: Vec<(Duration, u64)>,
 }
 
 #[derive(Clone, Copy)]
@@ -118,8 +115,6 @@ pub(super) struct Noise {
     pub(super) other_cpu: Option<f64>,
     /// CPU taken by the hypervisor, in cores.
     pub(super) steal: Option<f64>,
-    /// Throughput variation; see [`spread`].
-    pub(super) spread: Option<f64>,
 }
 
 impl NoiseMonitor {
@@ -128,12 +123,7 @@ impl NoiseMonitor {
             server,
             start: Instant::now(),
             counters: CpuCounters::read(server),
-            progress: Vec::new(),
         }
-    }
-
-    pub(super) fn sample(&mut self, elapsed: Duration, pairs: u64) {
-        self.progress.push((elapsed, pairs));
     }
 
     pub(super) fn finish(self) -> Noise {
@@ -147,7 +137,6 @@ impl NoiseMonitor {
             // Meaningful only if the server's own CPU time can be subtracted.
             other_cpu: self.server.and(share(other_cpu)),
             steal: share(|counters| counters.steal),
-            spread: spread(&self.progress),
         }
     }
 }
@@ -179,37 +168,15 @@ impl Noise {
         if let Some(steal) = above(self.steal, MAX_STEAL) {
             reasons.push(format!("CPU steal was {} of a core", percent(steal)));
         }
-        if let Some(spread) = above(self.spread, MAX_SPREAD) {
-            reasons.push(format!("throughput varied by {}", percent(spread)));
-        }
         reasons
     }
 }
 
-/// Splits a run into five parts and returns `(max - min) / median` of their throughput.
-fn spread(progress: &[(Duration, u64)]) -> Option<f64> {
-    const PARTS: usize = 5;
-    let part_len = progress.len() / PARTS;
-    if part_len < 2 {
-        return None;
-    }
-    let mut rates: Vec<f64> = (0..PARTS)
-        .map(|part| {
-            let (begin, before) = progress[part * part_len];
-            let (end, after) = progress[(part + 1) * part_len - 1];
-            (after - before) as f64 / (end - begin).as_secs_f64().max(1e-9)
-        })
-        .collect();
-    rates.sort_by(f64::total_cmp);
-    (rates[PARTS / 2] > 0.0).then(|| (rates[PARTS - 1] - rates[0]) / rates[PARTS / 2])
-}
-
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn finds_local_server_process() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("local address").to_string();
@@ -218,23 +185,5 @@ mod tests {
         assert!(process.memory().is_some_and(|bytes| bytes > 100_000));
         drop(listener);
         assert!(Process::listening_on(&address).is_none());
-    }
-
-    #[test]
-    fn spread_detects_stalls() {
-        let steady: Vec<_> = (0..50)
-            .map(|step| (Duration::from_millis(100 * step), 1000 * step))
-            .collect();
-        let mut monitor = NoiseMonitor::new(None);
-        monitor.progress.clone_from(&steady);
-        let noise = Noise {
-            steal: None,
-            ..monitor.finish()
-        };
-        assert_eq!(noise.reasons(), Vec::<String>::new());
-        let stalled = steady
-            .iter()
-            .map(|(time, pairs)| (*time, (*pairs).min(25_000)));
-        assert!(spread(&stalled.collect::<Vec<_>>()).is_some_and(|spread| spread > 0.9));
     }
 }

@@ -92,7 +92,7 @@ impl Runner {
     async fn run(&mut self, workload: Workload) -> Result<Measurements, Failure> {
         let connections = open_connections(&self.target, workload.connections).await?;
         let progress = progress_bar(&workload, self.duration);
-        let mut noise = NoiseMonitor::new(self.server);
+        let noise = NoiseMonitor::new(self.server);
         let shared = Rc::new(WorkloadState::new(workload, self.server));
         let mut tasks = JoinSet::new();
         for (index, connection) in connections.into_iter().enumerate() {
@@ -131,10 +131,6 @@ impl Runner {
                 progress.set_position(pairs);
             } else if shared.is_running() {
                 progress.set_position(elapsed.as_millis() as u64);
-                // Random arrivals vary the throughput on purpose.
-                if workload.rate.is_none() {
-                    noise.sample(elapsed, pairs);
-                }
                 if elapsed >= self.duration && pairs > 0 {
                     shared.stop();
                 }

@@ -54,7 +54,6 @@ struct NoiseRow {
     reasons: Vec<String>,
     other_cpu_percent: Option<f64>,
     steal_percent: Option<f64>,
-    spread_percent: Option<f64>,
 }
 
 impl NoiseRow {
@@ -66,7 +65,6 @@ impl NoiseRow {
             reasons,
             other_cpu_percent: percent(noise.other_cpu),
             steal_percent: percent(noise.steal),
-            spread_percent: percent(noise.spread),
         }
     }
 }
