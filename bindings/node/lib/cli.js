@@ -28,7 +28,13 @@ function main() {
   const executable = path.join(native.directory(), windows ? 'fairlock.exe' : 'fairlock')
   const child = spawn(executable, process.argv.slice(2), { stdio: 'inherit' })
   child.on('error', fail)
-  child.on('exit', (code, signal) => process.exit(code ?? 128 + constants.signals[signal]))
+  child.on('exit', (code, signal) => {
+    // Shells and systemd distinguish these two signals from the exit codes that stand for them.
+    if (!windows && (signal === 'SIGINT' || signal === 'SIGTERM')) {
+      process.removeAllListeners(signal).kill(process.pid, signal)
+    }
+    process.exit(code ?? 128 + constants.signals[signal])
+  })
 }
 
 try {

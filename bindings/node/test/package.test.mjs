@@ -111,8 +111,12 @@ test('the loader tries the override', async (t) => {
   )
 })
 
-test('the command relays output and the exit code', async () => {
+test('the command relays output, the exit code and a fatal signal', async () => {
   const cli = path.join(packageDir, 'lib/cli.js')
   const args = ['run', '--servers', server.address, 'cli', '--', 'sh', '-c', 'echo ran; exit 7']
   await assert.rejects(run(cli, args), { code: 7, stdout: 'ran\n' })
+
+  const running = run(cli, args.with(-1, 'echo ran; exec sleep 60'))
+  running.child.stdout.once('data', () => running.child.kill('SIGTERM'))
+  await assert.rejects(running, { code: null, signal: 'SIGTERM' })
 })
