@@ -13,7 +13,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
 # A `with` block inside a generator would keep its lock if the consumer abandoned the generator.
-_REMEDY = 'take the lock in the code that consumes it (see "Streamed responses" in docs/recipes.md)'
+_REMEDY = 'lock the code that iterates or awaits it (see "Streamed responses" in docs/recipes.md)'
 
 
 class Decorator(BaseLockScope):
