@@ -106,7 +106,7 @@ settings! {
     /// Unencrypted PEM private key for `tls_cert`.
     tls_key: Option<PathBuf> = None,
     /// Comma-separated `host:port` list of all cluster nodes, highest priority first. Use the same
-    /// list on every node. Append new nodes, and replace removed ones with `-`.
+    /// list on every node. Entries must not move, so replace a removed node with `-`.
     peers: Option<String> = None,
     /// This node's entry in `peers`. Also the default for `listen`.
     node: Option<String> = None,
