@@ -145,7 +145,7 @@ def latency(bench):
             size = COMPACTION_BYTES - int(0.6 * seconds * rate * MIN_PAIR_BYTES)
             fill_log(bench, system, bench.size(size))
             sample = load(system, rate=rate)
-            if not bench.quick and system.log_bytes() >= size:
+            if not bench.quick and 0 < size <= system.log_bytes():
                 raise BenchmarkError(f"{system.protocol} did not compact its log during the run")
             return sample
 
