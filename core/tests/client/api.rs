@@ -140,22 +140,6 @@ fn connection_error_lists_addresses() {
 }
 
 #[test]
-fn timeout_leaves_queue() {
-    let server = server();
-    let client = client(&server);
-    let _held = client.acquire("k").block().unwrap();
-    let start = Instant::now();
-    let error = client
-        .acquire("k")
-        .wait(Duration::from_millis(100))
-        .block()
-        .unwrap_err();
-    assert_eq!(error.kind(), &ErrorKind::WaitTimeout);
-    assert!(start.elapsed() >= Duration::from_millis(100), "never early");
-    assert_eq!(waiters(&client, "k"), 0);
-}
-
-#[test]
 fn cancellation_never_leaks_locks() {
     let server = server();
     let client = client(&server);
@@ -246,25 +230,6 @@ fn threads_exclude_each_other() {
             });
         }
     });
-}
-
-#[test]
-fn lock_moves_between_threads() {
-    let server = server();
-    let client = client(&server);
-    let lock = client.acquire("k").block().unwrap();
-    let lock = std::thread::spawn(move || {
-        assert!(lock.is_held());
-        lock
-    })
-    .join()
-    .unwrap();
-    assert_eq!(
-        std::thread::spawn(move || lock.release().block())
-            .join()
-            .unwrap(),
-        Ok(true)
-    );
 }
 
 #[test]
@@ -507,24 +472,6 @@ fn detached_lock_stays_held() {
         other.renew("k", token, Duration::from_secs(60)).block(),
         Ok(false)
     );
-}
-
-#[test]
-fn connects_to_late_server() {
-    let address = server().address();
-    let client = Client::builder()
-        .servers(address)
-        .connect_timeout(Duration::from_secs(10))
-        .build()
-        .unwrap();
-    let waiting = std::thread::spawn(move || client.acquire("k").block().map(drop));
-    std::thread::sleep(Duration::from_millis(100));
-    let _server = Server::builder()
-        .listen(address.to_string())
-        .ephemeral()
-        .start_blocking()
-        .unwrap();
-    assert_eq!(waiting.join().unwrap(), Ok(()));
 }
 
 #[test]

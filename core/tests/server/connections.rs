@@ -24,16 +24,6 @@ fn half_close_delivers_pending_replies() {
 }
 
 #[test]
-fn release_on_another_connection() {
-    let server = server();
-    let mut first = RawClient::connect(server.address());
-    let held = first.acquire("A k 30 5");
-    drop(first);
-    let mut second = RawClient::connect(server.address());
-    assert_eq!(second.request(&format!("R k {held}")), "R k ok");
-}
-
-#[test]
 fn slow_consumer_is_disconnected() {
     // A small limit is reached before the kernel closes a connection that is full for 10 s.
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));

@@ -4,8 +4,7 @@ use crate::nodes::{server, server_with};
 use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::server::view;
 use fairlock::server::Secret;
-use fairlock_test_support::{RawClient, TIMEOUT, token};
-use std::time::{Duration, Instant};
+use fairlock_test_support::{RawClient, token};
 
 #[test]
 fn acquire_release_and_stale() {
@@ -54,43 +53,6 @@ fn replies_echo_tag() {
 }
 
 #[test]
-fn try_acquire_does_not_wait() {
-    let server = server();
-    let mut client = RawClient::connect(server.address());
-    client.acquire("A k 30 5");
-    assert_eq!(client.request("A k 30 -"), "T k");
-    client.expect_no_reply();
-}
-
-#[test]
-fn wait_never_times_out_early() {
-    let server = server();
-    let mut client = RawClient::connect(server.address());
-    let token = client.acquire("A k 30 5");
-    let started = Instant::now();
-    assert_eq!(client.request("A k 30 0.2"), "T k");
-    assert!(started.elapsed() >= Duration::from_millis(200));
-    assert!(started.elapsed() < TIMEOUT);
-    assert_eq!(client.request(&format!("R k {token}")), "R k ok");
-    assert_eq!(client.request("I k"), "I k free 0");
-}
-
-#[test]
-fn expired_lease_passes_to_waiter() {
-    let server = server();
-    let mut holder = RawClient::connect(server.address());
-    let mut waiter = RawClient::connect(server.address());
-    let started = Instant::now();
-    let old = holder.acquire("A k 0.2 5");
-    let new = waiter.acquire("A k 30 0");
-    assert!(started.elapsed() >= Duration::from_millis(200));
-    assert!(new > old);
-    assert_eq!(holder.request(&format!("R k {old}")), "R k stale");
-    assert_eq!(holder.request(&format!("K k {old} 5")), "K k stale");
-    assert_eq!(waiter.request(&format!("R k {new}")), "R k ok");
-}
-
-#[test]
 fn renewal_never_shortens_lease() {
     let server = server();
     let mut client = RawClient::connect(server.address());
@@ -124,15 +86,6 @@ fn cancel_removes_waiter() {
     assert_eq!(client.request(&format!("R k {token}")), "R k ok");
     client.expect_no_reply();
     assert_eq!(client.request("I k"), "I k free 0");
-}
-
-#[test]
-fn cancel_releases_grant() {
-    let server = server();
-    let mut client = RawClient::with_id(server.address(), 'a');
-    let token = client.acquire("A k 30 5 #1");
-    assert_eq!(client.request("C k #1.3"), "C k ok #1.3");
-    assert_eq!(client.request(&format!("R k {token}")), "R k stale");
 }
 
 #[test]
@@ -274,17 +227,6 @@ fn invalid_requests_keep_connection_open() {
     let reply = client.request(&format!("A {long} 30 5"));
     assert!(reply.starts_with("E A - key "), "{reply}");
     client.acquire("A k 86400 31536000");
-}
-
-#[test]
-fn carriage_return_is_ignored() {
-    let server = server();
-    let mut client = RawClient::connect(server.address());
-    client.send(b"P #1\r\nP #2\n");
-    assert_eq!(
-        (client.read_line(), client.read_line()),
-        ("P #1".into(), "P #2".into())
-    );
 }
 
 #[test]

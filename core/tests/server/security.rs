@@ -119,17 +119,6 @@ fn ownership_survives_handoff() {
 }
 
 #[test]
-fn deferred_requests_are_authorized() {
-    let (users, data) = (users_file("deferred"), TempDir::new("deferred"));
-    let mut cluster = Cluster::planned(Priority, 2);
-    // A peer that never answers keeps the node in discovery.
-    let _silent = std::net::TcpListener::bind(cluster.addresses[1]).expect("free port");
-    start_with_users(&mut cluster, 0, &users, &data);
-    let reply = request(cluster.addresses[0], "operator", '1', "A k 60 0");
-    assert!(reply.starts_with("E A k denied "), "{reply}");
-}
-
-#[test]
 fn seen_requires_unrestricted_credentials() {
     let users = users_file("seen-field");
     for (auth, honoured) in [

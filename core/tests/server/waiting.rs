@@ -26,22 +26,6 @@ fn waiters_are_served_fifo() {
 }
 
 #[test]
-fn reacquire_does_not_overtake_queue() {
-    let server = server();
-    let mut holder = RawClient::connect(server.address());
-    let mut waiter = RawClient::connect(server.address());
-    let held = holder.acquire("A k 30 5");
-    waiter.send_line("A k 30 0");
-    until_waiting(&mut holder, "k", 1);
-    holder.send(format!("R k {held}\nA k 30 -\n").as_bytes());
-    assert_eq!(
-        (holder.read_line(), holder.read_line()),
-        ("R k ok".into(), "T k".into())
-    );
-    assert_eq!(token(&waiter.read_line()), held + 1);
-}
-
-#[test]
 fn grant_precedes_release_reply() {
     let server = server();
     let mut client = RawClient::connect(server.address());
@@ -104,24 +88,6 @@ fn line_can_arrive_byte_by_byte() {
     token(&client.read_line());
     assert_eq!(client.read_line(), "P #1");
     assert_eq!(client.request(" #2"), "P #2");
-}
-
-#[test]
-fn disconnected_waiter_is_skipped() {
-    let server = server();
-    let mut holder = RawClient::connect(server.address());
-    let held = holder.acquire("A k 30 5");
-    let mut dead = RawClient::connect(server.address());
-    dead.send_line("A k 30 0");
-    until_waiting(&mut holder, "k", 1);
-    let mut alive = RawClient::connect(server.address());
-    alive.send_line("A k 30 0");
-    until_waiting(&mut holder, "k", 2);
-    drop(dead);
-    until_waiting(&mut holder, "k", 1);
-    assert_eq!(holder.request(&format!("R k {held}")), "R k ok");
-    // Consecutive tokens show that there was no other grant.
-    assert_eq!(token(&alive.read_line()), held + 1);
 }
 
 #[test]

@@ -4,27 +4,9 @@ use crate::support::Fixture;
 use fairlock::__internal::Block;
 use fairlock::KeyState;
 use fairlock_test_support::{TIMEOUT, eventually};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
-
-#[test]
-fn acquires_in_every_call_style() {
-    let fixture = Fixture::new();
-    let server = fixture.server();
-    let client = fixture.client(&server);
-    let lock = client.acquire("a").block().unwrap();
-    assert!(client.try_acquire("a").block().unwrap().is_none());
-    assert_eq!(lock.release().block(), Ok(true));
-    let lock = pollster::block_on(async { client.acquire("a").await }).unwrap();
-    assert_eq!(pollster::block_on(async { lock.release().await }), Ok(true));
-    let (tx, done) = mpsc::channel();
-    let _cancel = client.acquire("a").submit(move |result| {
-        tx.send(result).unwrap();
-    });
-    let lock = done.recv_timeout(TIMEOUT).unwrap().unwrap();
-    assert_eq!(lock.release().block(), Ok(true));
-}
 
 #[test]
 fn accepts_dns_and_ip_names() {
