@@ -78,6 +78,7 @@ pub fn spawn(
         let node = Arc::new(node.map_err(|error| files.root_cause(error))?);
         let replica = Replica {
             role_changes: node.raft.server_metrics(),
+            role: None,
             node: node.clone(),
             requests: channels.requests,
             ticks,
@@ -108,6 +109,8 @@ struct Replica {
     node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<RaftRequest>,
     role_changes: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    /// The last value from `role_changes`, without the time of contact.
+    role: Option<RaftServerMetrics<Types>>,
     ticks: Interval,
     /// The status that the application has.
     status: RaftStatus,
@@ -373,6 +376,13 @@ impl Replica {
 
     /// Waits for one event, and handles it unless it is a request that concerns an epoch.
     async fn next_request(&mut self) -> io::Result<Option<RaftRequest>> {
+        // A follower's time of contact changes with every append, which is too often to refresh.
+        let without_contact = |metrics: &RaftServerMetrics<Types>| {
+            let mut role = metrics.clone();
+            role.last_leader_contact = None;
+            Some(role)
+        };
+        let is_new = |metrics: &_| without_contact(metrics) != self.role;
         tokio::select! {
             Some(request) = self.requests.recv() => match request {
                 RaftRequest::Change(change) => self.queued_change = Some(change),
@@ -392,10 +402,13 @@ impl Replica {
                 // A failed step is retried on the next tick.
                 return Ok(None);
             }
-            changed = self.role_changes.changed() => if changed.is_err() {
-                self.node.metrics().running_state.map_err(io::Error::other)?;
-                return Err(io::Error::other("the Raft task has stopped"));
-            },
+            changed = self.role_changes.wait_until(is_new) => {
+                let Ok(metrics) = changed else {
+                    self.node.metrics().running_state.map_err(io::Error::other)?;
+                    return Err(io::Error::other("the Raft task has stopped"));
+                };
+                self.role = without_contact(&metrics);
+            }
             () = self.node.leader_changed.notified() => {}
             _ = self.ticks.tick() => {}
         }
