@@ -38,6 +38,7 @@ type dialer struct {
 	// ctx ends with the session. A lookup can outlast the attempt that has started it.
 	ctx     context.Context
 	timeout time.Duration
+	lookup  func(ctx context.Context, host string) ([]netip.Addr, error)
 	// custom is Config.DialContext.
 	custom func(ctx context.Context, network, address string) (net.Conn, error)
 
@@ -74,6 +75,7 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 		ctx: ctx,
 		// Time out shortly before the core does, so that the error names the step that stalled.
 		timeout:    s.connectTimeout / 16 * 15,
+		lookup:     lookupIP,
 		custom:     config.DialContext,
 		secretPath: s.secretFile,
 		hosts:      make(map[string]*cached[[]netip.Addr]),
@@ -200,7 +202,7 @@ func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error)
 			clear(d.hosts)
 		}
 		entry = &cached[[]netip.Addr]{
-			load: func() ([]netip.Addr, error) { return lookupIP(d.ctx, host) },
+			load: func() ([]netip.Addr, error) { return d.lookup(d.ctx, host) },
 		}
 		d.hosts[host] = entry
 	}
