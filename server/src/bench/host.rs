@@ -28,12 +28,12 @@ impl Process {
             .map(Process)
     }
 
-    /// Resident set size, in bytes.
+    /// Resident memory in bytes, without the pages of files, which the kernel can drop at any time.
     pub(super) fn memory(self) -> Option<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.0)).ok()?;
         let line = status
             .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:"))?;
+            .find_map(|line| line.strip_prefix("RssAnon:"))?;
         let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
         Some(kibibytes * 1024)
     }
