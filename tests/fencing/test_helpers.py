@@ -299,6 +299,11 @@ def test_table_without_a_unique_name_is_refused(db, worker, key, without_table):
     with pytest.raises(WorkerError, match=f"not unique.*{re.escape(table)}"):
         worker.load()
     worker.release()
+    db.sql("DROP TABLE fairlock_fence")
+    db.sql(table)
+    # An SQLite connection keeps the old schema until it runs a statement.
+    worker.sql("SELECT count(*) FROM fairlock_fence")
+    worker.deposit(key)
 
 
 def test_row_has_the_namespace_and_the_exact_token(db, worker, key):
