@@ -189,8 +189,9 @@ class Redis(System):
 
 
 class RedisAof(Redis):
-    # Like fairlock's journal by default, the file is written before each reply, but not fsynced.
-    arguments = ("--appendonly", "yes", "--appendfsync", "no")
+    # Like fairlock's journal by default, the file is written before each reply. It is fsynced in
+    # the background once a second, which is Redis's default.
+    arguments = ("--appendonly", "yes")
     log_files = "appendonlydir/*.incr.aof"
     # SIGKILL would leave behind a child that is rewriting the file.
     stop_signal = signal.SIGTERM
