@@ -1,22 +1,20 @@
-// Fenced transactions for Knex on MySQL and MariaDB, used like those of knex.mjs. The same steps
-// suit any ORM that releases the connection as it commits.
+// Fenced transactions for Knex on MySQL and MariaDB, used like those of knex.mjs.
 
 export async function fence(knex, lock) {
   const { claim, check, reset } = lock.fenceSql('mysql')
   await knex.raw(claim)
-  return (body, options) =>
-    knex.transaction(async (trx) => {
-      try {
-        await trx.raw(check)
-        const result = await body(trx)
-        await trx.raw('COMMIT')
-        return result
-      } catch (error) {
-        // Without AND CHAIN, a branch of Promise.all that is still running would autocommit.
-        await trx.raw('ROLLBACK AND CHAIN').catch(() => {})
-        throw error
-      } finally {
-        await trx.raw(reset).catch(() => {}) // A closed connection must not hide the outcome.
-      }
-    }, options)
+  return async (body, options) => {
+    const connection = await knex.client.acquireConnection()
+    const run = (sql) => knex.raw(sql).connection(connection)
+    try {
+      // A deadlock ends the transaction, and the other queries of a Promise.all would autocommit.
+      await run('SET autocommit = 0')
+      const checked = (trx) => trx.raw(check).then(() => body(trx))
+      return await knex.transaction(checked, { ...options, connection })
+    } finally {
+      // A closed connection must not hide the outcome.
+      for (const sql of [reset, 'SET autocommit = 1']) await run(sql).catch(() => {})
+      await knex.client.releaseConnection(connection)
+    }
+  }
 }

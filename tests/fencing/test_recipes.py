@@ -106,3 +106,16 @@ def test_query_that_outlives_a_failed_body_is_rolled_back(db, worker, key):
     worker.rollback()
     worker.release()
     assert db.totals()["deposits"] == 0
+
+
+@each(MYSQL)
+def test_query_behind_a_deadlock_is_rolled_back(db, worker, key):
+    """In `Promise.all`, it is sent before the body learns of the deadlock."""
+    worker.lock(key)
+    worker.begin()
+    worker.call("sql ROLLBACK")  # What the server does to the victim of a deadlock.
+    worker.call("sql INSERT INTO ledger VALUES (1)")
+    worker.rollback()
+    worker.release()
+    assert db.totals()["deposits"] == 0
+    assert worker.call("sql SELECT @@autocommit") == "1"
