@@ -380,6 +380,7 @@ fn malformed_replies_are_rejected() {
         "P 7",
         "S",
         "S role=active",
+        "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=0 standbys= server=1",
         "M A k",
         "M X k a:1",
         "M ? k a:1",
