@@ -174,6 +174,25 @@ fn oldest_wait_omits_campaigns() {
 }
 
 #[test]
+fn longest_queues_omit_healthy_elections() {
+    let (mut f, [a, b]) = setup();
+    let campaign = GrantOptions {
+        campaign: true,
+        ..Millis(LEASE).into()
+    };
+    f.hold(a, "blocked");
+    for name in ["blocked", "healthy", "healthy", "mixed"] {
+        f.engine
+            .acquire(f.now, b, key(name), campaign.clone(), Wait::Forever, None);
+    }
+    f.queue(b, "mixed", None);
+    let mut scan = TopKeysScan::default();
+    scan.step(f.engine.table());
+    let queues = ["blocked", "mixed"].map(|name| (key(name).to_key(), 1));
+    assert_eq!(scan.longest_queues(f.engine.table(), 3), queues);
+}
+
+#[test]
 fn counters_and_histograms() {
     let (mut f, [a, b]) = setup();
     let grant = f.hold(a, "k");
