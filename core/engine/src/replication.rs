@@ -326,10 +326,6 @@ impl Replication {
         self.priority().and_then(Priority::role_reason)
     }
 
-    pub(crate) fn is_split_brain(&self) -> bool {
-        self.priority().is_some_and(Priority::is_split_brain)
-    }
-
     /// Returns the ID of this node's cluster, or `None` until it has formed or joined one.
     pub(crate) fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
         match self {

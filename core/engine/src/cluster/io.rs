@@ -183,6 +183,8 @@ pub enum ClusterOutput {
     MembershipChanged(Result<(), ChangeError>),
     /// Answers [`ClusterInput::Handoff`], unless this node stops being active first.
     HandoffEnded(Result<(), HandoffError>),
+    /// This node has found that two nodes were active at once.
+    SplitBrain,
     /// The shutdown is complete.
     Exit,
 }

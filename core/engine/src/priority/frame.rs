@@ -55,6 +55,8 @@ pub(super) struct SyncRequest {
     pub(super) snapshot: bool,
     /// Whether a merge could add grants to the active node.
     pub(super) has_grants: bool,
+    /// Whether the standby has stepped down to end a split brain.
+    pub(super) split_brain: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

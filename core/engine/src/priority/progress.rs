@@ -166,6 +166,7 @@ impl StandbyProgress {
                 position: self.sent,
                 snapshot: true,
                 has_grants: false,
+                split_brain: false,
             };
             *self = Self::start(request, cx.log, outbox);
             return;

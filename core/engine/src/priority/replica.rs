@@ -94,6 +94,8 @@ pub(super) struct LocalReplica {
     merge_bytes: usize,
     failure_timeout: Millis,
     confirmation: Confirmation,
+    /// Whether this node has stepped down to end a split brain, and has not synced since.
+    split_brain: bool,
     /// The earliest time for the next request or acknowledgement.
     next_send: Time,
 }
@@ -123,6 +125,7 @@ impl LocalReplica {
             merge_bytes: config.snapshot_chunk_bytes.clamp(1, MAX_PART_BYTES),
             failure_timeout: config.timing.failure_timeout,
             confirmation: Confirmation::Settled,
+            split_brain: false,
             next_send: Time(0),
         }
     }
@@ -198,9 +201,11 @@ impl LocalReplica {
         self.confirmation = Confirmation::Settled;
         self.reset_phase();
         self.condition = Condition::Synced;
+        self.split_brain = false;
     }
 
-    pub(super) fn step_down(&mut self, now: Time) {
+    pub(super) fn step_down(&mut self, now: Time, split_brain: bool) {
+        self.split_brain = split_brain;
         self.condition = Condition::Stale;
         self.require_confirmation(now);
     }
@@ -405,6 +410,7 @@ impl LocalReplica {
             position: cx.log.last(),
             snapshot: recovered || self.condition == Condition::Inconsistent,
             has_grants: !recovered && cx.engine.table().held() > 0,
+            split_brain: self.split_brain,
         }
     }
 
@@ -418,6 +424,7 @@ impl LocalReplica {
         tracing::debug!("replica is synced");
         self.phase = SyncPhase::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
+        self.split_brain = false;
         self.next_send = Time(0);
     }
 }

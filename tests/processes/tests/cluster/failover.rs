@@ -70,7 +70,7 @@ fn paused_active_is_replaced(mode: Mode) {
     cluster.node(0).resume();
     if mode == Mode::Priority {
         cluster.until_logged(0, "process was paused");
-        cluster.until_logged(0, "WARN split brain detected, stepping down");
+        cluster.until_logged(0, "WARN replaced during a pause, stepping down");
     }
     load.recorder().wait_for_grants(100);
     // Node 0 preempts its replacement.

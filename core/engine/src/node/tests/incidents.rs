@@ -1,6 +1,7 @@
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
 use crate::incidents::IncidentFilter;
+use crate::journal::DiskQueue;
 use crate::record::Owner;
 use crate::secret::Secret;
 use crate::{Input, SocketId};
@@ -130,6 +131,10 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
     pair.isolate(0);
     pair.run(5000);
     pair.blocked.clear();
+    // The winner is frozen until it has written its next term.
+    pair.nodes[0].stalled = Some(DiskQueue::Term);
+    pair.run(500);
+    pair.nodes[0].resume_disk();
     pair.run(5000);
     pair.nodes[0].input(Input::Shutdown);
     pair.run(5000);

@@ -204,10 +204,8 @@ impl Active {
         debug_assert!(!self.is_handing_off() || !cx.effects.iter().any(is_advance));
     }
 
-    /// Returns whether a peer was promoted after this node, and is still active.
-    pub(super) fn sees_later_promotion(&self, cx: &ElectionContext) -> bool {
-        cx.live_peers()
-            .any(|peer| peer.status.promotion_term > self.promotion_term)
+    pub(super) fn promotion_term(&self) -> u32 {
+        self.promotion_term
     }
 
     /// Returns an active node that has a higher priority, or replaced this one during a pause.

@@ -54,7 +54,7 @@ fn frames_are_unchanged() {
         ElectionMessage::Reply { round },
     ]);
 
-    let request = SyncRequest { round, position: end, snapshot: true, has_grants: false };
+    let request = SyncRequest { round, position: end, snapshot: true, has_grants: false, split_brain: true };
     let (payload, coverage) = (Bytes::from("records"), MergeCoverage::Changes);
     samples.add_enum("MergeCoverage", [MergeCoverage::Partial, coverage, MergeCoverage::Table]);
     samples.add_enum("MergeMessage", [

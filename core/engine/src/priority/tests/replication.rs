@@ -167,7 +167,7 @@ fn entry_from_another_peer_does_not_complete_a_sync() {
         old.active.acquire("unreplicated");
         let (mut standby, mut replica) = (old.standby, old.replica);
         let position = standby.log.last();
-        replica.step_down(Time(0));
+        replica.step_down(Time(0), true);
         replica.follow(standby.now, NodeId(2));
         replica.send(&standby.cx(), &mut old.outbox);
         let [Frame::SyncRequest(request)] = drain(&mut old.outbox)[..] else {
