@@ -98,8 +98,8 @@ impl ActiveNode {
 
     /// Returns true once after grants may have been lost, as soon as the active node can be asked.
     pub(crate) fn take_needs_verification(&mut self, connections: &[Connection]) -> bool {
-        let is_connected = |node| connections.iter().any(|c| c.is_up() && c.leads_to(node));
-        let is_due = self.needs_verification && self.address().is_none_or(is_connected);
+        let can_ask = |c: &Connection| c.is_up() && self.address().is_none_or(|a| c.leads_to(a));
+        let is_due = self.needs_verification && connections.iter().any(can_ask);
         self.needs_verification &= !is_due;
         is_due
     }

@@ -8,7 +8,7 @@ use crate::io::{
 use crate::lease::{Lease, LockLease};
 use crate::maps;
 use crate::option_name::option;
-use crate::time::{Timers, Timestamp, micros};
+use crate::time::{MILLISECOND, Micros, SECOND, Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,6 +50,8 @@ pub(crate) struct TrackedLock {
     pub(crate) key: Key,
     pub(crate) token: Token,
     pub(crate) lease: LockLease,
+    /// Whether a node has confirmed a renewal, which another node may lack.
+    was_renewed: bool,
     pub(crate) release_after_disconnect: Option<Millis>,
     /// When a node may have started the timer of that option. Cleared by a later verification.
     pub(crate) disconnected_at: Option<Timestamp>,
@@ -101,6 +103,7 @@ impl TrackedLock {
             key,
             token,
             lease: LockLease::new(lease),
+            was_renewed: false,
             release_after_disconnect: options.release_after_disconnect,
             disconnected_at: None,
             membership: SetMembership::Single,
@@ -128,6 +131,11 @@ impl TrackedLock {
     pub(crate) fn join_set(&mut self, set: Arc<[LockId]>, now: Timestamp) {
         self.membership = SetMembership::Set(set);
         self.renew_until += now - self.acquired_at;
+    }
+
+    pub(crate) fn on_renewed(&mut self, lease: Lease) {
+        self.lease.extend(lease);
+        self.was_renewed = true;
     }
 
     pub(crate) fn is_held(&self, now: Timestamp) -> bool {
@@ -170,6 +178,16 @@ impl TrackedLock {
             released: self.state == LockState::Released { was_held: true },
             lost: self.loss.as_ref().and_then(Error::lost_reason),
         }
+    }
+
+    /// Returns the lease that restores this lock's renewals, if it has had any (Clients 15).
+    pub(crate) fn lease_to_restore(&self, now: Timestamp) -> Option<Millis> {
+        let mut lease = Millis((self.lease.expires_at() - now) / MILLISECOND);
+        // A failover restarts the last duration, which must also cover the next automatic renewal.
+        if self.renews() {
+            lease = lease.max(self.lease.length());
+        }
+        self.was_renewed.then_some(lease)
     }
 
     /// Returns the error for losing this lock, which explains an expiry if the options caused it.

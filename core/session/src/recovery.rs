@@ -100,7 +100,7 @@ pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) 
     }
 }
 
-/// Verifies the held locks if the client has reconnected or the active node has changed.
+/// Verifies the held locks if the client has reconnected, or the active node has changed or is lost.
 pub(crate) fn verify_locks(cx: &mut OpContext) {
     if cx.router.pool.take_needs_verification() {
         for id in cx.locks.ids() {

@@ -277,6 +277,7 @@ impl Session {
         now: Timestamp,
     ) {
         self.fail_connection(connection, AttemptError::Transport(error), now);
+        recovery::verify_locks(&mut self.cx);
         self.settle();
     }
 

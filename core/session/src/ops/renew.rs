@@ -1,10 +1,11 @@
 //! Renews a lease: on request, for keep-alive, or to confirm a delayed grant. A renewal also
 //! turns `release_after_disconnect` off when a lock is detached.
 //!
-//! A *verification* checks that the active node still has a grant, by renewing it for the shortest
-//! lease. A renewal never shortens a lease, so this one changes nothing, and unlike an inspection
-//! it needs no further permission. It also enables `release_after_disconnect` on a new active node,
-//! and shows that its timer is not running.
+//! A *verification* checks that the active node still has a grant, by renewing it. Unlike an
+//! inspection, that needs no further permission. It requests the time that the client counts on if
+//! a failure may have lost a renewal, and otherwise the shortest lease, which changes nothing. It
+//! also enables `release_after_disconnect` on a new active node, and shows that its timer is not
+//! running.
 
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::exchange::{Delivery, Exchange, Trigger};
@@ -41,7 +42,7 @@ pub(crate) struct RenewOp {
     lease: Millis,
     release_after_disconnect: Option<Millis>,
     target: RenewTarget,
-    refusal_logged: bool,
+    was_refused: bool,
     retransmit: Retransmit,
 }
 
@@ -60,7 +61,7 @@ impl RenewOp {
             lease,
             release_after_disconnect: None,
             target: RenewTarget::Token,
-            refusal_logged: false,
+            was_refused: false,
             retransmit,
         }
         .spawn(Some(call), cx);
@@ -82,7 +83,7 @@ impl RenewOp {
             lease,
             release_after_disconnect: options.release_after_disconnect,
             target: RenewTarget::Acquire(acquire),
-            refusal_logged: false,
+            was_refused: false,
             retransmit,
         }
         .spawn(None, cx)
@@ -162,7 +163,7 @@ impl RenewOp {
             lease,
             release_after_disconnect: lock.release_after_disconnect,
             target,
-            refusal_logged: false,
+            was_refused: false,
             retransmit,
         }
     }
@@ -182,7 +183,7 @@ impl RenewOp {
                 let request = Request::Renew {
                     key: self.key.as_ref(),
                     token: self.token,
-                    lease: self.lease,
+                    lease: self.lease_to_send(cx),
                     release_after_disconnect: self.release_after_disconnect,
                     tag: Some(tag),
                 };
@@ -190,6 +191,18 @@ impl RenewOp {
             }
             Delivery::Wait => {}
             Delivery::Fail(error) => self.finish(Err(error), exchange, cx),
+        }
+    }
+
+    fn lease_to_send(&self, cx: &OpContext) -> Millis {
+        match self.target {
+            // After a refusal, the shortest lease still verifies the lock if `max_lease` was lowered.
+            RenewTarget::Verification { lock, .. } if !self.was_refused => {
+                let lock = cx.locks.get(lock);
+                let lease = lock.and_then(|lock| lock.lease_to_restore(cx.now));
+                self.lease.max(lease.unwrap_or_default())
+            }
+            _ => self.lease,
         }
     }
 
@@ -208,7 +221,7 @@ impl RenewOp {
             ),
             (RenewTarget::Lock(id), Some(lease)) => {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
-                cx.locks.update(id, |lock| lock.lease.extend(lease));
+                cx.locks.update(id, |lock| lock.on_renewed(lease));
                 cx.check_expiry(id);
             }
             (RenewTarget::Lock(id), None) => {
@@ -248,6 +261,7 @@ impl RenewOp {
                 cx.lose_lock(lock, LostReason::Taken);
             }
             RenewTarget::Verification { lock, .. } => {
+                self.was_refused = true;
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
@@ -256,7 +270,7 @@ impl RenewOp {
             _ if exchange.call.is_some() => self.finish(Err(error), exchange, cx),
             // A background renewal continues, since the next transmission may succeed.
             _ => {
-                if !std::mem::replace(&mut self.refusal_logged, true) {
+                if !std::mem::replace(&mut self.was_refused, true) {
                     let message = format!("renewal failed, retrying: {error}");
                     cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
                 }
