@@ -28,7 +28,8 @@ type Holder struct {
 	// Value is the value that the holder published, if any.
 	Value string
 	// State is "held", or "disconnected" if the grant is valid but its client has no connection to
-	// the server. It is "released" or "expired" while only [MinHold] keeps the key held.
+	// the server. It is "released" or "expired" while only [MinHold] keeps the key held. An
+	// "outranked" grant lost a conflict after a split brain, and awaits its release or expiry.
 	State string
 	// Age is the time since the grant, and Remaining the time until it ends unless it is renewed.
 	Age, Remaining time.Duration

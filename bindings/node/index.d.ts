@@ -634,9 +634,10 @@ export interface HeldLock {
   token: bigint
   /**
    * A `'disconnected'` grant is valid, but its client has no connection to the server. A
-   * `'released'` or `'expired'` one has ended, and only its `minHoldMs` keeps the key held.
+   * `'released'` or `'expired'` one has ended, and only its `minHoldMs` keeps the key held. An
+   * `'outranked'` one lost a conflict after a split brain, and awaits its release or expiry.
    */
-  state: 'held' | 'disconnected' | 'released' | 'expired'
+  state: 'held' | 'disconnected' | 'released' | 'expired' | 'outranked'
   /** Time since the grant. */
   ageMs: number
   /** Time until the lease expires, or until the `minHoldMs` of an ended grant has passed. */

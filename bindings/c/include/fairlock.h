@@ -355,7 +355,8 @@ typedef struct fairlock_held_lock {
   const char *user;
   /**
    * "held"; "disconnected" if the grant is valid but its client has no connection to the server;
-   * or "released" or "expired" if only `min_hold_ms` keeps the key held.
+   * "released" or "expired" if only `min_hold_ms` keeps the key held; or "outranked" if it lost
+   * a conflict after a split brain, and awaits its release or expiry.
    */
   const char *state;
   /**

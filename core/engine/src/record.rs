@@ -94,6 +94,8 @@ pub enum Record {
     HandoffStarted,
     /// The tombstone from a `ReleaseRemembered` was evicted.
     ReleaseForgotten { token: Token, release: StaleRelease },
+    /// A grant conflicts with a higher token. It keeps the key until it is released or expires.
+    Outranked { key: Key, token: Token },
 }
 
 impl Record {
@@ -107,6 +109,7 @@ impl Record {
             | Record::Released { key, .. }
             | Record::Expired { key, .. }
             | Record::Retained { key, .. }
+            | Record::Outranked { key, .. }
             | Record::Dequeued { key, .. }
             | Record::GrantRetried { key, .. }
             | Record::WaiterRetried { key, .. } => Some(key),
@@ -179,6 +182,8 @@ pub struct Grant {
     pub min_hold: Millis,
     /// Set if the token is stale, and only `min_hold` keeps the key held.
     pub retained: Option<EndReason>,
+    /// Whether the token is stale, because the grant has conflicted with a higher one.
+    pub outranked: bool,
     /// Which other holders the key may have.
     pub mode: Mode,
     /// The value that the holder publishes.

@@ -25,10 +25,13 @@ pub enum GrantState {
     Released,
     /// The lease expired, so the token is stale.
     Expired,
+    /// A merge found a conflicting grant with a higher token, so this token is stale. The grant
+    /// keeps its key until it is released or its lease expires.
+    Outranked,
 }
 
 impl GrantState {
-    /// Returns `"held"`, `"disconnected"`, `"released"` or `"expired"`.
+    /// Returns `"held"`, `"disconnected"`, `"released"`, `"expired"` or `"outranked"`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -36,6 +39,7 @@ impl GrantState {
             GrantState::Disconnected => "disconnected",
             GrantState::Released => "released",
             GrantState::Expired => "expired",
+            GrantState::Outranked => "outranked",
         }
     }
 
@@ -45,6 +49,7 @@ impl GrantState {
             Self::Disconnected,
             Self::Released,
             Self::Expired,
+            Self::Outranked,
         ]
         .into_iter()
         .find(|state| state.as_str().as_bytes() == name)

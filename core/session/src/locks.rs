@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MAX_DETACHED: usize = 100_000;
+/// How long the holder of a stale token has to stop its work before the session releases the grant.
+const STALE_RELEASE_DELAY: Micros = 5 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockState {
@@ -56,6 +58,8 @@ pub(crate) struct TrackedLock {
     /// When a node may have started the timer of that option. Cleared by a later verification.
     pub(crate) disconnected_at: Option<Timestamp>,
     pub(crate) state: LockState,
+    /// When the session releases a stale grant that the application has not released.
+    pub(crate) release_at: Option<Timestamp>,
     pub(crate) acquired_at: Timestamp,
     /// The loss that was reported to the application. It names the lost member of a set. The state
     /// is `Lost`, except that a campaign stays `Held` after the client has closed.
@@ -108,6 +112,7 @@ impl TrackedLock {
             disconnected_at: None,
             membership: SetMembership::Single,
             state: LockState::Held,
+            release_at: None,
             acquired_at: now,
             loss: None,
             is_campaign: false,
@@ -203,6 +208,20 @@ impl TrackedLock {
         Error::lost_because(reason, &cause, &key)
     }
 
+    /// Schedules the release of a lock whose token a node has reported as stale. An outranked grant
+    /// would otherwise keep its key for the rest of its lease (Clustering 19).
+    pub(crate) fn schedule_release(&mut self, now: Timestamp) {
+        self.release_at = Some(now + STALE_RELEASE_DELAY);
+    }
+
+    /// Records that a lost lock needs no further release.
+    pub(crate) fn skip_release(&mut self) {
+        if let LockState::Lost { needs_release } = &mut self.state {
+            *needs_release = false;
+            self.release_at = None;
+        }
+    }
+
     /// Records the reply to a release and returns whether the lock was held until its release.
     pub(crate) fn on_released(&mut self, confirmed: bool) -> bool {
         let was_held = match self.state {
@@ -241,7 +260,7 @@ impl TrackedLock {
             LockState::Held => Some(self.lost_at()),
             LockState::Lost {
                 needs_release: true,
-            } => Some(self.lease.expires_at()),
+            } => Some(self.release_at.unwrap_or(self.lease.expires_at())),
             _ => None,
         }
     }
@@ -341,7 +360,7 @@ impl TrackedLocks {
     }
 
     /// Modifies a lock and resets its timer. A lock without a handle is removed unless it is held or
-    /// being released.
+    /// has a release pending.
     pub(crate) fn update<T>(
         &mut self,
         id: LockId,
@@ -352,7 +371,9 @@ impl TrackedLocks {
         let result = modify(lock);
         // The application may already have acted on the end of the lock.
         debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
-        let keep = lock.has_handle || matches!(lock.state, LockState::Held | LockState::Releasing);
+        let keep = lock.has_handle
+            || lock.release_at.is_some()
+            || matches!(lock.state, LockState::Held | LockState::Releasing);
         self.timers.set(id, lock.deadline());
         if lock.state != LockState::Held || lock.loss.is_some() {
             let (waits, loss) = (std::mem::take(&mut lock.waits), lock.loss.clone());
@@ -420,7 +441,7 @@ impl TrackedLocks {
         self.timers.next_deadline()
     }
 
-    /// Returns a lock that must be renewed or reported lost, or whose lease has ended.
+    /// Returns a lock that must be renewed, released or reported lost, or whose lease has ended.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<LockId> {
         self.timers.pop_expired(now)
     }

@@ -6,7 +6,7 @@ use crate::exchange::{Exchange, RouteState, Trigger};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::join::Joins;
 use crate::lease::Lease;
-use crate::locks::{LockState, SetMembership, TrackedLocks};
+use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
 use crate::messages::quote_key;
 use crate::replay::ReplayLog;
@@ -270,6 +270,8 @@ impl OpContext {
     pub(crate) fn lose_own_grant(&mut self, key: &Key, token: Token) {
         if let Some(lock) = self.locks.find(key.as_ref(), token) {
             self.lose_lock(lock, LostReason::Taken);
+            // Another release could overtake the retry of an attach.
+            self.locks.update(lock, TrackedLock::skip_release);
         }
     }
 
@@ -284,13 +286,18 @@ impl OpContext {
         };
         let (loss, membership) = (lock.describe_loss(reason), lock.membership.clone());
         self.log_loss(&loss);
+        if reason == LostReason::Taken {
+            let now = self.now;
+            self.locks.update(id, |lock| lock.schedule_release(now));
+        }
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {
                 self.log_release(member, reason.as_str());
                 self.report_loss(member, &loss);
                 self.stop_renewals(member, || loss.clone());
-                let needs_release = member != id || reason != LostReason::Taken;
-                let state = LockState::Lost { needs_release };
+                let state = LockState::Lost {
+                    needs_release: true,
+                };
                 self.locks.update(member, |lock| lock.state = state);
             }
         }

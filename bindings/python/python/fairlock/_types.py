@@ -13,7 +13,7 @@ KeysFunction = Callable[..., Iterable[Key]]
 LostReason = Literal["expired", "taken", "unconfirmed", "closed"]
 LockEnd = Literal[LostReason, "released"]
 Mode = Literal["exclusive", "shared", "permit"]
-GrantState = Literal["held", "disconnected", "released", "expired"]
+GrantState = Literal["held", "disconnected", "released", "expired", "outranked"]
 SqlDialect = Literal["postgresql", "mysql", "mariadb", "sqlite"]
 OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
@@ -61,7 +61,8 @@ class KeyState:
     token: int | None = None
     state: GrantState | None = None
     """A `"disconnected"` grant is valid, but its client has no connection to the server. A
-    `"released"` or `"expired"` one has ended, and only its `min_hold` keeps the key held."""
+    `"released"` or `"expired"` one has ended, and only its `min_hold` keeps the key held. An
+    `"outranked"` one lost a conflict after a split brain, and awaits its release or expiry."""
     age: float | None = None
     """Seconds since the grant."""
     remaining: float | None = None

@@ -56,11 +56,13 @@ pub enum IncidentKind {
     RoleChanged,
     /// This node and another were both active.
     SplitBrain,
+    /// A merge found incompatible holders of a key.
+    Conflict,
 }
 
 impl IncidentKind {
     /// All kinds, in declaration order.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Expired,
         Self::Revoked,
         Self::ForcedRelease,
@@ -70,6 +72,7 @@ impl IncidentKind {
         Self::LimitReached,
         Self::RoleChanged,
         Self::SplitBrain,
+        Self::Conflict,
     ];
 
     /// Returns the name in JSON.
@@ -84,6 +87,7 @@ impl IncidentKind {
             Self::LimitReached => "limit_reached",
             Self::RoleChanged => "role_changed",
             Self::SplitBrain => "split_brain",
+            Self::Conflict => "conflict",
         }
     }
 
@@ -99,6 +103,7 @@ impl IncidentKind {
             Self::LimitReached => "limit reached",
             Self::RoleChanged => "role changed",
             Self::SplitBrain => "two nodes were active",
+            Self::Conflict => "key had conflicting holders",
         }
     }
 
@@ -106,7 +111,7 @@ impl IncidentKind {
     const fn concerns_holder(self) -> bool {
         matches!(
             self,
-            Self::Expired | Self::Revoked | Self::ForcedRelease | Self::Timeouts
+            Self::Expired | Self::Revoked | Self::ForcedRelease | Self::Timeouts | Self::Conflict
         )
     }
 
@@ -136,7 +141,7 @@ pub struct Incident {
     pub token: Option<Token>,
     /// The holder of the grant, or the client that was refused.
     pub client: Option<Arc<Owner>>,
-    /// The client that forced a release.
+    /// The client that forced a release or won a conflict.
     pub by: Option<Arc<Owner>>,
 }
 
@@ -155,12 +160,13 @@ impl Incident {
 
     /// Returns `None` if a user merely passed the token to another of its own clients.
     pub(crate) fn of_ended_grant(time: Time, ended: &EndedGrant) -> Option<Self> {
-        use IncidentKind::{Expired, ForcedRelease, Revoked};
+        use IncidentKind::{Conflict, Expired, ForcedRelease, Revoked};
         let (kind, by, reason) = match &ended.cause {
             EndCause::Expired => (Expired, None, None),
             EndCause::Undelivered => (Revoked, None, Some("the grant could not be delivered")),
             EndCause::Disconnected => (Revoked, None, Some("release_after_disconnect elapsed")),
             EndCause::Superseded => (Revoked, None, Some("superseded in a merge")),
+            EndCause::Outranked { by } => (Conflict, Some(by), Some("outranked")),
             EndCause::ReleasedInMerge => (Revoked, None, Some("released on another node")),
             EndCause::Released { by, force: false } | EndCause::Attached { by }
                 if by.user == ended.holder.user =>

@@ -71,8 +71,13 @@ pub enum EndCause {
     Undelivered,
     /// Its client stayed disconnected for `release_after_disconnect`.
     Disconnected,
-    /// It conflicted with a merged grant (Clustering 17).
+    /// A later attempt of its request replaced it, during or after a merge (Clustering 17).
     Superseded,
+    /// It conflicts with a grant that has a higher token (Clustering 19).
+    Outranked {
+        /// The owner of that grant.
+        by: Arc<Owner>,
+    },
     /// A merge showed that it had been released on another node (Clustering 13).
     ReleasedInMerge,
     /// Another client released it.

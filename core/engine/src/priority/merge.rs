@@ -214,6 +214,7 @@ impl MergeSender {
             Record::WaiterGranted { key, token, .. }
             | Record::Renewed { key, token, .. }
             | Record::Retained { key, token, .. }
+            | Record::Outranked { key, token }
             | Record::GrantRetried { key, token, .. } => (key, token),
             // The engine merges only grants and tombstones, so a release becomes its tombstone.
             Record::Released { token, .. } => {

@@ -7,7 +7,7 @@ pub(crate) use fairlock_engine::locks::*;
 pub(crate) use fairlock_engine::record::*;
 pub(crate) use fairlock_engine::time::Time;
 pub(crate) use fairlock_protocol::{
-    ClientId, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
+    ClientId, GrantState, Key, KeyRef, Millis, Mode, NameRef, Tag, Token, Value, Wait,
 };
 
 pub(crate) const LEASE: u64 = 30_000;
@@ -290,6 +290,7 @@ pub(crate) fn foreign(client: u8, name: &str, counter: u64) -> Grant {
         age: Millis(10_000),
         min_hold: Millis(0),
         retained: None,
+        outranked: false,
         mode: Mode::Exclusive,
         value: None,
         campaign: false,

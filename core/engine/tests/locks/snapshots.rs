@@ -35,7 +35,11 @@ fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
         (2, _) => f.merge(&foreign(client, name, rng.u64(1..5))),
         (3..=5, _) => _ = f.cancel(from, name, tag),
         (6..=9, Some(_)) => f.release_holder(name),
-        (10..=12, Some(token)) => assert!(f.engine.renew(f.now, key(name), token, Millis(lease))),
+        (10..=12, Some(token)) => {
+            let is_valid = f.row(name).state == GrantState::Held;
+            let renewed = f.engine.renew(f.now, key(name), token, Millis(lease));
+            assert_eq!(renewed, is_valid);
+        }
         (13..=15, _) => _ = f.request(from, name, None),
         _ => _ = f.acquire(from, name, lease, wait(rng.u64(1..5000)), tag),
     }
@@ -228,5 +232,5 @@ fn format_is_stable() {
         f.cancel(a, "k0", tag(number, 1));
     }
     let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
-    assert_eq!(crc32fast::hash(&chunk.unwrap()), 1_968_979_540);
+    assert_eq!(crc32fast::hash(&chunk.unwrap()), 1_342_870_006);
 }

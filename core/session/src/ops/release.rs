@@ -6,7 +6,7 @@ use crate::connection::Transmission;
 use crate::error::{Error, LostReason};
 use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
-use crate::locks::LockState;
+use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
 use crate::messages;
 use crate::operation::{OpContext, OpInput, Operation};
@@ -142,12 +142,16 @@ impl ReleaseOp {
                     ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
                 }
                 .spawn(None, cx);
-                let state = LockState::Lost {
-                    needs_release: false,
-                };
-                cx.locks.update(id, |lock| lock.state = state);
+                cx.locks.update(id, TrackedLock::skip_release);
             }
             _ => {}
+        }
+    }
+
+    /// Releases a lock now, if its token is stale and the session would release it later.
+    pub(crate) fn if_stale(id: LockId, cx: &mut OpContext) {
+        if (cx.locks.get(id)).is_some_and(|lock| lock.release_at.is_some()) {
+            ReleaseOp::implicit(id, cx);
         }
     }
 

@@ -338,6 +338,67 @@ fn new_active_node_verifies_locks() {
 }
 
 #[test]
+fn loss_of_active_node_verifies_locks_on_another() {
+    let mut h = Cluster::default().client(&NODES[..2]);
+    h.hold("k", 600_000, false);
+    h.disconnect(0);
+    assert_eq!(h.lines(1), ["K k 100 0.001 #2"]);
+}
+
+#[test]
+fn verification_restores_renewals() {
+    for (keep_alive, renewal, expected) in [
+        (false, 600_000, "598"),
+        (false, 30_000, "28"),
+        (true, 600_000, "598"),
+        (true, 30_000, "30"),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 30_000, keep_alive).lock;
+        let lease = Some(Millis(renewal));
+        h.submit(Command::RenewLock { lock, lease });
+        let (slot, line) = h.all_lines().pop().expect("a renewal");
+        h.reply(slot, &format!("K k ok {}", tag(&line)));
+        h.advance(2 * SECOND);
+        h.reply(0, "! ended k 100");
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        assert!(line.starts_with(&format!("K k 100 {expected} #")), "{line}");
+
+        // A lower `max_lease` must not hide the loss.
+        h.reply(slot, &format!("E K k lease {} too long", tag(&line)));
+        h.advance(SECOND);
+        let (_, line) = h.all_lines().pop().expect("a verification");
+        assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+    }
+}
+
+#[test]
+fn stale_lock_is_released_once_its_holder_has_had_time_to_stop() {
+    let endings: [fn(&mut Harness, LockId); 5] = [
+        |h, lock| _ = h.submit(Command::ReleaseLock { lock }),
+        |h, _| _ = h.submit(Command::Close),
+        |h, _| _ = h.submit(Command::Exit),
+        |h, _| h.advance(4 * SECOND),
+        |h, lock| {
+            h.session.handle_collected(lock, h.now);
+            h.advance(4 * SECOND)
+        },
+    ];
+    for end in endings {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold("k", 600_000, false).lock;
+        let (slot, tag) = reconnect(&mut h);
+        h.reply(slot, &format!("K k stale {tag}"));
+        h.advance(SECOND);
+        assert_eq!(h.all_lines(), []);
+        end(&mut h, lock);
+        let mut lines = h.all_lines();
+        lines.retain(|(_, line)| line.starts_with("R k 100 #"));
+        assert_eq!(lines.len(), 1);
+    }
+}
+
+#[test]
 fn verification_does_not_affect_timers() {
     for (keep_alive, reason) in [
         (false, LostReason::Expired),

@@ -46,6 +46,7 @@ fn grant(name: &str, counter: u64, mode: Mode) -> Record {
         age: Millis(10_000),
         min_hold: Millis(5000),
         retained: None,
+        outranked: false,
         mode,
         value: Value::encode(b"a value").ok(),
         campaign: mode == Mode::Exclusive,
@@ -111,6 +112,7 @@ fn history() -> [Vec<Record>; 2] {
         Record::ReleaseForgotten { token: token(21), release },
         Record::Elapsed { micros: 600 },
         Record::HandoffStarted,
+        Record::Outranked { key: key("doc"), token: token(3) },
     ];
     [snapshot, changes]
 }

@@ -148,6 +148,62 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
     assert!(loser.iter().any(|line| line == stepped_down), "{loser:?}");
 }
 
+fn split_brains(pair: &Pair) -> [u64; 2] {
+    (pair.nodes.each_ref()).map(|server| server.counters().split_brains)
+}
+
+#[test]
+fn later_promotion_that_stays_active_records_the_split_brain() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(5000);
+    for node in [0, 1] {
+        let operator = pair.nodes[node].connect();
+        pair.nodes[node].request(operator, "G handoff b:1");
+        pair.run(500);
+    }
+    assert_eq!(pair.nodes[1].node.role(), Role::Active);
+    pair.isolate(0);
+    pair.run(5000);
+    pair.blocked.clear();
+    pair.run(5000);
+    assert_eq!(split_brains(&pair), [1, 1]);
+}
+
+#[test]
+fn pause_is_no_split_brain() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(5000);
+    for _ in 0..5000 {
+        pair.nodes[1].advance(1);
+    }
+    assert_eq!(pair.nodes[1].node.role(), Role::Active);
+    pair.nodes[0].now = pair.nodes[1].now;
+    pair.nodes[0].input(Input::Timeout);
+    pair.run(10_000);
+    let stepped_down = "role_changed active to standby: another node is also active";
+    assert!(history(&pair.nodes[0]).contains(&stepped_down.to_owned()));
+    assert_eq!(split_brains(&pair), [0, 0]);
+}
+
+#[test]
+fn conflict_names_both_clients_and_notifies_the_loser() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(5000);
+    pair.isolate(0);
+    pair.run(5000);
+    let [(loser, token), _] = [(0, "first"), (1, "second")].map(|(node, name)| {
+        let server = &mut pair.nodes[node];
+        let client = login(server, name, &format!("- id={node:032}"));
+        (client, server.acquire(client, "A k 600 -"))
+    });
+    pair.blocked.clear();
+    pair.run(2000);
+    let replies = pair.nodes[0].read(loser);
+    assert!(replies.contains(&format!("! ended k {token}")), "{replies}");
+    let conflict = "conflict k /first /second outranked".to_owned();
+    assert!(history(&pair.nodes[0]).contains(&conflict));
+}
+
 #[test]
 fn timeout_streak_needs_one_holder_that_is_no_leader() {
     let mut server = Harness::start(|_| {});

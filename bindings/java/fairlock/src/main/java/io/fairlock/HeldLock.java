@@ -49,7 +49,9 @@ public record HeldLock(
     /** The holder has released the lock. */
     RELEASED,
     /** The lease has expired. */
-    EXPIRED
+    EXPIRED,
+    /** The grant lost a conflict after a split brain, and awaits its release or expiry. */
+    OUTRANKED
   }
 
   /** Returns the key as text. */

@@ -1,0 +1,182 @@
+//! Incompatible holders after a merge (Clustering 19).
+
+use crate::fixture::*;
+use fairlock_protocol::Mode::{Exclusive, Shared};
+use fairlock_protocol::Permits;
+
+fn permit(weight: u32, limit: u32) -> Mode {
+    Mode::Permit(Permits::new(weight, limit).unwrap())
+}
+
+/// Merges grants of `k` with rising tokens. They are different requests of one client.
+fn merge_all(f: &mut Fixture, modes: &[Mode]) {
+    for (&mode, number) in modes.iter().zip(1..) {
+        f.merge(&Grant {
+            mode,
+            tag: tag(number, 0),
+            ..foreign(3, "k", number)
+        });
+    }
+}
+
+/// Returns whether each holder of `k` is valid, in token order.
+fn valid(f: &Fixture) -> Vec<bool> {
+    let holders = f.engine.table().holders(f.now, key("k"), None);
+    holders.map(|row| row.state == GrantState::Held).collect()
+}
+
+/// Returns a loser of client 1, and the winner that was merged.
+fn conflict(f: &mut Fixture, connection: ConnectionId) -> (GrantId, Grant) {
+    let (loser, winner) = (f.hold(connection, "k"), foreign(3, "k", 5));
+    f.merge(&winner);
+    f.engine.advance_term(f.now, term(2)).unwrap();
+    f.advance(0);
+    (loser, winner)
+}
+
+#[test]
+fn higher_token_wins() {
+    let one_of = |limit| permit(1, limit);
+    let cases: &[(&[Mode], &[bool])] = &[
+        (&[Exclusive; 3], &[false, false, true]),
+        (&[Shared, Shared], &[true, true]),
+        (&[Shared, Shared, Exclusive], &[false, false, true]),
+        (&[Shared, Exclusive, Shared], &[true, false, true]),
+        (&[one_of(2); 2], &[true, true]),
+        (&[one_of(2); 4], &[false, false, true, true]),
+        (
+            &[one_of(3), permit(2, 3), permit(2, 3)],
+            &[true, false, true],
+        ),
+        // A higher limit may have been admitted later.
+        (&[one_of(1), one_of(3), one_of(3)], &[true, true, true]),
+        (&[one_of(1), permit(2, 2), one_of(9)], &[false, true, true]),
+        (&[Exclusive, one_of(2)], &[false, true]),
+        (&[one_of(2), Shared], &[false, true]),
+    ];
+    for (modes, expected) in cases {
+        let (mut f, []) = setup();
+        merge_all(&mut f, modes);
+        f.advance(0);
+        assert_eq!(valid(&f), *expected, "{modes:?}");
+        assert_eq!(f.standby().contents(), f.contents());
+    }
+}
+
+#[test]
+fn request_is_not_its_own_rival() {
+    for mode in [Exclusive, permit(1, 1)] {
+        let (mut f, []) = setup();
+        for counter in [1, 2] {
+            f.merge(&Grant {
+                mode,
+                ..foreign(3, "k", counter)
+            });
+        }
+        f.advance(0);
+        assert_eq!(valid(&f), [true, true]);
+    }
+}
+
+#[test]
+fn ended_grant_is_no_rival() {
+    let retained = Grant {
+        retained: Some(EndReason::Released),
+        min_hold: Millis(20_000),
+        ..foreign(3, "k", 5)
+    };
+    let expired = Grant {
+        remaining: Millis(10),
+        ..foreign(3, "k", 5)
+    };
+    for higher in [retained, expired] {
+        let (mut f, []) = setup();
+        let leader = Grant {
+            campaign: true,
+            ..foreign(2, "k", 1)
+        };
+        f.engine.set_paused(true);
+        f.merge(&leader);
+        f.merge(&higher);
+        f.advance(10);
+        f.engine.set_paused(false);
+        f.advance(1);
+        let observed = f.engine.table().leader(key("k"));
+        assert_eq!(observed.map(|leader| leader.token), Some(leader.token));
+    }
+}
+
+#[test]
+fn loser_is_reported_once_and_stays_stale() {
+    let (mut f, [a, b]) = setup();
+    let (loser, winner) = conflict(&mut f, a);
+    let by = winner.owner.clone();
+    assert_eq!(f.ended(), [(loser.token, EndCause::Outranked { by })]);
+    let copy = f.engine.table().grant(f.now, key("k"), loser.token);
+    f.merge(&Grant {
+        outranked: false,
+        ..copy.unwrap()
+    });
+    assert!(f.engine.release(f.now, CLOSED, key("k"), winner.token));
+    f.advance(0);
+    assert_eq!(f.ended(), []);
+
+    let attached = (f.engine).attach(f.now, b, key("k"), loser.token, Millis(LEASE), None);
+    assert_eq!(attached, Ok(None));
+    assert!(!f.renew("k", loser, LEASE));
+    let mut standby = f.standby();
+    standby.promote(Leases::Restart);
+    assert!(!standby.renew("k", loser, LEASE));
+}
+
+#[test]
+fn loser_blocks_waiters_until_it_releases_or_expires() {
+    for releases in [false, true] {
+        let (mut f, [a, b]) = setup();
+        let (loser, winner) = conflict(&mut f, a);
+        f.queue(b, "k", None);
+        assert!(f.engine.release(f.now, CLOSED, key("k"), winner.token));
+        assert_eq!(f.completions(), []);
+        if releases {
+            assert!(!f.release("k", loser));
+            f.expect_grant(b);
+        } else {
+            f.expect_grant_after(LEASE, b);
+        }
+    }
+}
+
+#[test]
+fn retry_does_not_receive_outranked_grant() {
+    let (mut f, [a]) = setup();
+    let loser = granted(f.request(a, "k", tag(1, 0)));
+    let winner = foreign(3, "k", 5);
+    f.merge(&winner);
+    f.engine.advance_term(f.now, term(2)).unwrap();
+    f.advance(0);
+    f.engine.release(f.now, CLOSED, key("k"), winner.token);
+    assert_ne!(granted(f.request(a, "k", tag(1, 1))).token, loser.token);
+}
+
+#[test]
+fn successor_resolves_unfinished_merge() {
+    let (mut f, []) = setup();
+    merge_all(&mut f, &[Exclusive, Exclusive]);
+    let mut standby = f.standby();
+    standby.promote(Leases::Restart);
+    standby.advance(0);
+    assert_eq!(valid(&standby), [false, true]);
+}
+
+#[test]
+fn many_losers_take_many_steps() {
+    let (mut f, []) = setup();
+    let mut modes = vec![Shared; 100];
+    modes.push(Exclusive);
+    merge_all(&mut f, &modes);
+    assert!(f.handle_timeout(20));
+    let first = f.ended().len();
+    assert!((1..20).contains(&first), "{first}");
+    f.advance(0);
+    assert_eq!(first + f.ended().len(), 100);
+}
