@@ -1,5 +1,6 @@
 //! Drives a client [`Session`] on the simulated network.
 
+use crate::checker::agreement::Beliefs;
 use crate::context::Context;
 use crate::coverage::Case;
 use crate::fault::Crash;
@@ -90,6 +91,16 @@ impl Client {
         self.paused_until = cx.now + duration;
         self.next_step = self.paused_until;
         self.workload.excuse_delays_until(self.paused_until);
+    }
+
+    /// Stops acquiring and releasing, and keeps observing the election.
+    pub(crate) fn become_idle(&mut self, cx: &Context) {
+        self.workload.become_idle();
+        self.wake(cx);
+    }
+
+    pub(crate) fn beliefs(&self, now: Micros) -> Beliefs {
+        self.workload.beliefs(&self.session, now)
     }
 
     /// Lets the pending calls complete, releases all locks, and ends the session.

@@ -27,7 +27,7 @@ cases! {
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
         SetGranted Elected LeaderObserved VacancyObserved
-        LockDiscarded LockCollected ReleasedAfterClose ReleaseOverdue
+        LockDiscarded LockCollected ReleasedAfterClose ReleaseOverdue Extension NeverReleased
         ObserverRedirected Attached AttachRetried SecondAttachRefused
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
@@ -43,6 +43,7 @@ cases! {
         TornWrite DiskWiped DiskRestored ContradictoryPeers FaultDuringMerge RivalsBridged
         // Nodes
         TermAdvance SplitBrain Merge IncrementalResync LocksRecovered JournalFailure FatalError
+        Outranked
         // Checks that applied
         SurvivedMerge TokenOrderAcrossNodes RedirectAfterMerge FenceRejection
         // Checks that the faults excused

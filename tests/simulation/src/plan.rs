@@ -74,6 +74,8 @@ pub struct Plan {
     pub(crate) long_keys: usize,
     pub(crate) think_time: Range<Micros>,
     pub(crate) lease_ms: Range<u64>,
+    /// Whether some holders and leaders never release their locks.
+    pub(crate) daemons: bool,
 }
 
 impl Plan {
@@ -95,6 +97,7 @@ impl Plan {
             long_keys: 0,
             think_time: 0..0,
             lease_ms: 0..0,
+            daemons: false,
         }
     }
 
@@ -165,6 +168,7 @@ impl Plan {
             long_keys: rng.usize(4..=32),
             think_time: if busy { MS..80 * MS } else { 20 * MS..600 * MS },
             lease_ms: pick(rng, &[1000..3000, 1000..8000, 4000..12_000]),
+            daemons: one_in(rng, 3),
         };
         match mode {
             ClusterMode::Priority => plan,

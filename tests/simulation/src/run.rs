@@ -1,4 +1,5 @@
-//! A seeded run: inject faults, let the cluster converge, drain the queues, and check for leaks.
+//! A seeded run: inject faults, let the nodes converge and the clients agree, drain the queues, and
+//! check for leaks.
 
 use crate::checker::{Property, Violation};
 use crate::client::Client;
@@ -20,6 +21,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The time limit for each phase after the faults.
 const PHASE_TIMEOUT: Micros = 90 * SECOND;
+/// How long after the last fault the applications may still be wrong (Clustering 20).
+const AGREEMENT_TIME: Micros = 10 * SECOND;
 /// One in this many seeds has slow paths instead of other faults.
 const SLOW_PATHS_EVERY: u64 = 16;
 
@@ -81,10 +84,11 @@ fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
         let settled = world.checker().is_settled();
         wrong_roles(world).or((!settled).then(|| "a node is still stopping".to_owned()))
     })?;
-    let active = world.serving()[0];
     world.audit();
     compare_replicas(world)?;
+    check_agreement(world)?;
 
+    let active = world.serving()[0];
     world.finish_clients();
     eventually(world, Property::NoStuckKeys, |world| {
         world.clients().iter().find_map(Client::pending_calls)
@@ -109,15 +113,36 @@ fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
     eventually(world, Property::Convergence, |world| wrong_roles(world))
 }
 
-/// Runs until `problem` returns `None`.
+/// Checks what the applications believe, before any of them releases its locks.
+fn check_agreement(world: &mut World) -> Result<(), Violation> {
+    world.idle_clients();
+    let deadline = world.connected_at() + AGREEMENT_TIME;
+    world.run_for(deadline.saturating_sub(world.now()))?;
+    within(0, world, Property::Agreement, |world| world.wrong_holder())?;
+    // A lease can expire at any time, and the observers then need a round trip.
+    within(SECOND, world, Property::Agreement, |world| {
+        world.wrong_leader()
+    })
+}
+
 fn eventually(
     world: &mut World,
     property: Property,
     problem: impl Fn(&mut World) -> Option<String>,
 ) -> Result<(), Violation> {
-    let deadline = world.now() + PHASE_TIMEOUT;
+    within(PHASE_TIMEOUT, world, property, problem)
+}
+
+/// Runs until `problem` returns `None`, which it must do within `timeout`.
+fn within(
+    timeout: Micros,
+    world: &mut World,
+    property: Property,
+    problem: impl Fn(&mut World) -> Option<String>,
+) -> Result<(), Violation> {
+    let deadline = world.now() + timeout;
     while let Some(message) = problem(world) {
-        if world.now() > deadline {
+        if world.now() >= deadline {
             return Err(Violation {
                 property,
                 at: world.now(),

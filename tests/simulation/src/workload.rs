@@ -2,10 +2,11 @@
 //!
 //! It competes for a few contended keys with short leases, and holds other keys through many
 //! faults. It also campaigns in one election, observes it, and attaches locks that clients have
-//! detached. Its locks end in every possible way, also after it has closed its client. It reports
-//! what it holds to the checker, and checks the session's own deadlines.
+//! detached. Its locks end in every possible way, also after it has closed its client, and some are
+//! never released. It reports what it holds to the checker, and checks the session's own deadlines.
 
 use crate::checker::Property;
+use crate::checker::agreement::Beliefs;
 use crate::context::Context;
 use crate::coverage::Case;
 use crate::history::Hold;
@@ -17,12 +18,16 @@ use fairlock_session::{
     Session, Timestamp,
 };
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 const MAX_CALLS: usize = 4;
 /// The weights and limits of permits. There are two limits, as during a rolling deployment.
 const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 /// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
+
+/// The durations of renewals that extend a lock once.
+const EXTENSION_MS: Range<u64> = 1000..25_000;
 
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
@@ -67,6 +72,8 @@ pub(crate) struct Workload {
     leader: Option<Option<Token>>,
     next_step: Micros,
     paused_until: Micros,
+    /// Whether it only keeps its locks and observes the election.
+    idle: bool,
     finishing: bool,
     must_close: bool,
     is_closed: bool,
@@ -85,10 +92,30 @@ impl Workload {
             leader: None,
             next_step: 0,
             paused_until: 0,
+            idle: false,
             finishing: false,
             must_close: false,
             is_closed: false,
         }
+    }
+
+    pub(crate) fn become_idle(&mut self) {
+        self.idle = true;
+    }
+
+    /// Returns what the session has told this application.
+    pub(crate) fn beliefs(&self, session: &Session, time: Micros) -> Beliefs {
+        let now = Timestamp(self.clock.read(time));
+        let locks = self.locks.iter().map(|(id, lock)| (id, &lock.holds));
+        let mut holds = Vec::new();
+        for (&id, members) in locks.chain(&self.collected) {
+            if session.is_held(id, now) {
+                let remaining = self.clock.time_of(session.valid_until(id, now).0) - time;
+                holds.extend(members.iter().map(|hold| (hold.clone(), remaining)));
+            }
+        }
+        let leader = self.leader.filter(|_| !self.is_closed);
+        Beliefs { holds, leader }
     }
 
     pub(crate) fn finish(&mut self) {
@@ -141,9 +168,8 @@ impl Workload {
                     cx.checker.hold(cx.now, hold, valid_until);
                 }
             }
-            done.extend(
-                (self.finishing || lock.release_at.is_none_or(|at| at <= cx.now)).then_some(*id),
-            );
+            let is_due = lock.release_at.is_none_or(|at| at <= cx.now && !self.idle);
+            done.extend((self.finishing || is_due).then_some(*id));
         }
         for lock in done {
             self.release(cx, session, lock);
@@ -157,6 +183,12 @@ impl Workload {
             }
             if self.calls.is_empty() && cx.checker.unsent_release(Some(self.client)).is_none() {
                 session.drain(now);
+            }
+        } else if self.idle {
+            self.next_step = NEVER;
+            if !self.is_observing() && !self.is_closed {
+                let (command, call) = self.observe(cx);
+                self.calls.insert(session.submit(command, now), call);
             }
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
@@ -172,13 +204,14 @@ impl Workload {
         let long = one_in(rng, 3);
         let mode = match rng.u8(..8) {
             0 | 1 => Mode::Shared,
-            2 if !long => {
+            2 => {
                 let (weight, limit) = pick(rng, &PERMITS);
                 Mode::Permit(Permits::new(weight, limit).expect("a valid weight"))
             }
             _ => Mode::Exclusive,
         };
         let (prefix, count) = match mode {
+            Mode::Permit(_) if long => ("long-semaphore", 1),
             Mode::Permit(_) => ("semaphore", 1),
             _ if long => (LONG_PREFIX, plan.long_keys),
             _ => ("key", plan.contended_keys),
@@ -187,7 +220,6 @@ impl Workload {
             Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key")
         };
         let key = random_key(rng);
-        let observing = (self.calls.values()).any(|call| matches!(call, Call::Observe(_)));
         let (command, call) = match (rng.u8(..12), rng.choice(self.locks.keys())) {
             (0, _) => {
                 if let Some(call) = rng.choice(self.calls.keys()) {
@@ -197,8 +229,13 @@ impl Workload {
             }
             _ if self.calls.len() >= MAX_CALLS => return,
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
+            (2, Some(&lock)) if plan.profile != Profile::SlowPaths => {
+                cx.coverage.hit(Case::Extension);
+                let lease = Some(Millis(rng.u64(EXTENSION_MS)));
+                (Command::RenewLock { lock, lease }, Call::Other)
+            }
             (1..=3, _) => (Command::Inspect { key }, Call::Other),
-            (4, _) if !observing => self.observe(cx),
+            (4, _) if !self.is_observing() => self.observe(cx),
             (5, _) => campaign(cx),
             (6, _) if !cx.detached.is_empty() => attach(cx),
             _ => {
@@ -239,6 +276,10 @@ impl Workload {
             }
         };
         self.calls.insert(session.submit(command, now), call);
+    }
+
+    fn is_observing(&self) -> bool {
+        (self.calls.values()).any(|call| matches!(call, Call::Observe(_)))
     }
 
     fn observe(&self, cx: &mut Context) -> (Command, Call) {
@@ -291,10 +332,15 @@ impl Workload {
         let detach = one_in(&mut cx.rng, if long { 4 } else { 32 });
         // The queues would not drain in time if they kept waiting for the longer leases to expire.
         let detach = detach && !(self.finishing && cx.plan.profile == Profile::SlowPaths);
+        let release_at = match cx.plan.daemons && one_in(&mut cx.rng, 3) {
+            true => NEVER,
+            false => cx.now + cx.rng.u64(..max_hold),
+        };
+        cx.coverage.add(Case::NeverReleased, release_at == NEVER);
         let held = Lock {
             holds: holds.collect(),
             valid_until: cx.now,
-            release_at: (!detach).then(|| cx.now + cx.rng.u64(..max_hold)),
+            release_at: (!detach).then_some(release_at),
         };
         self.locks.insert(lock, held);
     }
@@ -430,9 +476,7 @@ impl Workload {
         cx.coverage.hit(Case::LockLost);
         for hold in &holds {
             cx.checker.release(cx.now, hold);
-            if reason != LostReason::Taken {
-                cx.checker.expect_release(hold);
-            }
+            cx.checker.expect_release(hold);
         }
         session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
         if reason == LostReason::Unconfirmed && self.is_only_slow(cx) {

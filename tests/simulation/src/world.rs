@@ -1,5 +1,6 @@
 //! The event loop, which always runs the process or packet that is due first.
 
+use crate::checker::agreement::{self, Beliefs};
 use crate::checker::{Checker, Violation};
 use crate::client::Client;
 use crate::context::Context;
@@ -18,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const CHECK_INTERVAL: Micros = 100 * MS;
 const AUDIT_INTERVAL: Micros = SECOND;
+/// How long a client may take to replace a connection that stays silent (Clients 4).
+const SILENCE_TIMEOUT: Micros = 16 * SECOND;
 const REPLY_TIMEOUT: Micros = 10 * SECOND;
 
 /// A cluster, its clients and the network between them.
@@ -28,6 +31,8 @@ pub struct World {
     next_check: Micros,
     next_audit: Micros,
     last_fault: Micros,
+    /// When the last fault ends, provided that the links are healed and the nodes are started.
+    connected_at: Micros,
     /// The unread replies on the operator's connections.
     replies: BTreeMap<Socket, String>,
     /// The connections of unanswered handoff requests.
@@ -51,6 +56,7 @@ impl World {
             next_check: 0,
             next_audit: 0,
             last_fault: NEVER,
+            connected_at: 0,
             replies: BTreeMap::new(),
             handoffs: BTreeSet::new(),
         };
@@ -105,6 +111,15 @@ impl World {
             cx.coverage.add(Case::Fault, self.last_fault != cx.now);
             self.last_fault = cx.now;
         }
+        let duration = match fault {
+            Fault::Boot(_, duration)
+            | Fault::Pause(_, duration)
+            | Fault::PauseClient(_, duration)
+            | Fault::Stall(_, duration) => duration,
+            Fault::Silence(_) => SILENCE_TIMEOUT,
+            _ => 0,
+        };
+        self.connected_at = self.connected_at.max(cx.now + duration);
         match fault {
             Fault::Start(node) => servers[node].start(cx, 0),
             Fault::Boot(node, delay) => servers[node].boot(cx, delay),
@@ -281,6 +296,38 @@ impl World {
             self.cx.checker.audit(self.cx.now, active, node, clock);
             self.next_audit = self.cx.now + AUDIT_INTERVAL;
         }
+    }
+
+    pub(crate) fn connected_at(&self) -> Micros {
+        self.connected_at
+    }
+
+    pub(crate) fn idle_clients(&mut self) {
+        self.clients
+            .iter_mut()
+            .for_each(|client| client.become_idle(&self.cx));
+    }
+
+    /// Compares the applications' locks with each other, and with the table of a serving node.
+    pub(crate) fn wrong_holder(&self) -> Option<String> {
+        let [active] = self.serving()[..] else {
+            return Some(format!("nodes {:?} are serving", self.serving()));
+        };
+        let table = self.node(active)?.engine().table();
+        let clock = self.servers[active].read_clocks(&self.cx).time;
+        agreement::wrong_holder(&self.beliefs(), table, clock)
+    }
+
+    pub(crate) fn wrong_leader(&self) -> Option<String> {
+        agreement::wrong_leader(&self.beliefs())
+    }
+
+    fn beliefs(&self) -> Vec<Beliefs> {
+        Vec::from_iter(
+            self.clients
+                .iter()
+                .map(|client| client.beliefs(self.cx.now)),
+        )
     }
 
     pub(crate) fn finish_clients(&mut self) {

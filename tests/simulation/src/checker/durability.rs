@@ -15,7 +15,7 @@ use crate::plan::{LONG_LEASE, Plan};
 use crate::time::{Micros, NEVER, SECOND};
 use fairlock_engine::locks::{node_of, term_of};
 use fairlock_engine::log::Position;
-use fairlock_protocol::Token;
+use fairlock_protocol::{Millis, Token};
 use std::collections::BTreeMap;
 
 /// `discovery_timeout`, less the time to connect.
@@ -35,6 +35,8 @@ struct Grant {
     confirmed_at: Micros,
     fsynced_by: Option<usize>,
     long: bool,
+    /// The duration of its acquire or of its last renewal.
+    lease: Millis,
     /// The nodes that have it in memory or, while they are down, on disk.
     copies: PerNode<bool>,
     /// How many unidentified standbys have acknowledged it (Clustering 5).
@@ -130,18 +132,14 @@ impl Durability {
         let deposed = !model.is_raft()
             && model.nodes().len() > 1
             && model.nodes()[usize::from(node_of(token))].was_paused;
-        let standbys = if model.is_settled() {
-            model.running() - 1
-        } else {
-            0
-        };
         let mut grant = Grant {
             sent_at: now,
             confirmed_at: now,
             fsynced_by: Some(node),
             long: acquire.lease == LONG_LEASE,
+            lease: acquire.lease,
             copies: std::array::from_fn(|index| index == node),
-            acknowledgements: standbys.min(self.sync_standbys),
+            acknowledgements: self.acknowledgements(model),
             status: if deposed {
                 Status::InDoubt
             } else {
@@ -152,6 +150,36 @@ impl Durability {
         grant.reassess(now, token, model);
         self.grants.insert(token, grant);
         true
+    }
+
+    /// Records that `node` confirmed a renewal. A failover restarts the last replicated duration, so
+    /// a longer one is as easily lost as a new grant (Clustering 8).
+    pub(super) fn renewed(
+        &mut self,
+        now: Micros,
+        node: usize,
+        token: Token,
+        lease: Millis,
+        model: &Model,
+    ) {
+        let acknowledgements = self.acknowledgements(model);
+        if let Some(grant) = self.grants.get_mut(&token)
+            && std::mem::replace(&mut grant.lease, lease) < lease
+        {
+            grant.confirmed_at = now;
+            grant.fsynced_by = Some(node);
+            grant.copies = std::array::from_fn(|index| index == node);
+            grant.acknowledgements = acknowledgements;
+            grant.reassess(now, token, model);
+        }
+    }
+
+    /// Returns how many standbys must have a change before its reply is sent.
+    fn acknowledgements(&self, model: &Model) -> usize {
+        match model.is_settled() {
+            true => self.sync_standbys.min(model.running() - 1),
+            false => 0,
+        }
     }
 
     /// Renews the guarantee of a grant that the active node of a settled cluster has.

@@ -85,7 +85,7 @@ impl Holders {
 }
 
 /// Returns the groups, each including `hold`, that must not hold a key together.
-fn conflicts<'a>(
+pub(super) fn conflicts<'a>(
     hold: &'a Hold,
     others: &[&'a Hold],
     coverage: &mut Coverage,

@@ -3,6 +3,7 @@
 //! Only the fault schedule can excuse an anomaly. The checkers read the nodes' tables and log
 //! positions only to find more anomalies.
 
+pub(crate) mod agreement;
 mod attaches;
 mod calls;
 mod counter;
@@ -17,7 +18,7 @@ mod tokens;
 
 use crate::coverage::{Case, Coverage};
 use crate::history::{Connection, FaultEvent, Hold, Traffic};
-use crate::plan::Plan;
+use crate::plan::{LONG_LEASE, Plan};
 use crate::time::{MS, Micros, NEVER, SECOND, seconds};
 use crate::workload::{CANDIDATE, ELECTION, is_long};
 use attaches::Attaches;
@@ -40,8 +41,8 @@ use std::fmt;
 use survivors::Survivors;
 use tokens::Tokens;
 
-/// The duration of a renewal that only verifies a lock.
-const VERIFICATION: Millis = Millis(1);
+/// The duration of a renewal that only changes an option.
+const SHORTEST_RENEWAL: Millis = Millis(1);
 
 /// Covers a dial that was in progress when the links healed, and one lost probe.
 const RIVAL_TIMEOUT: Micros = 4 * SECOND;
@@ -59,6 +60,11 @@ pub enum Property {
     MergeKeepsGrants,
     /// After healing, no grant is held whose release a surviving node knew.
     MergeKeepsReleases,
+    /// Only a grant that can have a rival loses a conflict.
+    LosersHaveRivals,
+    /// Soon after the faults, the applications hold what they believe they hold, the holders of
+    /// each key are compatible, and all observers name the same leader.
+    Agreement,
     /// A node that stops being active redirects only to a node that has its grants.
     MergeBeforeRedirect,
     /// No node grants a key that it knows another client holds, even in a split brain.
@@ -132,6 +138,8 @@ pub(crate) struct Checker {
     holders: Holders,
     /// The locks whose release no node has read yet.
     unsent_releases: BTreeSet<Hold>,
+    /// The grants that have lost a conflict. They keep their keys, but may be denied.
+    outranked: BTreeSet<Token>,
     survivors: Survivors,
     endings: Endings,
     attaches: Attaches,
@@ -156,6 +164,7 @@ impl Checker {
             grants: Durability::new(plan),
             holders: Holders::default(),
             unsent_releases: BTreeSet::new(),
+            outranked: BTreeSet::new(),
             survivors: Survivors::new(ephemeral, plan.is_ordinary() && !ephemeral),
             endings: Endings::default(),
             attaches: Attaches::default(),
@@ -211,6 +220,7 @@ impl Checker {
         let replaced = self.holders.valid(now).any(|hold| {
             hold.key.bytes() == ELECTION
                 && Some(hold.token) > known
+                && !self.outranked.contains(&hold.token)
                 && self.grants.sent_at(hold.token) < time
                 && self.grants.is_guaranteed_since(hold.token, time)
         });
@@ -290,8 +300,29 @@ impl Checker {
         self.survivors.reached(node, position);
     }
 
+    /// Records the holders that have lost a conflict on `node` (Clustering 19).
+    fn check_outranked(&mut self, now: Micros, node: &Node) {
+        let is_outranked = |hold: &&Hold| {
+            let grant = (node.engine().table()).grant(Time(0), hold.key.as_ref(), hold.token);
+            grant.is_some_and(|grant| grant.outranked)
+        };
+        for hold in Vec::from_iter(self.holders.valid(now).filter(is_outranked).cloned()) {
+            let is_new = self.outranked.insert(hold.token);
+            self.coverage.add(Case::Outranked, is_new);
+            // No node grants a lock's rival while it has the lock. Permits can add up all the same.
+            let is_safe = hold.mode.limit().is_none()
+                && self.grants.is_guaranteed_since(hold.token, 0)
+                && !self.tokens.may_repeat(hold.token);
+            if is_safe || !self.model.may_have_merged() {
+                let message = format!("{hold:?} was outranked");
+                self.fail(now, Property::LosersHaveRivals, message);
+            }
+        }
+    }
+
     /// Checks the table of the only rightful active node, whose clock shows `clock`.
     pub(crate) fn audit(&mut self, now: Micros, index: usize, node: &Node, clock: Time) {
+        self.check_outranked(now, node);
         let table = node.engine().table();
         let holds = self
             .holders
@@ -520,13 +551,17 @@ impl Checker {
                 token: Some(token), ..
             } => self.attached(now, request, token, position),
             Reply::Released { .. } => self.ended(now, request.token.expect("a release"), position),
-            Reply::Observed { key, leader, .. } => self.observed(now, request, key, leader),
+            Reply::Observed { key, leader, .. } => {
+                self.check_outranked(now, node);
+                self.observed(now, request, key, leader)
+            }
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
             Reply::Renewed { ok: false, key, .. } => {
                 self.coverage.hit(Case::StaleReply);
                 let token = request.token.expect("a renewal");
                 self.endings.record(now, token);
                 self.calls.found_stale(token);
+                self.check_outranked(now, node);
                 self.denied(now, request, |hold| {
                     hold.key.as_ref() == key && Some(hold.token) == request.token
                 });
@@ -535,8 +570,12 @@ impl Checker {
                 self.coverage.hit(Case::Renewal);
                 let token = request.token.expect("a renewal");
                 self.check_not_ended(now, token, request.read_at);
-                if request.renewal > Some(VERIFICATION) {
+                let duration = request.renewal.expect("a renewal");
+                // Every copy of a long lease outlasts the run, whether or not it has this renewal.
+                if duration > SHORTEST_RENEWAL && duration.0 < LONG_LEASE.0 / 2 {
                     self.survivors.extended(token, request.read_at, position);
+                    self.grants
+                        .renewed(now, request.node, token, duration, &self.model);
                 }
             }
             Reply::TimedOut {
@@ -712,7 +751,7 @@ impl Checker {
         let result = self.holders.check_denial(
             now,
             request.read_at,
-            denied,
+            |hold| denied(hold) && !self.outranked.contains(&hold.token),
             &self.grants,
             &mut self.coverage,
         );

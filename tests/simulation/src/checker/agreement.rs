@@ -1,0 +1,49 @@
+//! What the applications believe once the faults have ended (Clustering 20). No earlier fault
+//! excuses a violation.
+
+use super::holders::conflicts;
+use crate::coverage::Coverage;
+use crate::history::Hold;
+use crate::time::{MS, Micros};
+use crate::workload::ELECTION;
+use fairlock_engine::locks::LockTable;
+use fairlock_engine::time::Time;
+use fairlock_protocol::Token;
+
+/// What one application has been told.
+pub(crate) struct Beliefs {
+    /// Its locks, each with the time for which it can still rely on the lock.
+    pub(crate) holds: Vec<(Hold, Micros)>,
+    /// The leader that it has last observed, unless it does not observe.
+    pub(crate) leader: Option<Option<Token>>,
+}
+
+/// Describes a holder that is incompatible with another, or whose lock the active node lacks.
+pub(crate) fn wrong_holder(beliefs: &[Beliefs], table: &LockTable, clock: Time) -> Option<String> {
+    let holds = || beliefs.iter().flat_map(|beliefs| &beliefs.holds);
+    holds().find_map(|(hold, remaining)| {
+        let others = holds().map(|(other, _)| other);
+        let others = Vec::from_iter(others.filter(|other| other.key == hold.key && *other != hold));
+        if let Some(conflict) = conflicts(hold, &others, &mut Coverage::default()).first() {
+            return Some(format!("{conflict:?} still overlap"));
+        }
+        match table.grant(clock, hold.key.as_ref(), hold.token) {
+            Some(grant) if grant.outranked || grant.retained.is_some() => {
+                Some(format!("{hold:?} does not know that its token is stale"))
+            }
+            Some(grant) if grant.remaining.0 * MS >= *remaining => None,
+            Some(_) => Some(format!("{hold:?} relies on a longer lease than it has")),
+            None => Some(format!("{hold:?} does not know that it lost its lock")),
+        }
+    })
+}
+
+/// Describes how the observers disagree with each other, or with an application that leads.
+pub(crate) fn wrong_leader(beliefs: &[Beliefs]) -> Option<String> {
+    let holds = beliefs.iter().flat_map(|beliefs| &beliefs.holds);
+    let leading = holds.filter(|(hold, _)| hold.key.bytes() == ELECTION);
+    let observed = beliefs.iter().filter_map(|beliefs| beliefs.leader);
+    let leaders = Vec::from_iter(leading.map(|(hold, _)| Some(hold.token)).chain(observed));
+    let agree = leaders.iter().all(|leader| *leader == leaders[0]);
+    (!agree).then(|| format!("the applications name the leaders {leaders:?}"))
+}
