@@ -1,11 +1,13 @@
 //! Network partitions and packet loss.
 
 use crate::Mode;
+use fairlock::blocking::Client;
+use fairlock::{LockEnd, LostReason};
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_processes::network::Host::{Clients, Node};
 use fairlock_processes::network::Network;
-use fairlock_test_support::{Cluster, RawClient, field, until};
+use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, until};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
@@ -88,6 +90,33 @@ fn split_brain_merges_locks() {
     history.extend(before.finish());
     history.extend(load.finish());
     check(&history, &[window]).assert_valid(500);
+}
+
+#[test]
+fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
+    let Some(network) = Network::create(3) else {
+        return Ok(());
+    };
+    let cluster = start_cluster(Mode::Priority, &network);
+    network.partition(Node(0), Node(1));
+    network.partition(Node(0), Node(2));
+    cluster.until(1, |status| field(status, "role") == "active");
+    let campaign = |node: usize| {
+        let election = Client::new(&cluster.servers()[node..=node])?.election("scheduler");
+        election.campaign("candidate").map(|lock| (election, lock))
+    };
+    let ((election, loser), (_, winner)) = (campaign(0)?, campaign(1)?);
+    network.heal();
+    let end = loser.wait_lost(TIMEOUT)?;
+    assert_eq!(end, Some(LockEnd::Lost(LostReason::Taken)));
+    let leader = election.leader()?.map(|leader| leader.token);
+    assert_eq!(leader, Some(winner.token()));
+    assert!(winner.resign()?);
+    // The loser never resigns, so its client has to free the key.
+    let started = Instant::now();
+    election.campaign("successor")?;
+    assert!(started.elapsed() < LEASE / 2);
+    Ok(())
 }
 
 #[test]
