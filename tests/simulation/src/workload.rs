@@ -26,8 +26,8 @@ const PERMITS: [(u32, u32); 5] = [(1, 2), (2, 2), (1, 3), (1, 3), (2, 3)];
 /// How long after its wait an acquire may complete (Clients 6).
 const WAIT_SLACK: Micros = 1060 * MS;
 
-/// The durations of renewals that extend a lock once.
-const EXTENSION_MS: Range<u64> = 1000..25_000;
+/// The durations of renewals that extend a lock once. The longer ones outlast the faults.
+const EXTENSION_MS: [Range<u64>; 2] = [1000..15_000, 40_000..50_000];
 
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
@@ -231,7 +231,8 @@ impl Workload {
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
             (2, Some(&lock)) if plan.profile != Profile::SlowPaths => {
                 cx.coverage.hit(Case::Extension);
-                let lease = Some(Millis(rng.u64(EXTENSION_MS)));
+                let lengths = EXTENSION_MS[usize::from(plan.daemons)].clone();
+                let lease = Some(Millis(rng.u64(lengths)));
                 (Command::RenewLock { lock, lease }, Call::Other)
             }
             (1..=3, _) => (Command::Inspect { key }, Call::Other),
