@@ -20,7 +20,8 @@ imagePullSecrets: []
 
 # The chart creates no Secrets. Running pods reload the ones below when they change.
 auth:
-  # Required. A Secret with the keys `secret`, `cluster_secret` and `admin_secret`.
+  # Required. A Secret with the keys `secret`, `cluster_secret` and `admin_secret`. With TLS,
+  # `cluster_secret` must have at least 16 bytes. Generate each with `openssl rand -hex 32`.
   existingSecret: ""
   # A Secret with the key `users.toml`; see docs/security.md.
   usersSecret: ""

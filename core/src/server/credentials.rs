@@ -1,6 +1,6 @@
 //! The secrets, users and TLS configurations of a server, and their reloading.
 
-use super::error::ServerError;
+use super::error::{ServerError, SettingError};
 use super::settings::Settings;
 use super::tls::{self, PeerAlpn};
 use super::users::{self, ServerSecrets};
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 /// How long a file may delay the reloading of the others.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_PEER_SECRET_BYTES: usize = 16;
 
 /// Each file is reloaded on its own, so that an invalid or hung one cannot hold back the others.
 #[derive(Debug)]
@@ -44,10 +45,16 @@ impl Credentials {
         let secrets = load(&settings.secret, &settings.secret_file)?;
         let cluster_secrets = load(&settings.cluster_secret, &settings.cluster_secret_file)?;
         // Peers use the shared secret only if there is no cluster secret.
-        let peer_secrets = match cluster_secrets.get().is_empty() {
-            true => secrets.clone(),
-            false => cluster_secrets.clone(),
+        let (peer_secrets, name, file) = if cluster_secrets.get().is_empty() {
+            (secrets.clone(), "secret", &settings.secret_file)
+        } else {
+            let file = &settings.cluster_secret_file;
+            (cluster_secrets.clone(), "cluster_secret", file)
         };
+        check_peer_secrets(settings, &peer_secrets.get()).map_err(|problem| match file {
+            Some(path) => invalid(path, problem),
+            None => SettingError::new(name, "…", problem).into(),
+        })?;
         let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
         let acceptor = tls::acceptor(settings)?;
         let users = Loaded::read(&settings.users_file, || {
@@ -126,6 +133,10 @@ impl Credentials {
     /// Reads the shared secrets or the cluster secrets. `for_peers` is whether peers use them.
     fn read_checked(&self, path: &Path, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
         let secrets = read(path)?;
+        if for_peers {
+            check_peer_secrets(&self.settings, &secrets)
+                .map_err(|problem| invalid(path, problem))?;
+        }
         let in_use = for_peers.then(|| self.peer_secrets());
         // Peers presumably still have the current value. Unless each side accepts what the other
         // presents, this node would be cut off, which in priority mode is a split brain. The rule
@@ -197,6 +208,18 @@ impl Credentials {
             }
         }
     }
+}
+
+/// Refuses secrets that are easy to guess from the ALPN names, which TLS sends in the clear.
+fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), String> {
+    let is_short = |secret: &Secret| secret.as_bytes().len() < MIN_PEER_SECRET_BYTES;
+    if settings.peers.is_some() && settings.tls_cert.is_some() && secrets.iter().any(is_short) {
+        return Err(format!(
+            "with TLS, a secret that authenticates peers must be at least \
+             {MIN_PEER_SECRET_BYTES} bytes long; generate one with `openssl rand -hex 32`"
+        ));
+    }
+    Ok(())
 }
 
 fn server_secrets(shared: &Reloader<Vec<Secret>>, peers: &Reloader<Vec<Secret>>) -> ServerSecrets {

@@ -30,7 +30,7 @@ fn node_with(
     settings.peers = Some(addresses.join(","));
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = settings.data_dir.is_none();
-    settings.cluster_secret = Some(Secret::new("cluster"));
+    settings.cluster_secret = Some(Secret::new("sixteen-byte-key"));
     settings.discovery_timeout = DISCOVERY;
     let [certificate, key] = fixture.identity(identity);
     Server::builder()
@@ -127,6 +127,50 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
     issue(CertOptions::default());
     eventually("the reload", || errors().is_empty());
     assert!(fixture.peer(&node, "new-ca.pem").is_ok());
+}
+
+#[test]
+fn refuses_a_short_peer_secret() {
+    let (fixture, addresses) = (Fixture::new(), addresses());
+    let start = |configure: &dyn Fn(&mut Settings)| {
+        let mut settings = Settings::default();
+        settings.peers = Some(addresses.join(","));
+        settings.node = Some(addresses[0].clone());
+        settings.ephemeral = true;
+        settings.tls_ca = Some(fixture.dir.join("ca.pem"));
+        configure(&mut settings);
+        let [certificate, key] = fixture.identity("server");
+        let builder = Server::builder().settings(settings).tls(certificate, key);
+        builder.start_blocking()
+    };
+    let assert_refused = |error: String, source: &str| {
+        for part in [source, "at least 16 bytes", "openssl rand -hex 32"] {
+            assert!(
+                error.contains(part) && !error.contains("fifteen"),
+                "{error}"
+            );
+        }
+    };
+    let refusal = |configure: &dyn Fn(&mut Settings)| start(configure).unwrap_err().to_string();
+    let short = || Some(Secret::new("fifteen-bytes-1"));
+    assert_refused(refusal(&|s| s.secret = short()), "secret");
+    assert_refused(refusal(&|s| s.cluster_secret = short()), "cluster_secret");
+    let both = "sixteen-byte-key\nfifteen-bytes-1";
+    let file = fixture.dir.write("peer-secrets", both);
+    let use_file = |s: &mut Settings| {
+        // Only clients use this one.
+        s.secret = short();
+        s.cluster_secret_file = Some(file.clone().into());
+    };
+    assert_refused(refusal(&use_file), "peer-secrets");
+
+    fixture.dir.write("peer-secrets", "sixteen-byte-key");
+    let node = start(&use_file).unwrap();
+    fixture.dir.write("peer-secrets", both);
+    node.reload();
+    let error = || (view(&node).reload_status().into_iter()).find_map(|(_, file)| file.error);
+    eventually("the refusal", || error().is_some());
+    assert_refused(error().unwrap(), "peer-secrets");
 }
 
 #[test]

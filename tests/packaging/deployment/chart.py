@@ -151,7 +151,7 @@ class Cluster:
         self.secrets = {
             "fairlock": {
                 "secret": "s1\n",
-                "cluster_secret": "c1\n",
+                "cluster_secret": "cluster-secret-1\n",
                 "admin_secret": "a1\n",
                 "metrics_token": "a1",
             },

@@ -54,7 +54,7 @@ def test_credentials_reach_running_pods(cluster, mode):
     assert (cluster.volume("fairlock-0") / "raft").is_dir() == (mode == "raft")
     assert cluster.exec_as("app:one", "acquire", "app:1") == 0
     assert cluster.exec_as("app:one", "acquire", "other") == 77
-    assert cluster.exec_as("c1", "acquire", "other") == 77
+    assert cluster.exec_as("cluster-secret-1", "acquire", "other") == 77
     metrics = f"http://{cluster.address('fairlock-0', 'admin')}/metrics"
     assert status_of(metrics) == 401
 

@@ -156,7 +156,8 @@ settings! {
     admin_secret: Option<Secret> = None,
     /// File containing `admin_secret`, or several, one per line. Reloaded when it changes.
     admin_secret_file: Option<PathBuf> = None,
-    /// Shared secret that authenticates peers. Falls back to `secret`.
+    /// Shared secret that authenticates peers. Falls back to `secret`. With TLS, it must be at
+    /// least 16 bytes long.
     cluster_secret: Option<Secret> = None,
     /// File containing `cluster_secret`, or several, one per line. The node presents the first and
     /// accepts all. Reloaded when it changes.

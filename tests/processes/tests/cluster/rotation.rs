@@ -73,7 +73,7 @@ impl Deployment {
             };
             let write = |name, text| fs::write(dir.join(name), text).expect("write file");
             for name in ["shared", "peers", "admin"] {
-                write(name, join(&|n| format!("needle-{name}-{n}\n")));
+                write(name, join(&|n| format!("needle-{name}-secret-{n}\n")));
             }
             write("login", join(&|n| format!("app:needle-{n}\n")));
             write("ca", join(&|n| certificates[n].clone()));
@@ -191,7 +191,7 @@ impl Deployment {
             let outcome = outcome(command);
             assert!(outcome.err.contains(expected), "{outcome:?}");
         }
-        assert!(self.scrape(0, "needle-admin-0").contains(" 401 "));
+        assert!(self.scrape(0, "needle-admin-secret-0").contains(" 401 "));
     }
 }
 

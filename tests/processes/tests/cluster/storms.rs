@@ -198,7 +198,7 @@ fn raft_elects_a_leader_during_a_flood() {
     // Generating this key can take half a minute on a busy machine.
     let mut tls = tls_arguments(&dir, 4096);
     let secret = dir.file("secret");
-    std::fs::write(&secret, "only for peers").expect("write the secret");
+    std::fs::write(&secret, "only for the peers").expect("write the secret");
     tls.push(format!("--cluster-secret-file={secret}"));
     let mut arguments: Vec<_> = tls.iter().map(String::as_str).collect();
     arguments.push(Mode::Raft.argument());
