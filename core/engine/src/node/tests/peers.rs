@@ -17,6 +17,8 @@ struct Network {
     /// The dialing end comes first. A connection that is removed from here stays open but silent.
     connections: Vec<[(char, SocketId); 2]>,
     partitioned: bool,
+    /// Dials to this host time out, as if they went to its previous IP address.
+    moved: Option<char>,
     starts: u8,
     /// The cluster secret of the nodes that start from now on.
     secret: Option<Secret>,
@@ -81,7 +83,7 @@ impl Network {
     fn dial(&mut self, from: char, socket: SocketId, to: char) {
         let failed = |error| Input::DialFailed { socket, error };
         let input = match self.hosts.get_mut(&to).filter(|host| host.exit.is_none()) {
-            _ if self.partitioned => failed(DialError::TimedOut),
+            _ if self.partitioned || self.moved == Some(to) => failed(DialError::TimedOut),
             None => failed(DialError::Refused),
             Some(host) => {
                 self.connections
@@ -184,6 +186,28 @@ fn receiver_reports_silent_connection() {
     network.connections.retain(|[(from, _), _]| *from != 'a');
     network.run(1600);
     network.assert_keeps_serving("a");
+}
+
+#[test]
+fn empty_replacement_is_not_listed_as_standby() {
+    let mut network = Network::cluster("ab", "ab");
+    let standbys = |network: &mut Network| {
+        let cluster = network.host('a').node.cluster();
+        cluster.priority().unwrap().standby_list()
+    };
+    assert_eq!(standbys(&mut network), "b:1");
+    network.hosts.remove(&'b');
+    network.connections.clear();
+    network.moved = Some('b');
+    network.run(3000);
+    network.start('b', 'b', "ab");
+    for _ in 0..400 {
+        network.run(STEP);
+        assert_eq!(standbys(&mut network), "-");
+    }
+    network.moved = None;
+    network.run(1000);
+    assert_eq!(standbys(&mut network), "b:1");
 }
 
 #[test]
