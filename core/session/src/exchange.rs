@@ -80,6 +80,8 @@ pub(crate) struct Exchange {
     superseded: Vec<Transmission>,
     /// Whether a connection broke with an unanswered transmission.
     lost_transmission: bool,
+    /// Whether the active node has answered an earlier transmission since the latest was sent.
+    answered_late: bool,
 }
 
 impl Exchange {
@@ -104,6 +106,7 @@ impl Exchange {
             current: None,
             superseded: Vec::new(),
             lost_transmission: false,
+            answered_late: false,
         }
     }
 
@@ -175,6 +178,7 @@ impl Exchange {
         let unanswered = self.take_current(router, |_| true);
         self.superseded.extend(unanswered);
         self.current = Some(transmission);
+        self.answered_late = false;
         self.last_slot = Some(slot);
         self.state = RouteState::Sent;
         router.register_tag(tag, self.id);
@@ -214,7 +218,10 @@ impl Exchange {
     ) -> Option<Transmission> {
         let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
         let sent = match self.superseded.iter().position(matches) {
-            Some(index) => self.superseded.remove(index),
+            Some(index) => {
+                self.answered_late |= router.pool.is_active(slot);
+                self.superseded.remove(index)
+            }
             None => self.take_current(router, |sent| matches(sent))?,
         };
         self.unregister(&sent, router);
@@ -344,12 +351,18 @@ impl Exchange {
         self.supersede(router, |_| true).or(Some(Trigger::Ready))
     }
 
-    /// Resends the request if it was last sent on `stalled`.
+    /// Resends the request if it was last sent on `stalled`, unless the node itself is slow.
+    ///
+    /// In Raft mode, a pong waits behind an uncommitted reply, so a slow commit stalls whichever
+    /// connection has the request. Each move would supersede the reply that is about to arrive.
     pub(crate) fn handle_stall(
         &mut self,
         stalled: PoolConnectionId,
         router: &mut Router,
     ) -> Option<Trigger> {
+        if self.answered_late {
+            return None;
+        }
         self.supersede(router, |sent| sent.connection == stalled)
     }
 

@@ -1,6 +1,7 @@
 //! Frozen servers, slow paths, silent connections and unanswered dials.
 
 use super::*;
+use std::collections::VecDeque;
 
 fn retrying_for(millis: u64) -> Harness {
     let retry_for = Duration::from_millis(millis);
@@ -127,6 +128,69 @@ fn moved_call(h: &mut Harness) -> CallId {
     h.reply(0, "P #3");
     assert_eq!(h.line(0), "A k 30 0 #1.1");
     call
+}
+
+/// Runs a call against a Raft leader that needs `commit_time` for each result, and whose pongs wait
+/// behind the results on their connection. Returns how long the call took to succeed.
+fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> Micros {
+    let (start, mut queues) = (h.now, BTreeMap::<_, VecDeque<_>>::new());
+    loop {
+        h.accept_all();
+        for (slot, line) in h.all_lines() {
+            let (delay, reply) = match &line[..1] {
+                "P" => (0, line),
+                "A" => (commit_time, format!("A k 100 {}", tag(&line))),
+                "D" => (commit_time, format!("D k 101 {}", tag(&line))),
+                "I" => (commit_time, format!("I k free 0 {}", tag(&line))),
+                "B" => (commit_time, format!("B k 0 {}", tag(&line))),
+                opcode => (commit_time, format!("{opcode} k ok {}", tag(&line))),
+            };
+            let queue = queues.entry(slot).or_default();
+            queue.push_back((h.now + delay, reply));
+        }
+        for (&slot, queue) in &mut queues {
+            while queue.front().is_some_and(|(due, _)| *due <= h.now) {
+                h.reply(slot, &queue.pop_front().expect("a reply").1);
+            }
+        }
+        if let Some(result) = h.result(call) {
+            result.expect("a success");
+            return h.now - start;
+        }
+        assert!(h.now < start + 60 * SECOND, "the call never ends");
+        h.advance(10 * MS);
+    }
+}
+
+#[test]
+fn slow_commits_do_not_move_a_request_forever() {
+    for commit_time in [2500 * MS, 3500 * MS, 4 * SECOND, 4500 * MS] {
+        let key = || Key::encode(b"k").expect("a key");
+        let Command::Acquire { options, .. } = acquire("k", 30_000, Wait::No) else {
+            unreachable!()
+        };
+        let commands = [
+            acquire("k", 30_000, Wait::No),
+            acquire("k", 30_000, Wait::Forever),
+            Command::Attach {
+                key: key(),
+                token: token(100),
+                options,
+            },
+            Command::Inspect { key: key() },
+            Command::Release {
+                key: key(),
+                token: token(100),
+                force: false,
+            },
+        ];
+        for command in commands {
+            let mut h = Harness::connected(&["a:1"]);
+            let call = h.submit(command);
+            // The first attempt, the last one, and the renewal of a grant that was delayed.
+            assert!(run_with_slow_commits(&mut h, call, commit_time) <= 3 * commit_time);
+        }
+    }
 }
 
 #[test]
