@@ -97,10 +97,11 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
     let detail = |connection: &'a Connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
-        None if connection.is_up() && !pool.is_active(connection.id.slot) => {
-            Some("connected, but not the active node".to_owned())
+        // An open socket does not show that its host is still reachable.
+        None if connection.is_responsive() && !pool.is_active(connection.id.slot) => {
+            Some("not the active node".to_owned())
         }
-        None if connection.is_up() => Some("connected, but no reply".to_owned()),
+        None if connection.is_up() => Some("no reply".to_owned()),
         None => None,
     };
     let details = describe(pool, detail);

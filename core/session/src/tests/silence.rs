@@ -194,6 +194,19 @@ fn slow_commits_do_not_move_a_request_forever() {
 }
 
 #[test]
+fn silent_hosts_are_not_called_connected() {
+    for (wait, standby) in [(500, "not the active node"), (5000, "no reply")] {
+        let mut h = Harness::new(&["a:1", "b:1"]);
+        h.accept_as(0, "active", "a:1", "a:1,b:1");
+        h.accept_as(1, "standby", "a:1", "a:1,b:1");
+        let call = h.acquire("k", wait_ms(wait));
+        let message = failure(&mut h, call).0.to_string();
+        let details = format!("a:1: no reply; b:1: {standby}");
+        assert!(message.ends_with(&details), "{message}");
+    }
+}
+
+#[test]
 fn late_grant_on_stalled_connection_is_no_second_grant() {
     for end in ["none", "detach", "exit"] {
         let mut h = Harness::connected(&["a:1"]);
