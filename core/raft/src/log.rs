@@ -9,10 +9,13 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-const MAX_PENDING_JOBS: usize = 256;
+/// The limit on the entries that wait for the disk. Beyond it openraft blocks, and so do its
+/// heartbeats. A leader's followers keep committing during its own slow write, so the limit must
+/// leave time for the handoff of Raft mode 7.
+const MAX_PENDING_BYTES: usize = 256 << 20;
 /// A replication message has several entries only if they fit in this size.
 const BATCH_BYTES: usize = 128 << 10;
 
@@ -23,12 +26,15 @@ struct WriteJob {
     /// Whether `writes` are the whole log, and replace the file.
     replace: bool,
     done: Callback,
+    _pending_bytes: OwnedSemaphorePermit,
 }
 
 #[derive(Clone)]
 pub(crate) struct RaftLog {
     contents: Arc<Mutex<LogContents>>,
-    jobs: mpsc::Sender<WriteJob>,
+    jobs: mpsc::UnboundedSender<WriteJob>,
+    /// Bounds `jobs`, with one permit for each byte.
+    capacity: Arc<Semaphore>,
     /// When the running write counts as slow, or the time since which every write has been.
     slow_from: Arc<Mutex<Option<Instant>>>,
     slow_after: Duration,
@@ -41,13 +47,14 @@ pub(crate) struct RaftLog {
 impl RaftLog {
     /// Starts the writer. A write is slow if it takes `slow_after` or longer.
     pub(crate) fn new(writer: RaftLogWriter, contents: LogContents, slow_after: Duration) -> Self {
-        let (jobs, receiver) = mpsc::channel(MAX_PENDING_JOBS);
+        let (jobs, receiver) = mpsc::unbounded_channel();
         let slow_from = Arc::<Mutex<_>>::default();
         tokio::spawn(write_jobs(writer, receiver, slow_from.clone(), slow_after));
         let contents = Arc::new(Mutex::new(contents));
         Self {
             contents,
             jobs,
+            capacity: Arc::new(Semaphore::new(MAX_PENDING_BYTES)),
             slow_from,
             slow_after,
             voting_until: Arc::new(Mutex::new(Some(Instant::now()))),
@@ -72,9 +79,11 @@ impl RaftLog {
         io::Error::other("a write to the log failed")
     }
 
-    async fn submit(&self, mut writes: Vec<Write>, done: Callback) -> io::Result<()> {
-        let permit = self.jobs.reserve().await;
-        let permit = permit.map_err(|_| io::Error::other("an earlier write to the log failed"))?;
+    /// Queues `writes`, whose entries take `bytes` of memory. Other records are too rare to count.
+    async fn submit(&self, mut writes: Vec<Write>, bytes: usize, done: Callback) -> io::Result<()> {
+        let permits = bytes.min(MAX_PENDING_BYTES) as u32;
+        let permit = self.capacity.clone().acquire_many_owned(permits).await;
+        let permit = permit.expect("the semaphore is never closed");
         // Jobs must be queued in the order in which they change the contents.
         let mut contents = lock(&self.contents);
         let replace = matches!(writes[..], [Write::Purge(_)]);
@@ -84,19 +93,21 @@ impl RaftLog {
         if replace {
             writes = contents.to_writes();
         }
-        permit.send(WriteJob {
+        let job = WriteJob {
             writes,
             replace,
             done,
-        });
-        Ok(())
+            _pending_bytes: permit,
+        };
+        let sent = self.jobs.send(job);
+        sent.map_err(|_| io::Error::other("an earlier write to the log failed"))
     }
 
     /// Returns once `write` and all earlier writes are fsynced.
     pub(crate) async fn write(&self, write: Write) -> io::Result<()> {
         let (sender, result) = oneshot::channel();
         let done = Box::new(|result| drop(sender.send(result)));
-        self.submit(vec![write], done).await?;
+        self.submit(vec![write], 0, done).await?;
         result.await.map_err(io::Error::other)?
     }
 
@@ -127,13 +138,13 @@ impl RaftLog {
 
 async fn write_jobs(
     mut writer: RaftLogWriter,
-    mut receiver: mpsc::Receiver<WriteJob>,
+    mut receiver: mpsc::UnboundedReceiver<WriteJob>,
     slow_from: Arc<Mutex<Option<Instant>>>,
     slow_after: Duration,
 ) {
     let (mut jobs, mut was_slow) = (Vec::new(), false);
     loop {
-        let receive = receiver.recv_many(&mut jobs, MAX_PENDING_JOBS);
+        let receive = receiver.recv_many(&mut jobs, usize::MAX);
         let received = match was_slow {
             // Without jobs, an empty write shows whether a slow disk has recovered.
             true => timeout(slow_after, receive).await.ok(),
@@ -233,9 +244,13 @@ impl RaftLogStorage<Types> for RaftLog {
         I: IntoIterator<Item = Entry> + Send,
     {
         let mut writes = Vec::from_iter(self.deferred_vote.take());
-        writes.extend(entries.into_iter().map(Write::entry));
+        let mut bytes = 0;
+        for entry in entries {
+            bytes += entry_size(&entry);
+            writes.push(Write::entry(entry));
+        }
         let done = Box::new(|result| callback.io_completed(result));
-        self.submit(writes, done).await
+        self.submit(writes, bytes, done).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
@@ -246,6 +261,6 @@ impl RaftLogStorage<Types> for RaftLog {
     /// are purged again. An error is reported by [`RaftLog::failure`].
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         let writes = vec![Write::Purge(last.into())];
-        self.submit(writes, Box::new(drop)).await
+        self.submit(writes, 0, Box::new(drop)).await
     }
 }

@@ -258,7 +258,10 @@ impl Replica {
                 _ => {}
             }
         }
-        tracing::warn!("lost the quorum or the leadership, discarding uncommitted changes");
+        tracing::warn!(
+            reason = self.status.fault,
+            "lost the quorum or the leadership, discarding uncommitted changes"
+        );
         self.node.machine.mark_diverged();
         Ok(())
     }

@@ -5,11 +5,12 @@ use crate::machine::Machine;
 use crate::storage::Write;
 use crate::types::{Entry, LogCommand, LogId, SnapshotData, SnapshotMeta, Types, encode};
 use crate::{Storage, Update};
-use openraft::storage::RaftStateMachine;
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 fn open(files: &Arc<MemoryDisk>) -> (RaftLog, Machine) {
     let storage = Storage::recover(files.clone(), "a", 1).unwrap();
@@ -132,4 +133,23 @@ async fn idle_node_compacts_a_log_that_may_have_shrunk_the_state() {
         assert_eq!(machine.needs_compaction(100_000, false), expected);
     }
     assert!(!machine.needs_compaction(1_000_000, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_wait_for_a_slow_disk_only_at_the_byte_limit() {
+    // The entries share their data, so they take little memory.
+    for (bytes, accepted) in [(100, 10_000..=10_000), (1 << 20, 250..=256)] {
+        let (files, command) = (empty_files(), append(bytes));
+        let (mut log, _) = open(&files);
+        files.set_fsync_time(Duration::from_secs(3600));
+        let mut count = 0;
+        while count < 10_000 {
+            let append = log.append([entry(count, command.clone())], IOFlushed::noop());
+            if timeout(Duration::from_secs(1), append).await.is_err() {
+                break;
+            }
+            count += 1;
+        }
+        assert!(accepted.contains(&count), "{count} of {bytes} bytes");
+    }
 }
