@@ -48,7 +48,7 @@ impl ExpiryReminder {
         let not_after = acceptor.not_after().map(Duration::from_secs);
         match not_after.and_then(|not_after| self.poll(not_after, clock::unix_time())) {
             Some(Duration::ZERO) => {
-                tracing::error!("TLS certificate has expired, new connections will fail");
+                tracing::error!("TLS certificate has expired, new connections may fail");
             }
             Some(remaining) => {
                 let hours_left = remaining.as_secs() / 3600;

@@ -9,10 +9,13 @@ use std::io::{Read, Write};
 
 /// The subjects of intermediates, and the error that they cause.
 const EXCESSIVE: [(&[&str], &str); 3] = [
-    (&["a", "b", "c", "d", "e"], "5 intermediates, at most 4"),
+    (
+        &["a", "b", "c", "d", "e"],
+        "5 intermediates, at most 4 are supported; remove roots",
+    ),
     (
         &["a", "a", "b", "a"],
-        "3 intermediates that share a subject, at most 2",
+        "3 intermediates that share a subject, at most 2 are supported; remove roots",
     ),
     (&["a", "a", "b", "b"], "4 intermediates that share"),
 ];

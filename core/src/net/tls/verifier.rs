@@ -16,15 +16,16 @@ use std::sync::Arc;
 const MAX_INTERMEDIATES: usize = 4;
 /// Allows for one CA that is cross-signed, or that is changing its key.
 const MAX_SHARING_SUBJECTS: usize = 2;
+const REMEDY: &str = "remove roots, duplicates and replaced certificates from it";
 
 /// A chain would be too expensive to verify.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ChainError {
-    #[error("the chain has {0} intermediates, at most {MAX_INTERMEDIATES} are supported")]
+    #[error("the chain has {0} intermediates, at most {MAX_INTERMEDIATES} are supported; {REMEDY}")]
     TooLong(usize),
     #[error(
         "the chain has {0} intermediates that share a subject, at most {MAX_SHARING_SUBJECTS} are \
-         supported"
+         supported; {REMEDY}"
     )]
     SharedSubjects(usize),
 }
