@@ -4,7 +4,7 @@ use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::config::Secret;
 use fairlock_engine::journal::{self, Durability};
 use fairlock_engine::locks::term_of;
-use fairlock_protocol::Token;
+use fairlock_protocol::{Millis, Token};
 use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Plan, SECOND, Violation, World};
 
 type Result<T = ()> = std::result::Result<T, Violation>;
@@ -503,5 +503,69 @@ fn release_after_disconnect_applies_on_the_node_that_the_client_has_reached() ->
             assert!((SECOND..1100 * MS).contains(&waited), "{waited}");
         }
     }
+    Ok(())
+}
+
+/// Returns a pair with the default `discovery_timeout`, and the token of its only lock. Clients log
+/// in as the restricted user `app` or as `admin`.
+fn pair_with_users() -> Result<(World, u64)> {
+    let mut plan = Plan::scripted(2);
+    let user = |name: &str, permissions| {
+        let password = Credential::Password(Secret::new("pw"));
+        User::new(name.to_owned(), vec![password], permissions, None)
+    };
+    let users = vec![
+        user("app", &[Permission::Lock]),
+        user("admin", &Permission::ALL),
+    ];
+    plan.config.users = Some(users);
+    plan.config.cluster_secrets = vec![Secret::new("peers")];
+    plan.config.cluster.timing.discovery_timeout = Millis(30_000);
+    let mut world = start(plan)?;
+    let token = token(&world.request(0, "H 1 auth=app:pw\nA key 600 5")?);
+    world.run_for(SECOND)?;
+    Ok((world, token.get()))
+}
+
+/// Starts `node`, sends it a hello with each of the `fields`, and returns after how many whole
+/// seconds it serves.
+fn seconds_until_serving(world: &mut World, node: usize, fields: &[String]) -> Result<u64> {
+    world.inject(Fault::Start(node));
+    let started_at = world.now();
+    for fields in fields {
+        world.request(node, &format!("H 1 {fields}"))?;
+    }
+    while world.serving().is_empty() {
+        world.run_for(100 * MS)?;
+    }
+    Ok((world.now() - started_at) / SECOND)
+}
+
+#[test]
+fn returning_client_ends_discovery_unless_it_reports_a_later_term() -> Result {
+    const LATER: u64 = (HIGH_TERM as u64) << 32;
+    for user in ["app", "admin"] {
+        for (offsets, expected) in [(&[][..], 30), (&[0], 5), (&[0, LATER, 0], 30)] {
+            let (world, held) = &mut pair_with_users()?;
+            world.inject(Fault::Crash(1, Crash::PowerLoss));
+            world.inject(Fault::Crash(0, Crash::Kill));
+            let mut hellos = vec![format!("auth={user}:pw")];
+            let hello = |offset| format!("seen={} auth={user}:pw", *held + offset);
+            hellos.extend(offsets.iter().map(hello));
+            assert_eq!(seconds_until_serving(world, 0, &hellos)?, expected);
+            let term = world.node(0).expect("running").engine().term();
+            assert_eq!(term > HIGH_TERM, user == "admin" && offsets.len() > 1);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
+    let (world, held) = &mut pair_with_users()?;
+    world.inject(Fault::Crash(1, Crash::Kill));
+    world.inject(Fault::Crash(0, Crash::Kill));
+    let hello = format!("seen={held} auth=app:pw");
+    assert_eq!(seconds_until_serving(world, 1, &[hello])?, 30);
     Ok(())
 }

@@ -139,8 +139,13 @@ pub enum ClusterInput<'a> {
     TermWritten(u32),
     /// The term could not be written.
     TermFailed(u32),
-    /// An authorized client reported this token in its hello.
-    TokenSeen(Token),
+    /// A client reported a token in its hello.
+    TokenSeen {
+        /// The highest token that the client has received.
+        token: Token,
+        /// Whether the client may advance the term (Authorization 8).
+        trusted: bool,
+    },
     /// An administrator has asked this active node to hand off to a node, which may be itself.
     Handoff(NodeId),
     /// The node started or stopped falling behind with TLS handshakes.

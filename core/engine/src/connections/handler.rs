@@ -129,12 +129,11 @@ impl Handler {
             name = %name.encoded().escape_ascii(),
             "client identified"
         );
-        // `seen` cannot be verified and advances the tokens of every key (Authorization 8).
-        if let Some(seen) = hello.seen
-            && user.is_none_or(User::is_unrestricted)
-        {
+        if let Some(token) = hello.seen {
+            // `seen` cannot be verified, and a new term advances the tokens of every key.
+            let trusted = user.is_none_or(User::is_unrestricted);
             cx.store
-                .notify_cluster(cx.now, ClusterInput::TokenSeen(seen));
+                .notify_cluster(cx.now, ClusterInput::TokenSeen { token, trusted });
         }
         self.send_hello(cx, hello.id.is_some());
     }

@@ -32,6 +32,10 @@ pub(super) struct ElectionContext {
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
     pub(super) recovered: Option<ReplicaStatus>,
+    /// When a client that already had a token first connected.
+    pub(super) client_returned_at: Option<Time>,
+    /// The highest term of those tokens. Any user can forge it, so it must not advance a term.
+    pub(super) returned_term: u32,
     /// Set after a pause, like Redis Sentinel's TILT mode.
     pub(super) no_election_until: Time,
     pub(super) last_round: u64,

@@ -43,6 +43,7 @@ impl Normalize for ElectionContext {
     fn normalize(&mut self, n: &Normalizer<'_>) {
         n.ages([&mut self.now], self.timing.heartbeat_interval);
         self.wall = 0;
+        n.ages(&mut self.client_returned_at, n.timing.discovery_timeout);
         n.deadlines([&mut self.no_election_until]);
         n.round(self.id, &mut self.last_round);
         self.disk.normalize(n);

@@ -33,7 +33,10 @@ fn term_writes(cluster: &mut Priority, host: &mut Host) -> Vec<u32> {
 }
 
 fn seen(term: u64) -> ClusterInput<'static> {
-    ClusterInput::TokenSeen(Token::new(term << 32).unwrap())
+    ClusterInput::TokenSeen {
+        token: Token::new(term << 32).unwrap(),
+        trusted: true,
+    }
 }
 
 #[test]

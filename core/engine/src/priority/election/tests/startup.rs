@@ -75,6 +75,34 @@ fn waits_for_newer_journal_of_leaving_peer() {
 }
 
 #[test]
+fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
+    for (more_terms, more_entries, expected) in [(0, 0, 5000), (1, 0, 30_000), (0, 1, 30_000)] {
+        let mut s = Scenario::converged(2);
+        s.world.journals = true;
+        s.node(Crash, 1);
+        s.node(Crash, 0);
+        s.node(Isolate, 1);
+        s.node(Start, 0);
+        let mut replica = s.election(0).replica();
+        let (now, term) = (s.world.now, replica.position.term);
+        let node = s.world.node_mut(0);
+        node.election.record_returning_client(now, term);
+        // The peer's last heartbeat arrives just before a reset, so its state may have changed.
+        replica.position.index += more_entries;
+        let heartbeat = Heartbeat {
+            incarnation: 99,
+            state: NodeState::Leaving,
+            term: term + more_terms,
+            replica,
+            ..Heartbeat::default()
+        };
+        s.inject_heartbeat(1, 0, heartbeat);
+        s.inject(0, ElectionEvent::Link(id(1), LinkEvent::InboundClosed));
+        assert_eq!(s.until_serving(0), expected);
+    }
+}
+
+#[test]
 fn waits_while_rejected() {
     let mut s = Scenario::new(2);
     reject_each_other(&mut s, 0, 1);
