@@ -51,7 +51,7 @@ fn resumes_once_peers_reply() {
 }
 
 #[test]
-fn pauses_extend_discovery_only_briefly() {
+fn pause_delays_the_end_of_discovery_by_one_timeout() {
     let mut s = Scenario::new(2);
     s.node(Isolate, 1);
     s.node(Start, 1);
@@ -61,7 +61,7 @@ fn pauses_extend_discovery_only_briefly() {
         s.run(5000);
         s.step(Step::Resume(1));
     }
-    assert_eq!(s.until_serving(1), 3000);
+    assert_eq!(s.until_serving(1), 1000);
 }
 
 #[test]
