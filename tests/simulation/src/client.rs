@@ -109,6 +109,12 @@ impl Client {
         self.wake(cx);
     }
 
+    /// Returns the application, and schedules a step in which it acts on any change.
+    pub(crate) fn workload(&mut self, cx: &Context) -> &mut Workload {
+        self.wake(cx);
+        &mut self.workload
+    }
+
     /// Describes the calls that have not completed.
     pub(crate) fn pending_calls(&self) -> Option<String> {
         let count = self.workload.pending_calls();

@@ -64,7 +64,9 @@ cases! {
         // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
         ExcusedDuplicate
         // Only in ordinary operations
-        LateNetwork SlowDisk Overload StopDuringStart
+        LateNetwork SlowDisk Overload StopDuringStart FreeKeyGranted
+        // Only in ordinary operations of priority mode
+        RestartedAlone
     }
 }
 
@@ -76,6 +78,7 @@ const ORDINARY_CASES: &[Case] = {
         SlowDisk,
         Overload,
         StopDuringStart,
+        FreeKeyGranted,
         PowerLoss,
         SurvivedOutage,
     ]
@@ -114,6 +117,7 @@ impl Coverage {
     pub fn missing(&self, mode: ClusterMode, faults: Faults) -> Vec<String> {
         let required = CASES.iter().filter(|(case, modes)| match faults {
             Faults::Mixed => modes.contains(&mode),
+            Faults::Ordinary if *case == Case::RestartedAlone => mode == ClusterMode::Priority,
             Faults::Ordinary => ORDINARY_CASES.contains(case),
         });
         let missing = required.filter(|(case, _)| self.count(*case) == 0);

@@ -1,23 +1,31 @@
 //! The random fault schedule. It looks at the nodes only to aim its faults.
 
-use crate::checker::Violation;
+use crate::checker::{Property, Violation};
 use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
 use crate::network::{Host, Path};
 use crate::plan::{Profile, one_in, pick};
 use crate::time::{MS, Micros, SECOND};
 use crate::world::World;
+use fairlock_engine::journal::Durability;
 use fairlock_engine::journal::Fault::{Full, ReadOnly, SyncFails};
 use fastrand::Rng;
 use std::ops::Range;
 
 type Result = std::result::Result<(), Violation>;
 
+/// How long a settled cluster may take to grant a free key, even if every fsync takes 2 s.
+const GRANT_TIME: Micros = 15 * SECOND;
+/// How long a node that restarts without its peers may take to serve its returning holders, apart
+/// from the fsyncs of its start.
+const RESTART_TIME: Micros = 10 * SECOND;
+
 pub(crate) struct Nemesis<'a> {
     world: &'a mut World,
     rng: Rng,
     nodes: usize,
     raft: bool,
+    slowest_fsync: Micros,
 }
 
 impl<'a> Nemesis<'a> {
@@ -25,6 +33,7 @@ impl<'a> Nemesis<'a> {
         Self {
             nodes: world.plan().nodes,
             raft: world.plan().config.raft,
+            slowest_fsync: 0,
             world,
             rng,
         }
@@ -94,13 +103,19 @@ impl<'a> Nemesis<'a> {
 
     /// Does what operators and their hosts do, in any order and without waiting for the cluster.
     fn ordinary_operations(&mut self) -> Result {
-        if one_in(&mut self.rng, 3) {
-            let slowest = self.rng.u64(100 * MS..=2 * SECOND);
+        let slows_disks = one_in(&mut self.rng, 3);
+        if slows_disks {
+            // Some faults appear only near the limit, so a third of these runs use it.
+            let slowest = self.rng.u64(100 * MS..3 * SECOND).min(2 * SECOND);
+            self.slowest_fsync = slowest;
             for node in 0..self.nodes {
                 let other = self.rng.u64(..slowest);
                 let time = pick(&mut self.rng, &[0, other, slowest, slowest]);
                 self.world.inject(Fault::SlowDisk(node, time));
             }
+        }
+        if self.world.checker().is_settled() && (slows_disks || one_in(&mut self.rng, 4)) {
+            self.hold_free_key()?;
         }
         for _ in 0..self.rng.u8(2..16) {
             self.ordinary_operation()?;
@@ -111,6 +126,77 @@ impl<'a> Nemesis<'a> {
         }
         if !one_in(&mut self.rng, 8) {
             self.start_all()?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a client gets a free key in time, and sometimes that it keeps the lock through
+    /// a restart of the active node while the other nodes are down.
+    fn hold_free_key(&mut self) -> Result {
+        let client = self.rng.usize(..self.world.plan().clients);
+        let key = format!("free{}", self.world.now());
+        let holds = |world: &mut World| world.workload(client).holds_free_key();
+        self.world.workload(client).hold_free_key(&key);
+        // A preemption may still be due, and starts the request again.
+        while !holds(self.world) {
+            let serving = self.world.serving();
+            let ends = |world: &mut World| holds(world) || world.serving() != serving;
+            self.expect_within(GRANT_TIME, &format!("{key} was not granted"), ends)?;
+        }
+        self.world.hit(Case::FreeKeyGranted);
+        if self.world.plan().journal.durability != Durability::Ephemeral && self.rng.bool() {
+            self.restart_alone()?;
+            self.expect_within(0, &format!("{key} was lost in a restart"), holds)?;
+        }
+        self.world.workload(client).release_free_key();
+        Ok(())
+    }
+
+    /// Stops the standbys and then restarts the active node (Clustering 3).
+    fn restart_alone(&mut self) -> Result {
+        let [active] = self.world.serving()[..] else {
+            return Ok(());
+        };
+        for node in (0..self.nodes).filter(|node| *node != active) {
+            let crash = Fault::Crash(node, self.crash_kind());
+            let fault = pick(&mut self.rng, &[Fault::Stop(node), crash]);
+            self.world.inject(fault);
+        }
+        self.wait(3 * SECOND..5 * SECOND)?;
+        // A preemption may have been in progress.
+        if self.world.serving() != [active] {
+            return Ok(());
+        }
+        self.world.hit(Case::RestartedAlone);
+        let faults = [Fault::Stop(active), Fault::Crash(active, Crash::Kill)];
+        self.world.inject(pick(&mut self.rng, &faults));
+        while self.world.node(active).is_some() {
+            self.world.run_for(100 * MS)?;
+        }
+        self.wait(0..SECOND)?;
+        self.world.inject(Fault::Start(active));
+        let limit = RESTART_TIME + 2 * self.slowest_fsync;
+        let serves = |world: &mut World| world.serving() == [active];
+        self.expect_within(limit, "the restarted node did not serve", serves)?;
+        // The holders verify their locks.
+        self.world.run_for(SECOND)
+    }
+
+    /// Runs until `condition` holds, and reports `problem` if that takes longer than `limit`.
+    fn expect_within(
+        &mut self,
+        limit: Micros,
+        problem: &str,
+        condition: impl Fn(&mut World) -> bool,
+    ) -> Result {
+        let deadline = self.world.now() + limit;
+        while !condition(self.world) {
+            let now = self.world.now();
+            if now >= deadline {
+                let checker = self.world.checker();
+                checker.fail(now, Property::Availability, problem.to_owned());
+            }
+            self.world.run_for(100 * MS)?;
         }
         Ok(())
     }

@@ -14,8 +14,8 @@ use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
 use fairlock_session::{
-    AcquireRequest, CallId, CallOutcome, Command, Error, ErrorKind, LockId, LostReason, Renewal,
-    Session, Timestamp,
+    AcquireRequest, CallId, CallOutcome, Command, DEFAULT_LEASE, Error, ErrorKind, LockId,
+    LostReason, Renewal, Session, Timestamp,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -42,6 +42,8 @@ enum Call {
         lease: Millis,
     },
     Campaign(Millis),
+    /// Acquires the key of [`Workload::hold_free_key`].
+    FreeKey(Key),
     Attach(Hold),
     Release(LockId),
     /// Looks up the leader or, given the known one, waits for a change.
@@ -68,6 +70,9 @@ pub(crate) struct Workload {
     locks: BTreeMap<LockId, Lock>,
     /// The locks whose handles were garbage collected. They stay held until they are lost.
     collected: BTreeMap<LockId, Vec<Hold>>,
+    /// The key of [`Self::hold_free_key`], while no call for it is pending, and then its lock.
+    free_key: Option<Key>,
+    free_key_lock: Option<LockId>,
     /// The last leader that it observed, once it has observed.
     leader: Option<Option<Token>>,
     next_step: Micros,
@@ -89,6 +94,8 @@ impl Workload {
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
             collected: BTreeMap::new(),
+            free_key: None,
+            free_key_lock: None,
             leader: None,
             next_step: 0,
             paused_until: 0,
@@ -136,6 +143,24 @@ impl Workload {
         self.is_closed
     }
 
+    /// Acquires a key that no other call uses, with the default options, and keeps it.
+    pub(crate) fn hold_free_key(&mut self, name: &str) {
+        self.free_key = Some(Key::encode(name.as_bytes()).expect("a valid key"));
+    }
+
+    pub(crate) fn holds_free_key(&self) -> bool {
+        self.free_key_lock
+            .is_some_and(|lock| self.locks.contains_key(&lock))
+    }
+
+    pub(crate) fn release_free_key(&mut self) {
+        if let Some(id) = self.free_key_lock.take()
+            && let Some(lock) = self.locks.get_mut(&id)
+        {
+            lock.release_at = Some(0);
+        }
+    }
+
     pub(crate) fn excuse_delays_until(&mut self, time: Micros) {
         self.paused_until = time;
     }
@@ -156,6 +181,16 @@ impl Workload {
             self.is_closed = true;
             let call = session.submit(Command::Close, now);
             self.calls.insert(call, Call::Other);
+        }
+        if let Some(key) = self.free_key.take() {
+            let call = Call::FreeKey(key.clone());
+            let options = AcquireRequest {
+                lease: Millis::at_least(DEFAULT_LEASE),
+                renewal: Renewal::Default,
+                ..random_options(cx, false)
+            };
+            let command = Command::Acquire { key, options };
+            self.calls.insert(session.submit(command, now), call);
         }
         let mut done = Vec::new();
         for (id, lock) in &mut self.locks {
@@ -192,7 +227,9 @@ impl Workload {
             }
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
-            if cx.light_load && !one_in(&mut cx.rng, 6) {
+            // The replies to other calls would keep a connection from ever appearing stalled.
+            let is_quiet = (self.calls.values()).any(|call| matches!(call, Call::FreeKey(_)));
+            if is_quiet || (cx.light_load && !one_in(&mut cx.rng, 6)) {
                 return;
             }
             self.act(cx, session);
@@ -418,6 +455,28 @@ impl Workload {
                 may_fail = false;
                 cx.coverage.add(Case::Elected, result.is_ok());
                 self.acquired(cx, session, Mode::Exclusive, &result);
+            }
+            Call::FreeKey(key) => {
+                let lease = Millis::at_least(DEFAULT_LEASE);
+                cx.checker.completed(cx.now, lease, false);
+                // The client may not have found the active node yet.
+                let Ok(CallOutcome::Acquired { lock, token, .. }) = result else {
+                    self.free_key = Some(key);
+                    return;
+                };
+                let hold = Hold {
+                    key,
+                    token,
+                    mode: Mode::Exclusive,
+                    client: self.client,
+                };
+                let held = Lock {
+                    holds: vec![hold],
+                    valid_until: cx.now,
+                    release_at: Some(NEVER),
+                };
+                self.locks.insert(lock, held);
+                self.free_key_lock = Some(lock);
             }
             Call::Attach(detached) => {
                 if result

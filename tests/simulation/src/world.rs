@@ -12,6 +12,7 @@ use crate::plan::Plan;
 use crate::server::Server;
 use crate::time::{MS, Micros, NEVER, SECOND};
 use crate::trace;
+use crate::workload::Workload;
 use fairlock_engine::Node;
 use fairlock_engine::locks::LockTable;
 use fastrand::Rng;
@@ -266,6 +267,10 @@ impl World {
 
     pub(crate) fn clients(&self) -> &[Client] {
         &self.clients
+    }
+
+    pub(crate) fn workload(&mut self, client: usize) -> &mut Workload {
+        self.clients[client].workload(&self.cx)
     }
 
     pub(crate) fn hit(&mut self, case: Case) {
