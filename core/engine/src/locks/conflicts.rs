@@ -35,7 +35,7 @@ struct HolderScan {
     last: Option<Token>,
     winners: ModeUsage,
     winning_requests: BTreeSet<RequestId>,
-    /// The client of the highest token, which is a rival of every loser.
+    /// The client of the highest token, which the incidents name.
     first_winner: Option<Arc<Owner>>,
 }
 
@@ -77,13 +77,12 @@ impl Engine {
     /// Returns the scan, unless its key has no holder left to visit.
     fn visit_next_holder(&mut self, now: Time, mut scan: HolderScan) -> Option<HolderScan> {
         let lock = self.table.find_lock(scan.key.as_ref())?;
-        let GrantId { token, slot } = self.table.grant_before(lock, scan.last)?;
+        let grant @ GrantId { token, slot } = self.table.grant_before(lock, scan.last)?;
         scan.last = Some(token);
-        // A paused engine has not removed its expired grants yet.
-        let has_ended = !self.table.is_valid(slot) || self.table.deadline(slot) <= now;
         // If both sides granted one request, its client uses only one of the tokens.
         let request = self.table.request_id(slot);
-        if has_ended || request.is_some_and(|id| scan.winning_requests.contains(&id)) {
+        let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
+        if is_duplicate || self.has_ended(now, grant) {
             return Some(scan);
         }
         let mode = self.table.request(slot).mode();
@@ -94,10 +93,23 @@ impl Engine {
             scan.winning_requests.extend(request);
         } else {
             scan.winners.remove(mode);
-            self.report_end(slot, EndCause::Outranked { by: by.clone() });
-            let key = scan.key.clone();
-            self.commit(now, Record::Outranked { key, token });
+            self.outrank(now, grant, EndCause::Outranked { by: by.clone() });
         }
         Some(scan)
+    }
+
+    /// Also covers a grant that an overdue timer or an unfinished merge has yet to remove.
+    fn has_ended(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
+        let (key, owner) = (self.table.key(slot).as_ref(), self.table.owner(slot));
+        !self.table.is_valid(slot)
+            || self.table.deadline(slot) <= now
+            || self.table.tombstones().find(key, token, owner).is_some()
+    }
+
+    /// Makes the token of a valid grant stale, and notifies its client.
+    pub(super) fn outrank(&mut self, now: Time, GrantId { token, slot }: GrantId, cause: EndCause) {
+        self.report_end(slot, cause);
+        let key = self.table.key(slot).clone();
+        self.commit(now, Record::Outranked { key, token });
     }
 }

@@ -71,11 +71,12 @@ pub enum EndCause {
     Undelivered,
     /// Its client stayed disconnected for `release_after_disconnect`.
     Disconnected,
-    /// A later attempt of its request replaced it, during or after a merge (Clustering 17).
+    /// A later attempt of its request replaced it, or a merge showed that another node had
+    /// outranked it (Clustering 17 and 19).
     Superseded,
     /// It conflicts with a grant that has a higher token (Clustering 19).
     Outranked {
-        /// The owner of that grant.
+        /// The owner of the key's highest valid token.
         by: Arc<Owner>,
     },
     /// A merge showed that it had been released on another node (Clustering 13).

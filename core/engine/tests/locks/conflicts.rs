@@ -130,6 +130,29 @@ fn loser_is_reported_once_and_stays_stale() {
 }
 
 #[test]
+fn released_grant_is_no_rival_before_the_merge_removes_it() {
+    let (mut f, []) = setup();
+    merge_all(&mut f, &[Exclusive, Exclusive]);
+    let last = foreign(3, "k", 2).token;
+    let tombstone = Record::TokensReleased { first: last, last };
+    f.engine.merge(f.now, tombstone);
+    f.advance(0);
+    assert_eq!(f.ended(), []);
+}
+
+#[test]
+fn merged_copy_outranks_own() {
+    let (mut f, []) = setup();
+    for outranked in [false, true] {
+        f.merge(&Grant {
+            outranked,
+            ..foreign(3, "k", 1)
+        });
+    }
+    assert_eq!(valid(&f), [false]);
+}
+
+#[test]
 fn loser_blocks_waiters_until_it_releases_or_expires() {
     for releases in [false, true] {
         let (mut f, [a, b]) = setup();
@@ -143,6 +166,8 @@ fn loser_blocks_waiters_until_it_releases_or_expires() {
         } else {
             f.expect_grant_after(LEASE, b);
         }
+        let ended = f.ended().into_iter().filter(|ended| ended.0 == loser.token);
+        assert_eq!(ended.count(), 1);
     }
 }
 
