@@ -41,7 +41,7 @@ const (
 	LostExpired LostReason = "expired"
 	// LostUnconfirmed means that no server confirmed a renewal in time.
 	LostUnconfirmed LostReason = "unconfirmed"
-	// LostTaken means that the server no longer has the grant, as after a forced release.
+	// LostTaken means that the server rejects the token, as after a forced release or a split brain.
 	LostTaken LostReason = "taken"
 	// LostClosed means that a leader's client was closed. The key stays held until it resigns.
 	LostClosed LostReason = "closed"

@@ -17,7 +17,7 @@ export type Key = string | Uint8Array
 /**
  * - `expired`: at most an eighth of the lease is left.
  * - `unconfirmed`: no renewal was confirmed in time.
- * - `taken`: the server no longer accepts the token, for example after a forced release.
+ * - `taken`: the server no longer accepts the token, as after a forced release or a split brain.
  * - `closed`: the client of a leadership was closed. The key stays locked until it resigns.
  */
 export type LostReason = 'expired' | 'unconfirmed' | 'taken' | 'closed'

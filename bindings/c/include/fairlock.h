@@ -165,7 +165,7 @@ typedef enum fairlock_lost_reason {
    */
   FAIRLOCK_LOST_EXPIRED = 1,
   /**
-   * The server no longer has the grant, for example after a forced release or a failover.
+   * The server rejects the token, as after a forced release, a failover or a split brain.
    */
   FAIRLOCK_LOST_TAKEN = 2,
   /**

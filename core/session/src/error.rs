@@ -15,7 +15,7 @@ use std::time::Duration;
 pub enum LostReason {
     /// The lease was not renewed, and at most an eighth of it remains.
     Expired,
-    /// The server no longer has the grant, for example after a forced release or a failover.
+    /// The server rejects the token, as after a forced release, a failover or a split brain.
     Taken,
     /// No server confirmed a renewal before the last eighth of the lease, or of
     /// `release_after_disconnect` after a connection broke.

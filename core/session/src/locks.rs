@@ -17,7 +17,8 @@ use std::time::Duration;
 
 const MAX_DETACHED: usize = 100_000;
 /// How long the holder of a stale token has to stop its work before the session releases the grant.
-const STALE_RELEASE_DELAY: Micros = 5 * SECOND;
+/// This exceeds the 5 s after which `fairlock run` kills its command at the latest.
+const STALE_RELEASE_DELAY: Micros = 6 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockState {
@@ -208,10 +209,11 @@ impl TrackedLock {
         Error::lost_because(reason, &cause, &key)
     }
 
-    /// Schedules the release of a lock whose token a node has reported as stale. An outranked grant
-    /// would otherwise keep its key for the rest of its lease (Clustering 19).
+    /// Schedules the release of a held lock that is about to be reported as lost.
     pub(crate) fn schedule_release(&mut self, now: Timestamp) {
-        self.release_at = Some(now + STALE_RELEASE_DELAY);
+        if self.state == LockState::Held {
+            self.release_at = Some(now + STALE_RELEASE_DELAY);
+        }
     }
 
     /// Records that a lost lock needs no further release.

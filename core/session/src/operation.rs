@@ -268,11 +268,23 @@ impl OpContext {
     /// Reports a lock as lost if it has this grant, which the client is about to end by token. The
     /// server does not notify the client that ends a grant (Leases 6).
     pub(crate) fn lose_own_grant(&mut self, key: &Key, token: Token) {
-        if let Some(lock) = self.locks.find(key.as_ref(), token) {
+        if let Some(lock) = self.locks.find(key.as_ref(), token)
+            && self.locks.state(lock) == Some(LockState::Held)
+        {
             self.lose_lock(lock, LostReason::Taken);
             // Another release could overtake the retry of an attach.
             self.locks.update(lock, TrackedLock::skip_release);
         }
+    }
+
+    /// Reports a lock as lost because a node has found its token stale, and schedules the release of
+    /// its keys. Any of them may be outranked, and would block waiters for its lease (Clustering 19).
+    pub(crate) fn lose_stale_lock(&mut self, id: LockId) {
+        let now = self.now;
+        for member in self.locks.members(id) {
+            self.locks.update(member, |lock| lock.schedule_release(now));
+        }
+        self.lose_lock(id, LostReason::Taken);
     }
 
     /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
@@ -286,10 +298,6 @@ impl OpContext {
         };
         let (loss, membership) = (lock.describe_loss(reason), lock.membership.clone());
         self.log_loss(&loss);
-        if reason == LostReason::Taken {
-            let now = self.now;
-            self.locks.update(id, |lock| lock.schedule_release(now));
-        }
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {
                 self.log_release(member, reason.as_str());

@@ -577,8 +577,8 @@ impl Client {
     /// Closes the client and all its clones. This is idempotent.
     ///
     /// Pending and new calls of the client fail with [`Closed`](ErrorKind::Closed). **Closing
-    /// releases no lock.** Each [`Lock`](crate::Lock) keeps its renewal and its methods until it is
-    /// released or dropped, and a warning names its key. A campaign is notified of the loss
+    /// releases no held lock.** Each [`Lock`](crate::Lock) keeps its renewal and its methods until it
+    /// is released or dropped, and a warning names its key. A campaign is notified of the loss
     /// [`Closed`](crate::LostReason::Closed), and keeps its key until it resigns.
     ///
     /// The call waits at most 1 s for those resignations, and for releases and cancellations in

@@ -200,7 +200,7 @@ class AsyncClient(BaseClient):
         return _convert.status(await run(self._handle.status()))
 
     async def close(self) -> None:
-        """Fail pending and new calls. This releases no lock. See `Client.close`."""
+        """Fail pending and new calls. This releases no held lock. See `Client.close`."""
         await run(self._handle.close())
 
     async def __aenter__(self) -> AsyncClient:

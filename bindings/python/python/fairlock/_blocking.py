@@ -326,7 +326,7 @@ class Client(BaseClient):
         return _convert.status(run(self._handle.status()))
 
     def close(self) -> None:
-        """Fail pending and new calls with `ClientClosed`. This releases no lock.
+        """Fail pending and new calls with `ClientClosed`. This releases no held lock.
 
         Held locks stay renewed and usable, and the client disconnects when the last one ends. A
         campaign is notified of the loss `"closed"`, and keeps its key until its block ends.

@@ -148,8 +148,8 @@ impl ReleaseOp {
         }
     }
 
-    /// Releases a lock now, if its token is stale and the session would release it later.
-    pub(crate) fn if_stale(id: LockId, cx: &mut OpContext) {
+    /// Releases a lock now, if the session would otherwise release it later.
+    pub(crate) fn if_scheduled(id: LockId, cx: &mut OpContext) {
         if (cx.locks.get(id)).is_some_and(|lock| lock.release_at.is_some()) {
             ReleaseOp::implicit(id, cx);
         }

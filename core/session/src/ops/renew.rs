@@ -3,9 +3,9 @@
 //!
 //! A *verification* checks that the active node still has a grant, by renewing it. Unlike an
 //! inspection, that needs no further permission. It requests the time that the client counts on if
-//! a failure may have lost a renewal, and otherwise the shortest lease, which changes nothing. It
-//! also enables `release_after_disconnect` on a new active node, and shows that its timer is not
-//! running.
+//! the lock has been renewed, because a failure may have lost that renewal. Otherwise it requests
+//! the shortest lease, which changes nothing. It also enables `release_after_disconnect` on a new
+//! active node, and shows that its timer is not running.
 
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::exchange::{Delivery, Exchange, Trigger};
@@ -42,7 +42,9 @@ pub(crate) struct RenewOp {
     lease: Millis,
     release_after_disconnect: Option<Millis>,
     target: RenewTarget,
-    was_refused: bool,
+    refusal_logged: bool,
+    /// Whether a node has refused the lease as too long, as after `max_lease` was lowered.
+    is_too_long: bool,
     retransmit: Retransmit,
 }
 
@@ -61,7 +63,8 @@ impl RenewOp {
             lease,
             release_after_disconnect: None,
             target: RenewTarget::Token,
-            was_refused: false,
+            refusal_logged: false,
+            is_too_long: false,
             retransmit,
         }
         .spawn(Some(call), cx);
@@ -83,7 +86,8 @@ impl RenewOp {
             lease,
             release_after_disconnect: options.release_after_disconnect,
             target: RenewTarget::Acquire(acquire),
-            was_refused: false,
+            refusal_logged: false,
+            is_too_long: false,
             retransmit,
         }
         .spawn(None, cx)
@@ -163,7 +167,8 @@ impl RenewOp {
             lease,
             release_after_disconnect: lock.release_after_disconnect,
             target,
-            was_refused: false,
+            refusal_logged: false,
+            is_too_long: false,
             retransmit,
         }
     }
@@ -196,8 +201,7 @@ impl RenewOp {
 
     fn lease_to_send(&self, cx: &OpContext) -> Millis {
         match self.target {
-            // After a refusal, the shortest lease still verifies the lock if `max_lease` was lowered.
-            RenewTarget::Verification { lock, .. } if !self.was_refused => {
+            RenewTarget::Verification { lock, .. } if !self.is_too_long => {
                 let lock = cx.locks.get(lock);
                 let lease = lock.and_then(|lock| lock.lease_to_restore(cx.now));
                 self.lease.max(lease.unwrap_or_default())
@@ -227,7 +231,7 @@ impl RenewOp {
             (RenewTarget::Lock(id), None) => {
                 let error = Error::lost(LostReason::Taken, &self.key.decode());
                 self.finish(Err(error), exchange, cx);
-                cx.lose_lock(id, LostReason::Taken);
+                cx.lose_stale_lock(id);
             }
             (RenewTarget::Verification { lock, .. }, _) => {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
@@ -236,7 +240,7 @@ impl RenewOp {
                     // Every disconnect restarts the verification, so this request is more recent.
                     cx.locks.update(lock, |lock| lock.disconnected_at = None);
                 } else {
-                    cx.lose_lock(lock, LostReason::Taken);
+                    cx.lose_stale_lock(lock);
                 }
             }
             // The reply took so long that the caller would get a lock that is already lost.
@@ -258,10 +262,11 @@ impl RenewOp {
             // The user has lost its permission, so the notification is all there will be.
             RenewTarget::Verification { lock, notified } if denied && notified => {
                 self.finish(Err(error), exchange, cx);
-                cx.lose_lock(lock, LostReason::Taken);
+                cx.lose_stale_lock(lock);
             }
             RenewTarget::Verification { lock, .. } => {
-                self.was_refused = true;
+                let code = ErrorCode::Lease;
+                self.is_too_long |= *error.kind() == ErrorKind::Refused { code };
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
@@ -270,7 +275,7 @@ impl RenewOp {
             _ if exchange.call.is_some() => self.finish(Err(error), exchange, cx),
             // A background renewal continues, since the next transmission may succeed.
             _ => {
-                if !std::mem::replace(&mut self.was_refused, true) {
+                if !std::mem::replace(&mut self.refusal_logged, true) {
                     let message = format!("renewal failed, retrying: {error}");
                     cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
                 }

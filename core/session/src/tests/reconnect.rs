@@ -378,10 +378,10 @@ fn stale_lock_is_released_once_its_holder_has_had_time_to_stop() {
         |h, lock| _ = h.submit(Command::ReleaseLock { lock }),
         |h, _| _ = h.submit(Command::Close),
         |h, _| _ = h.submit(Command::Exit),
-        |h, _| h.advance(4 * SECOND),
+        |h, _| h.advance_alive(5 * SECOND),
         |h, lock| {
             h.session.handle_collected(lock, h.now);
-            h.advance(4 * SECOND)
+            h.advance_alive(5 * SECOND)
         },
     ];
     for end in endings {

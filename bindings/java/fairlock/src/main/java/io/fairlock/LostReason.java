@@ -6,7 +6,7 @@ public enum LostReason {
   EXPIRED,
   /** No server confirmed a renewal in time. */
   UNCONFIRMED,
-  /** The server no longer has the grant, for example after a forced release. */
+  /** The server rejects the token, for example after a forced release or a split brain. */
   TAKEN,
   /** The client of a leader was closed. The key stays held until the leader resigns. */
   CLOSED
