@@ -110,7 +110,7 @@ impl Workload {
         self.idle = true;
     }
 
-    /// Returns what the session has told this application.
+    /// Returns what this application has learned from its session.
     pub(crate) fn beliefs(&self, session: &Session, time: Micros) -> Beliefs {
         let now = Timestamp(self.clock.read(time));
         let locks = self.locks.iter().map(|(id, lock)| (id, &lock.holds));

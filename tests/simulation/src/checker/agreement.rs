@@ -10,7 +10,7 @@ use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
 use fairlock_protocol::Token;
 
-/// What one application has been told.
+/// What one application has learned from its session.
 pub(crate) struct Beliefs {
     /// Its locks, each with the time for which it can still rely on the lock.
     pub(crate) holds: Vec<(Hold, Micros)>,
