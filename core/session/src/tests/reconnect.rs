@@ -338,6 +338,19 @@ fn new_active_node_verifies_locks() {
 }
 
 #[test]
+fn second_active_node_gets_no_requests() {
+    let mut h = Harness::new(&NODES[..2]);
+    h.accept_as(1, "active", "b:1", "a:1,b:1");
+    h.advance(SECOND / 2);
+    h.hold("k", 600_000, false);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    for key in ["l", "m"] {
+        h.acquire(key, Wait::Forever);
+    }
+    assert_eq!(h.lines(0), [""; 0]);
+}
+
+#[test]
 fn loss_of_active_node_verifies_locks_on_another() {
     let mut h = Cluster::default().client(&NODES[..2]);
     h.hold("k", 600_000, false);
