@@ -186,6 +186,22 @@ fn pause_is_no_split_brain() {
 }
 
 #[test]
+fn pause_does_not_hide_a_split_brain() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(5000);
+    pair.isolate(0);
+    pair.run(5000);
+    for _ in 0..700 {
+        pair.nodes[1].advance(1);
+    }
+    pair.nodes[0].now = pair.nodes[1].now;
+    pair.nodes[0].input(Input::Timeout);
+    pair.blocked.clear();
+    pair.run(10_000);
+    assert_eq!(split_brains(&pair), [1, 1]);
+}
+
+#[test]
 fn conflict_names_both_clients_and_notifies_the_loser() {
     let mut pair = Pair::new(|_| {});
     pair.run(5000);
