@@ -76,7 +76,13 @@ fn waits_for_newer_journal_of_leaving_peer() {
 
 #[test]
 fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
-    for (more_terms, more_entries, expected) in [(0, 0, 5000), (1, 0, 30_000), (0, 1, 30_000)] {
+    for (more_terms, more_entries, recovered, expected) in [
+        (0, 0, false, 5000),
+        (1, 0, false, 30_000),
+        (0, 1, false, 30_000),
+        // The peer has restarted after persisting a term for a handoff.
+        (1, 0, true, 5000),
+    ] {
         let mut s = Scenario::converged(2);
         s.world.journals = true;
         s.node(Crash, 1);
@@ -94,6 +100,7 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
             state: NodeState::Leaving,
             term: term + more_terms,
             replica,
+            recovered,
             ..Heartbeat::default()
         };
         s.inject_heartbeat(1, 0, heartbeat);
