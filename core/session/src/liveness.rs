@@ -16,7 +16,7 @@ use crate::time::{Micros, SECOND, Timestamp};
 /// The idle time, in either direction, before a ping.
 const PING_INTERVAL: Micros = 5 * SECOND;
 /// Replaces [`PING_INTERVAL`] while a request is in flight.
-const BUSY_PING_INTERVAL: Micros = SECOND;
+pub(crate) const BUSY_PING_INTERVAL: Micros = SECOND;
 /// The time after a ping at which a connection without a response is stalled.
 pub(crate) const STALL_DELAY: Micros = SECOND;
 /// The silence after which a stalled connection is closed.

@@ -14,7 +14,7 @@
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};
 use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
-use crate::liveness::STALL_DELAY;
+use crate::liveness::{BUSY_PING_INTERVAL, STALL_DELAY};
 use crate::messages;
 use crate::option_name::option;
 use crate::pool::{MIN_RECONNECT_DELAY, Pool};
@@ -238,7 +238,12 @@ impl Retry {
             return Delivery::Wait;
         };
         let stalled_at = pool[sent.connection.slot].blocking_since();
-        let limit = stalled_at.unwrap_or(now).max(sent.sent_at) + self.stall_limit();
+        // An early ping makes a connection stall sooner, which must not shorten a call's time.
+        let stalled_at = stalled_at.map(|at| match at > sent.sent_at {
+            true => at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY),
+            false => sent.sent_at,
+        });
+        let limit = stalled_at.unwrap_or(now) + self.stall_limit();
         if now >= limit {
             return Delivery::Fail(messages::connection_failed(pool, sent.sent_at));
         }

@@ -194,6 +194,19 @@ fn slow_commits_do_not_move_a_request_forever() {
 }
 
 #[test]
+fn probe_does_not_shorten_the_time_of_a_call() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("first", Wait::No);
+    h.advance(1900 * MS);
+    // The first connection is about to stall, and the client then pings the second one at once.
+    let call = h.acquire("second", Wait::No);
+    h.advance(4900 * MS);
+    assert_eq!(h.result(call), None);
+    h.advance(100 * MS);
+    assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+}
+
+#[test]
 fn silent_hosts_are_not_called_connected() {
     for (wait, standby) in [(500, "not the active node"), (5000, "no reply")] {
         let mut h = Harness::new(&["a:1", "b:1"]);
