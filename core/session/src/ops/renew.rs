@@ -265,8 +265,7 @@ impl RenewOp {
                 cx.lose_stale_lock(lock);
             }
             RenewTarget::Verification { lock, .. } => {
-                let code = ErrorCode::Lease;
-                self.is_too_long |= *error.kind() == ErrorKind::Refused { code };
+                self.is_too_long |= *error.kind() == ErrorKind::InvalidArgument;
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
