@@ -34,7 +34,7 @@ fn mutate(f: &mut Fixture, clients: &mut [ConnectionId; 3], rng: &mut Rng) {
         }
         (2, _) => f.merge(&foreign(client, name, rng.u64(1..5))),
         (3..=5, _) => _ = f.cancel(from, name, tag),
-        (6..=9, Some(_)) => f.release_holder(name),
+        (6..=9, Some(token)) => _ = f.engine.release(f.now, CLOSED, key(name), token),
         (10..=12, Some(token)) => {
             let is_valid = f.row(name).state == GrantState::Held;
             let renewed = f.engine.renew(f.now, key(name), token, Millis(lease));
