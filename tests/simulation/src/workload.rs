@@ -257,6 +257,7 @@ impl Workload {
             Key::encode(format!("{prefix}{}", rng.usize(..count)).as_bytes()).expect("a valid key")
         };
         let key = random_key(rng);
+        let is_slow = plan.profile == Profile::SlowPaths;
         let (command, call) = match (rng.u8(..12), rng.choice(self.locks.keys())) {
             (0, _) => {
                 if let Some(call) = rng.choice(self.calls.keys()) {
@@ -265,8 +266,10 @@ impl Workload {
                 return;
             }
             _ if self.calls.len() >= MAX_CALLS => return,
+            // A slow path need not deliver a renewal that comes at the very end of the lease.
+            (1, Some(lock)) if is_slow && self.locks[lock].release_at == Some(NEVER) => return,
             (1, Some(&lock)) => (Command::RenewLock { lock, lease: None }, Call::Other),
-            (2, Some(&lock)) if plan.profile != Profile::SlowPaths => {
+            (2, Some(&lock)) if !is_slow => {
                 cx.coverage.hit(Case::Extension);
                 let lengths = EXTENSION_MS[usize::from(plan.daemons)].clone();
                 let lease = Some(Millis(rng.u64(lengths)));
