@@ -402,6 +402,9 @@ impl Checker {
         if hold.mode == Mode::Exclusive && self.holders.valid_until(hold).is_none() {
             self.counters.read(hold);
         }
+        // With `release_after_disconnect`, the time advances without a renewal. A table that has
+        // lost an extension can therefore cover it at first.
+        self.survivors.unconfirm(hold.token);
         let result = self
             .holders
             .hold(now, hold, until, &self.grants, &mut self.coverage);

@@ -123,6 +123,13 @@ impl Survivors {
         }
     }
 
+    /// Forgets the tables that were found to have the lease, because the holder now relies on more.
+    pub(super) fn unconfirm(&mut self, token: Token) {
+        if let Some(lease) = self.leases.get_mut(&token) {
+            lease.positions.truncate(1);
+        }
+    }
+
     pub(super) fn released(&mut self, token: Token, position: Position) {
         // Hand-written requests are not tracked, because they may lack the permission.
         if self.leases.contains_key(&token) {
