@@ -114,7 +114,7 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
     assert!(winner.resign()?);
     // The loser never resigns, so its client has to free the key.
     let started = Instant::now();
-    election.campaign("successor")?;
+    let _successor = election.campaign("successor")?;
     assert!(started.elapsed() < LEASE / 2);
     Ok(())
 }
