@@ -121,7 +121,8 @@ impl Workload {
                 holds.extend(members.iter().map(|hold| (hold.clone(), remaining)));
             }
         }
-        let leader = self.leader.filter(|_| !self.is_closed);
+        // The replacement of a closed client is not idle, and observes only now and then.
+        let leader = self.leader.filter(|_| self.idle && !self.is_closed);
         Beliefs { holds, leader }
     }
 
