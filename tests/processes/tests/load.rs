@@ -51,7 +51,7 @@ fn releases_memory_of_200k_keys() {
             }
             releases.push(release);
         }
-        let full = node.rss();
+        let full = node.anonymous_rss();
         for release in releases {
             client.send(release.as_bytes());
             for _ in 0..1000 {
@@ -60,15 +60,15 @@ fn releases_memory_of_200k_keys() {
         }
         full
     };
-    let before = node.rss();
+    let before = node.anonymous_rss();
     let full = fill_and_release();
-    let after = node.rss();
+    let after = node.anonymous_rss();
     println!(
         "{} bytes per key; RSS {before} before, {full} at peak, {after} after",
         (full - before) / 200_000
     );
     let again = fill_and_release();
-    let after_second = node.rss();
+    let after_second = node.anonymous_rss();
     println!("second round: {again} at peak, {after_second} after");
     let mib = 1 << 20;
     assert!(after < before + 8 * mib, "{after} after {before}");

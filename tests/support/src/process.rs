@@ -193,6 +193,12 @@ impl Process {
         self.status_bytes("VmRSS:")
     }
 
+    /// Like [`Self::rss`], but without the pages of files, which the kernel may evict at any time.
+    #[must_use]
+    pub fn anonymous_rss(&self) -> u64 {
+        self.status_bytes("RssAnon:")
+    }
+
     /// Returns the highest resident set size so far, in bytes.
     #[must_use]
     pub fn peak_rss(&self) -> u64 {
