@@ -75,6 +75,21 @@ fn waits_for_newer_journal_of_leaving_peer() {
 }
 
 #[test]
+fn returning_client_does_not_end_wait_if_the_term_file_is_ahead() {
+    let mut s = Scenario::converged(2);
+    s.world.journals = true;
+    s.node(Crash, 1);
+    s.node(Crash, 0);
+    s.node(Isolate, 1);
+    s.world.hosts[0].term += 1;
+    s.node(Start, 0);
+    let (now, term) = (s.world.now, s.election(0).replica().position.term);
+    let node = s.world.node_mut(0);
+    node.election.record_returning_client(now, term);
+    assert_eq!(s.until_serving(0), 30_000);
+}
+
+#[test]
 fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
     for (more_terms, more_entries, recovered, expected) in [
         (0, 0, false, 5000),
