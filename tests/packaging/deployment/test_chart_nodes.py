@@ -238,7 +238,9 @@ class Prometheus:
         self.query(query)
         selector, grouping = r"(\w+)\{([^}]*)\}", r"\b(by|on) \(([^)]*)\)"
         # Any other word that is not a function is a metric without a selector for the job.
-        rest = re.sub(rf"{selector}|{grouping}|\[\w+\]|\w+\(|\b(sum|max|and|or)\b", " ", query)
+        rest = re.sub(
+            rf"{selector}|{grouping}|\[\w+\]|\w+\(|\b(sum|max|and|or|unless)\b", " ", query
+        )
         missing = set(re.findall(r"[a-z_]\w*", rest))
         labels = set()
         for metric, matchers in re.findall(selector, query):
