@@ -180,6 +180,45 @@ fn synced_entries_survive_disk_errors() {
 
 #[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn compaction_survives_power_loss_at_every_step() {
+    for durability in [Durability::Write, Durability::Fsync] {
+        let mut node = Harness::before_compaction(durability);
+        let compacted = node.position.index;
+        let mut keys = (0..12).cycle();
+        loop {
+            node.run(&[]);
+            let is_replaced = !node.disk.files().contains_key(&FileId::Segment(1));
+            let required = match durability {
+                Durability::Fsync => node.journal.synced_index(),
+                _ if is_replaced => compacted,
+                _ => 0,
+            };
+            for seed in 0..200 {
+                let mut disk = node.disk.clone();
+                disk.power_loss(seed);
+                let files = disk.files();
+                assert!(node.recover(&files).unwrap().index >= required);
+                // The next term, and with it every new token, exceeds this one.
+                let recovered = recover(node.config.clone(), START, &files).unwrap();
+                assert_eq!(recovered.term, Some(1));
+            }
+            if is_replaced {
+                break;
+            }
+            // The snapshot overlaps these entries.
+            node.toggle(keys.next().unwrap());
+            node.run(&[]);
+            for queue in [DiskQueue::Sync, DiskQueue::Snapshot] {
+                if let Some(completion) = node.disk.step(queue) {
+                    node.journal.complete(node.now, completion);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn term_write_is_atomic_and_durable() {
     let mut node = Harness::with_keys(Durability::Write, 0);
     node.journal.persist_term(7);

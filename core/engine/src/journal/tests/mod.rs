@@ -69,6 +69,22 @@ impl Harness {
         harness
     }
 
+    /// Returns a node with term file 1 and snapshot 1, whose segment has just become too large.
+    fn before_compaction(durability: Durability) -> Self {
+        const COMPACTION_BYTES: usize = 1000;
+        let mut harness = Self::new(JournalConfig {
+            compaction_bytes: COMPACTION_BYTES as u64,
+            ..config(durability)
+        });
+        harness.journal.persist_term(1);
+        harness.settle();
+        // Each entry takes more than 50 bytes.
+        (0..COMPACTION_BYTES as u32 / 50).for_each(|key| harness.toggle(key));
+        let append = harness.poll_job().unwrap();
+        harness.submit(append);
+        harness
+    }
+
     fn promote(&mut self) {
         self.position.term += 1;
         let term = Term {

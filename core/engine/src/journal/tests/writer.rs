@@ -246,3 +246,36 @@ fn entries_appended_during_inline_jobs_are_recovered() {
         }
     }
 }
+
+#[test]
+fn compaction_does_not_fsync_the_segment_that_it_deletes() {
+    let mut node = Harness::before_compaction(Durability::Write);
+    let mut synced = Vec::new();
+    while let Some(job) = node.poll_job() {
+        let queue = job.queue;
+        synced.extend(job.operations.iter().filter_map(|operation| match operation {
+            FileOperation::Sync(file) => Some(*file),
+            _ => None,
+        }));
+        node.submit(job);
+        if let Some(completion) = node.disk.finish(queue) {
+            node.journal.complete(node.now, completion);
+        }
+    }
+    assert_eq!(synced, [FileId::Segment(2), FileId::TempSnapshot(2)]);
+    assert_eq!(node.after_power_loss(0), node.position);
+}
+
+#[test]
+fn close_during_a_compaction_fsyncs_both_segments() {
+    let mut node = Harness::before_compaction(Durability::Write);
+    node.run(&[DiskQueue::Snapshot]);
+    node.toggle(0);
+    node.run(&[DiskQueue::Sync]);
+    node.journal.close();
+    node.run(&[DiskQueue::Sync]);
+    assert!(node.journal.is_closed());
+    for seed in 0..50 {
+        assert_eq!(node.after_power_loss(seed), node.position);
+    }
+}
