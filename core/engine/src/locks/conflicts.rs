@@ -42,9 +42,8 @@ struct HolderScan {
 impl Engine {
     /// Schedules a check of a grant's key, if it has other holders.
     pub(super) fn check_for_conflict(&mut self, slot: Slot) {
-        let lock = &self.table.locks()[self.table.request(slot).lock];
-        if lock.holders.len() > 1 {
-            self.conflicts.keys.push(&lock.key);
+        if self.table.holder_set(self.table.request(slot).lock).len() > 1 {
+            self.conflicts.keys.push(self.table.key(slot));
         }
     }
 
@@ -64,7 +63,7 @@ impl Engine {
 
     fn start_scan(&self, key: Key) -> Option<HolderScan> {
         let lock = self.table.find_lock(key.as_ref())?;
-        let holders = &self.table.locks()[lock].holders;
+        let holders = self.table.holder_set(lock);
         (!holders.are_compatible()).then(|| HolderScan {
             key,
             last: None,
@@ -85,7 +84,7 @@ impl Engine {
         if is_duplicate || self.has_ended(now, grant) {
             return Some(scan);
         }
-        let mode = self.table.request(slot).mode();
+        let mode = self.table.mode(slot);
         scan.winners.add(mode);
         let owner = self.table.owner(slot);
         let by = scan.first_winner.get_or_insert_with(|| owner.clone());

@@ -253,10 +253,14 @@ fn compaction_does_not_fsync_the_segment_that_it_deletes() {
     let mut synced = Vec::new();
     while let Some(job) = node.poll_job() {
         let queue = job.queue;
-        synced.extend(job.operations.iter().filter_map(|operation| match operation {
-            FileOperation::Sync(file) => Some(*file),
-            _ => None,
-        }));
+        synced.extend(
+            job.operations
+                .iter()
+                .filter_map(|operation| match operation {
+                    FileOperation::Sync(file) => Some(*file),
+                    _ => None,
+                }),
+        );
         node.submit(job);
         if let Some(completion) = node.disk.finish(queue) {
             node.journal.complete(node.now, completion);

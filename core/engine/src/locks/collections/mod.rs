@@ -10,7 +10,7 @@ mod list;
 mod slab;
 
 pub(super) use bitset::BitSet;
-pub(super) use index::{HashIndex, SHARDS, shard_of};
+pub(super) use index::{Hash32, HashIndex, SHARDS};
 pub(super) use key_queue::KeyQueue;
 pub(super) use list::{Linked, Links, List};
 pub(super) use slab::{Slab, Slot, SparseVec};
