@@ -21,6 +21,10 @@ destdir=${DESTDIR:-}
 profile=${FAIRLOCK_PROFILE:-release}
 
 if [ "${BUILD:-yes}" = yes ]; then
+    # Rust cannot build a shared library against a static C runtime.
+    case $(rustc --print host-tuple) in
+    *-musl) export RUSTFLAGS="${RUSTFLAGS:-} -Ctarget-feature=-crt-static" ;;
+    esac
     cargo build --manifest-path "$here/Cargo.toml" --profile "$profile"
 fi
 [ "$profile" != dev ] || profile=debug
@@ -51,7 +55,7 @@ Windows | MINGW* | MSYS*)
     ;;
 *)
     shared=libfairlock.so.$major static=libfairlock.a
-    system_libs="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
+    system_libs="-lutil -lrt -lpthread -lm -ldl -lc"
     install -m 644 "$build_dir/libfairlock_c.a" "$lib/$static"
     install -m 755 "$build_dir/libfairlock_c.so" "$lib/libfairlock.so.$version"
     ln -sf "libfairlock.so.$version" "$lib/$shared"

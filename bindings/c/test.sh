@@ -77,6 +77,8 @@ static_link() {
     read -ra libs < <(sed -n 's/^Libs.private://p' "$prefix/lib/pkgconfig/fairlock.pc")
     libs=("$prefix/lib/libfairlock.a" "${libs[@]}")
     LD_LIBRARY_PATH='' native tests/programs/locks.c
+    libs+=(-static)
+    native tests/programs/threads.c
 }
 
 memcheck() {
@@ -103,6 +105,11 @@ example() {
     start_server
     native "$1" | sed -E 's/token [0-9]+/token N/' |
         diff "../../examples/expected/$(basename "$1" .c).txt" -
+}
+
+guard_example() {
+    start_server
+    [ "$(native "$1" c++17)" = "counter = 40" ]
 }
 
 # Runs the first C snippet in the README.
@@ -137,6 +144,7 @@ for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c ra
     job "${source%.*}" native "tests/programs/$source"
     job "${source%.*}-valgrind" memcheck "tests/programs/$source"
 done
+job example-guard guard_example ../../examples/c/guard.cpp
 job raii-c++20 native tests/programs/raii.cpp c++20
 for source in ../../examples/c/*.c; do
     job "example-$(basename "$source" .c)" example "$source"

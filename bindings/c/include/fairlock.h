@@ -35,6 +35,9 @@
  *   required pointer yields FAIRLOCK_INVALID_ARGUMENT, or NULL or 0 if the function returns no
  *   status. No function unwinds.
  *
+ *   Outputs are written only when a call returns. A failure overwrites them too, so acquire into a
+ *   local variable, not into one in which another thread may keep its lock.
+ *
  * Request errors
  *   Functions that contact a server block, and can fail with FAIRLOCK_INVALID_ARGUMENT,
  *   FAIRLOCK_CONNECTION_FAILED, FAIRLOCK_REFUSED, FAIRLOCK_CLOSED and FAIRLOCK_CANCELLED.
@@ -215,34 +218,29 @@ typedef enum fairlock_status {
    */
   FAIRLOCK_RELEASE_UNCONFIRMED = 6,
   /**
-   * The resource has seen a higher token for the key. The library never returns this, but
-   * code that fences a resource can.
-   */
-  FAIRLOCK_STALE_TOKEN = 7,
-  /**
    * The client was closed.
    */
-  FAIRLOCK_CLOSED = 8,
+  FAIRLOCK_CLOSED = 7,
   /**
    * The handle belongs to the parent of this forked process.
    */
-  FAIRLOCK_FORKED = 9,
+  FAIRLOCK_FORKED = 8,
   /**
    * The call was cancelled with fairlock_cancel().
    */
-  FAIRLOCK_CANCELLED = 10,
+  FAIRLOCK_CANCELLED = 9,
   /**
    * fairlock_try_acquire() found the key held.
    */
-  FAIRLOCK_WOULD_BLOCK = 11,
+  FAIRLOCK_WOULD_BLOCK = 10,
   /**
    * An embedded server could not start, or stopped with an error.
    */
-  FAIRLOCK_SERVER_ERROR = 12,
+  FAIRLOCK_SERVER_ERROR = 11,
   /**
    * A bug in the library. Please report it with the message.
    */
-  FAIRLOCK_INTERNAL = 13,
+  FAIRLOCK_INTERNAL = 12,
 } fairlock_status;
 
 /**
@@ -581,7 +579,7 @@ typedef struct fairlock_options {
    */
   const void *value;
   /**
-   * The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED.
+   * The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED. It is 0 only if `value` is NULL.
    */
   size_t value_length;
 } fairlock_options;
@@ -712,6 +710,10 @@ typedef struct fairlock_node_status {
    * The number of voting members in Raft mode, or 0 in priority mode.
    */
   uint64_t voters;
+  /**
+   * Nonzero if a requested handoff keeps a lower-priority node active.
+   */
+  int preemption_suspended;
   /**
    * The misconfiguration or absent peers that keep the node from serving, or NULL.
    */

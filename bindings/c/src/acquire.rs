@@ -1,6 +1,6 @@
 //! Acquiring locks, blocking or with a callback.
 
-use crate::args::{self, bytes, output, required};
+use crate::args::{self, Output, bytes, output, required};
 use crate::callback::{LossListener, UserData, WaitGroup, block_on, split, submit};
 use crate::client::fairlock_client;
 use crate::error::{Result, catch};
@@ -210,11 +210,11 @@ impl LockRequest {
 
 pub(crate) fn acquire_blocking(
     request: Result<LockRequest>,
-    out: Option<&mut *mut fairlock_lock>,
+    out: Option<Output<*mut fairlock_lock>>,
 ) -> Result<()> {
-    let (request, out) = (request?, required(out, "lock")?);
+    let (request, mut out) = (request?, required(out, "lock")?);
     let (call, convert) = request.into_call();
-    *out = convert(block_on(call))?;
+    out.set(convert(block_on(call))?);
     Ok(())
 }
 

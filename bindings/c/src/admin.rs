@@ -1,6 +1,6 @@
 //! Queries about locks and nodes, and operations by token.
 
-use crate::args::{self, bytes, output, required};
+use crate::args::{self, Output, bytes, output, required};
 use crate::callback::block_on;
 use crate::client::{client_and_key, fairlock_client};
 use crate::error::{Result, catch, catch_or_default};
@@ -16,14 +16,14 @@ use std::time::Duration;
 
 /// Runs the body of a query, which fills a new result. Stores that in `out` on success.
 pub(crate) fn query(
-    out: Option<&mut *mut fairlock_result>,
+    out: Option<Output<*mut fairlock_result>>,
     fill: impl FnOnce(&mut fairlock_result) -> Result<()>,
 ) -> fairlock_status {
     catch(|| {
-        let out = required(out, "result")?;
+        let mut out = required(out, "result")?;
         let mut result = Box::<fairlock_result>::default();
         fill(&mut result)?;
-        *out = Box::into_raw(result);
+        out.set(Box::into_raw(result));
         Ok(())
     })
 }
@@ -208,11 +208,11 @@ pub unsafe extern "C" fn fairlock_result_next(
 ) -> *const c_void {
     catch_or_default(|| {
         // SAFETY: `length` is NULL or writable.
-        let length = required(unsafe { output(length) }, "length")?;
+        let mut length = required(unsafe { output(length) }, "length")?;
         let Some(next) = &required(result, "result")?.next else {
             return Ok(ptr::null());
         };
-        *length = next.len();
+        length.set(next.len());
         Ok(next.as_ptr().cast())
     })
 }
@@ -236,9 +236,9 @@ pub unsafe extern "C" fn fairlock_locked(
 ) -> fairlock_status {
     catch(|| {
         // SAFETY: each pointer is NULL or valid.
-        let locked = required(unsafe { output(locked) }, "locked")?;
+        let mut locked = required(unsafe { output(locked) }, "locked")?;
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        *locked = block_on(client.inner.locked(key))?.into();
+        locked.set(block_on(client.inner.locked(key))?.into());
         Ok(())
     })
 }
@@ -260,8 +260,8 @@ pub unsafe extern "C" fn fairlock_force_release(
         let released = unsafe { output(released) };
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
         let was_held = block_on(client.inner.force_release(key))?;
-        if let Some(released) = released {
-            *released = was_held.into();
+        if let Some(mut released) = released {
+            released.set(was_held.into());
         }
         Ok(())
     })

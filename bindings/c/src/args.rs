@@ -13,18 +13,35 @@ pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T> {
     value.ok_or_else(|| Error::invalid_argument(format!("{name} must not be NULL")))
 }
 
-/// Borrows an output parameter and clears it, so that it is 0 or NULL if the call fails.
+/// The value of an output parameter. It is 0 or NULL unless the call sets it.
 ///
+/// It is written when the call returns, because threads may share one variable for their lock.
+pub(crate) struct Output<T: Default> {
+    target: NonNull<T>,
+    value: T,
+}
+
+impl<T: Default> Output<T> {
+    pub(crate) fn set(&mut self, value: T) {
+        self.value = value;
+    }
+}
+
+impl<T: Default> Drop for Output<T> {
+    fn drop(&mut self) {
+        // SAFETY: guaranteed by the caller of `output`.
+        unsafe { self.target.write(std::mem::take(&mut self.value)) };
+    }
+}
+
 /// # Safety
 ///
-/// `pointer` must be NULL or exclusively writable for `'a`. Its target may be uninitialized.
-pub(crate) unsafe fn output<'a, T: Default>(pointer: *mut T) -> Option<&'a mut T> {
-    let mut pointer = NonNull::new(pointer)?;
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        pointer.write(T::default());
-        Some(pointer.as_mut())
-    }
+/// `pointer` must be NULL or writable when the result is dropped. Its target may be uninitialized.
+pub(crate) unsafe fn output<T: Default>(pointer: *mut T) -> Option<Output<T>> {
+    NonNull::new(pointer).map(|target| Output {
+        target,
+        value: T::default(),
+    })
 }
 
 /// # Safety

@@ -87,14 +87,14 @@ pub unsafe extern "C" fn fairlock_client_open(
         let logger = Logger::new(callbacks.clone());
         // SAFETY: `client` is NULL or writable, `servers` is NULL or NUL-terminated, and `options`
         // is NULL or initialized.
-        let client = required(unsafe { output(client) }, "client")?;
+        let mut client = required(unsafe { output(client) }, "client")?;
         let builder = unsafe { client_builder(servers, options, logger.clone()) }?;
-        *client = Box::into_raw(Box::new(fairlock_client {
+        client.set(Box::into_raw(Box::new(fairlock_client {
             inner: builder.build()?,
             callbacks,
             logger,
             _open: OpenHandle::new(),
-        }));
+        })));
         Ok(())
     })
 }

@@ -92,7 +92,6 @@ impl From<fairlock::Error> for Error {
             ErrorKind::Refused { .. } => FAIRLOCK_REFUSED,
             ErrorKind::LockLost { .. } => FAIRLOCK_LOCK_LOST,
             ErrorKind::ReleaseUnconfirmed => FAIRLOCK_RELEASE_UNCONFIRMED,
-            ErrorKind::StaleToken => FAIRLOCK_STALE_TOKEN,
             ErrorKind::Closed => FAIRLOCK_CLOSED,
             ErrorKind::Forked => FAIRLOCK_FORKED,
             ErrorKind::Cancelled => FAIRLOCK_CANCELLED,

@@ -48,7 +48,7 @@ pub unsafe extern "C" fn fairlock_lock_fence_sql(
 ) -> fairlock_status {
     catch(|| {
         // SAFETY: `sql` is NULL or writable.
-        let sql = required(unsafe { output(sql) }, "sql")?;
+        let mut sql = required(unsafe { output(sql) }, "sql")?;
         // SAFETY: `dialect` is NULL or a NUL-terminated string.
         let dialect = required(unsafe { args::string(dialect, "dialect") }?, "dialect")?;
         let statements = required(lock, "lock")?.inner.fence_sql(dialect.parse()?)?;
@@ -56,12 +56,12 @@ pub unsafe extern "C" fn fairlock_lock_fence_sql(
             let statement = CString::new(statement).expect("keys are written in hexadecimal");
             statement.into_raw().cast_const()
         };
-        *sql = Box::into_raw(Box::new(fairlock_fence_sql {
+        sql.set(Box::into_raw(Box::new(fairlock_fence_sql {
             table: owned(statements.table),
             claim: owned(statements.claim),
             check: owned(statements.check),
             reset: statements.reset.map_or(ptr::null(), owned),
-        }));
+        })));
         Ok(())
     })
 }

@@ -107,8 +107,8 @@ pub unsafe extern "C" fn fairlock_lock_key(
         // SAFETY: `length` is NULL or writable.
         let length = unsafe { output(length) };
         let lock = required(lock, "lock")?;
-        if let Some(length) = length {
-            *length = lock.inner.key_bytes().len();
+        if let Some(mut length) = length {
+            length.set(lock.inner.key_bytes().len());
         }
         Ok(lock.key.as_ptr().cast())
     })
@@ -237,8 +237,8 @@ pub unsafe extern "C" fn fairlock_lock_wait_lost(
             LockEnd::Released => fairlock_lost_reason::FAIRLOCK_LOST_RELEASED,
             LockEnd::Lost(reason) => reason.into(),
         };
-        if let Some(reason) = reason {
-            *reason = end;
+        if let Some(mut reason) = reason {
+            reason.set(end);
         }
         Ok(())
     })

@@ -131,7 +131,7 @@ pub struct fairlock_options {
     /// Up to 512 bytes to publish with the grant, such as its owner or a note. fairlock_inspect() and
     /// the listings show it. The call copies it. A campaign's own value replaces it. Default: none.
     pub value: *const c_void,
-    /// The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED.
+    /// The length of `value` in bytes, or FAIRLOCK_NUL_TERMINATED. It is 0 only if `value` is NULL.
     pub value_length: usize,
 }
 
@@ -141,7 +141,11 @@ impl fairlock_options {
     /// `value` must be NULL or readable for `value_length` bytes.
     pub(crate) unsafe fn to_acquire_options(self) -> Result<AcquireOptions> {
         let value = match self.value_length {
-            0 => Vec::new(),
+            0 if self.value.is_null() => Vec::new(),
+            0 => {
+                let message = "value needs a value_length, which can be FAIRLOCK_NUL_TERMINATED";
+                return Err(Error::invalid_argument(message));
+            }
             // SAFETY: guaranteed by the caller.
             length => unsafe { args::bytes(self.value, length, "value") }?.to_vec(),
         };

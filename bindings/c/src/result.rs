@@ -110,6 +110,8 @@ pub struct fairlock_node_status {
     pub connections: u64,
     /// The number of voting members in Raft mode, or 0 in priority mode.
     pub voters: u64,
+    /// Nonzero if a requested handoff keeps a lower-priority node active.
+    pub preemption_suspended: c_int,
     /// The misconfiguration or absent peers that keep the node from serving, or NULL.
     pub problem: *const c_char,
     /// The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
@@ -200,6 +202,7 @@ impl fairlock_result {
             waiting: status.waiting,
             connections: status.connections,
             voters: status.voters.unwrap_or(0),
+            preemption_suspended: status.preemption_suspended.into(),
             problem: status
                 .problem
                 .map_or(ptr::null(), |error| self.store(error)),

@@ -35,7 +35,7 @@ pub unsafe extern "C" fn fairlock_server_start(
     catch(|| {
         // SAFETY: `server` is NULL or writable, `listen` is NULL or NUL-terminated, and `settings`
         // is NULL or an array that ends with a NULL name.
-        let (server, listen, mut settings) = unsafe {
+        let (mut server, listen, mut settings) = unsafe {
             (
                 required(output(server), "server")?,
                 string(listen, "listen")?,
@@ -43,13 +43,10 @@ pub unsafe extern "C" fn fairlock_server_start(
             )
         };
         settings.listen = listen.map(str::to_owned).or(settings.listen);
-        if settings.listen.is_none() && settings.node.is_none() {
-            settings.listen = Some("127.0.0.1:0".to_owned());
-        }
         settings.ephemeral = settings.data_dir.is_none();
         let inner = Server::builder().settings(settings).start_blocking()?;
         let address = nul_terminated(inner.address().to_string());
-        *server = Box::into_raw(Box::new(fairlock_server { inner, address }));
+        server.set(Box::into_raw(Box::new(fairlock_server { inner, address })));
         Ok(())
     })
 }
@@ -95,10 +92,10 @@ pub unsafe extern "C" fn fairlock_server_reserve_address(
             return Err(Error::invalid_argument(message));
         }
         // SAFETY: `address` is NULL or writable for `size` bytes.
-        let buffer = required(unsafe { output(address.cast()) }, "address")?;
+        let mut buffer = required(unsafe { output(address.cast()) }, "address")?;
         let reserved =
             Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_ERROR, error))?;
-        *buffer = to_buffer::<FAIRLOCK_ADDRESS_SIZE>(&reserved.to_string());
+        buffer.set(to_buffer::<FAIRLOCK_ADDRESS_SIZE>(&reserved.to_string()));
         Ok(())
     })
 }

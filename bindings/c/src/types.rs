@@ -24,21 +24,18 @@ pub enum fairlock_status {
     FAIRLOCK_LOCK_LOST = 5,
     /// No server confirmed a release within 5 s. The key may stay locked until the lease expires.
     FAIRLOCK_RELEASE_UNCONFIRMED = 6,
-    /// The resource has seen a higher token for the key. The library never returns this, but
-    /// code that fences a resource can.
-    FAIRLOCK_STALE_TOKEN = 7,
     /// The client was closed.
-    FAIRLOCK_CLOSED = 8,
+    FAIRLOCK_CLOSED = 7,
     /// The handle belongs to the parent of this forked process.
-    FAIRLOCK_FORKED = 9,
+    FAIRLOCK_FORKED = 8,
     /// The call was cancelled with fairlock_cancel().
-    FAIRLOCK_CANCELLED = 10,
+    FAIRLOCK_CANCELLED = 9,
     /// fairlock_try_acquire() found the key held.
-    FAIRLOCK_WOULD_BLOCK = 11,
+    FAIRLOCK_WOULD_BLOCK = 10,
     /// An embedded server could not start, or stopped with an error.
-    FAIRLOCK_SERVER_ERROR = 12,
+    FAIRLOCK_SERVER_ERROR = 11,
     /// A bug in the library. Please report it with the message.
-    FAIRLOCK_INTERNAL = 13,
+    FAIRLOCK_INTERNAL = 12,
 }
 
 /// Why a lock was lost.
@@ -94,7 +91,6 @@ pub extern "C" fn fairlock_status_string(status: c_int) -> *const c_char {
             FAIRLOCK_RELEASE_UNCONFIRMED,
             c"FAIRLOCK_RELEASE_UNCONFIRMED",
         ),
-        (FAIRLOCK_STALE_TOKEN, c"FAIRLOCK_STALE_TOKEN"),
         (FAIRLOCK_CLOSED, c"FAIRLOCK_CLOSED"),
         (FAIRLOCK_FORKED, c"FAIRLOCK_FORKED"),
         (FAIRLOCK_CANCELLED, c"FAIRLOCK_CANCELLED"),

@@ -236,6 +236,34 @@ static void fork_in_callback(void)
     OK(fairlock_server_stop(server));
 }
 
+struct detached {
+    fairlock_client *client;
+    uint64_t token;
+};
+
+static void attach_in_child(void *data)
+{
+    struct detached *detached = data;
+    fairlock_lock *lock;
+    OK(fairlock_attach(detached->client, KEY("k"), detached->token, NULL, &lock));
+    OK(fairlock_release(lock));
+}
+
+static void child_attaches_a_detached_lock(void)
+{
+    fairlock_server *server = start_server();
+    struct detached detached = {open_client(server), 0};
+    fairlock_lock *lock;
+
+    OK(fairlock_acquire(detached.client, KEY("k"), NULL, &lock));
+    detached.token = fairlock_lock_detach(lock);
+    in_child(attach_in_child, &detached);
+    CHECK(is_free(detached.client, KEY("k")));
+
+    fairlock_client_close(detached.client);
+    OK(fairlock_server_stop(server));
+}
+
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
@@ -246,6 +274,7 @@ int main(int argc, char **argv)
         TEST(child_exit_keeps_locks),
         TEST(fork_under_load),
         TEST(fork_in_callback),
+        TEST(child_attaches_a_detached_lock),
         {NULL, NULL},
     };
     return run_tests(tests, argc, argv);

@@ -350,6 +350,9 @@ static void value_is_published(void)
     options.value_length = 3;
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
     options.value = "a\0b";
+    options.value_length = 0;
+    CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_acquire(client, KEY("k"), &options, &lock));
+    options.value_length = 3;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_inspect(client, KEY("k"), &result));
     const fairlock_held_lock *held = fairlock_result_lock(result, 0);
@@ -432,7 +435,7 @@ static void queries(void)
     CHECK_STR(FAIRLOCK_VERSION, node->version);
     CHECK_STR("", node->standbys);
     CHECK_STR(node->node, node->peers);
-    CHECK(node->voters == 0 && node->problem == NULL);
+    CHECK(node->voters == 0 && !node->preemption_suspended && node->problem == NULL);
     CHECK(node->cluster_id != NULL && strlen(node->cluster_id) == 16);
     fairlock_result_free(result);
 

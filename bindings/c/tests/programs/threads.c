@@ -67,6 +67,37 @@ static void release_from_other_thread(void)
     OK(fairlock_server_stop(server));
 }
 
+struct mutex {
+    fairlock_client *client;
+    fairlock_lock *held;
+};
+
+static void *lock_mutex(void *data)
+{
+    struct mutex *mutex = data;
+    OK(fairlock_acquire(mutex->client, KEY("k"), NULL, &mutex->held));
+    return NULL;
+}
+
+static void waiter_keeps_output_until_it_returns(void)
+{
+    fairlock_server *server = start_server();
+    struct mutex mutex = {open_client(server), NULL};
+    pthread_t thread;
+
+    lock_mutex(&mutex);
+    pthread_create(&thread, NULL, lock_mutex, &mutex);
+    wait_for_queue(mutex.client, KEY("k"), 1);
+    CHECK(mutex.held != NULL);
+    OK(fairlock_release(mutex.held));
+    pthread_join(thread, NULL);
+    OK(fairlock_release(mutex.held));
+    CHECK(is_free(mutex.client, KEY("k")));
+
+    fairlock_client_close(mutex.client);
+    OK(fairlock_server_stop(server));
+}
+
 static void *read_lock(void *lock)
 {
     for (int i = 0; i < 200; i++) {
@@ -129,6 +160,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(mutual_exclusion),
         TEST(release_from_other_thread),
+        TEST(waiter_keeps_output_until_it_returns),
         TEST(shared_lock_handle),
         TEST(concurrent_open_close),
         {NULL, NULL},
