@@ -9,7 +9,15 @@ export async function fence(knex, lock) {
     try {
       // A deadlock ends the transaction, and the other queries of a Promise.all would autocommit.
       await run('SET autocommit = 0')
-      const checked = (trx) => trx.raw(check).then(() => body(trx))
+      const checked = async (trx) => {
+        await trx.raw(check)
+        await trx.raw('SAVEPOINT fenced')
+        // Knex or the body calls this. The release fails if the transaction has ended early.
+        const { commit, rollback } = trx
+        trx.commit = (value) =>
+          trx.raw('RELEASE SAVEPOINT fenced').then(() => commit(value), rollback)
+        return body(trx)
+      }
       return await knex.transaction(checked, { ...options, connection })
     } finally {
       // A closed connection must not hide the outcome.

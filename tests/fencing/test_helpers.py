@@ -179,6 +179,18 @@ def test_writes_after_a_swallowed_deadlock_are_rolled_back(
     assert db.totals() == {"deposits": 1, "lost": 0}
 
 
+@pytest.mark.dialects("mysql")
+def test_error_after_ddl_names_it(db, worker, key):
+    worker.lock(key)
+    worker.begin()
+    worker.sql("TRUNCATE ledger")
+    worker.write(0)
+    with pytest.raises(WorkerError, match="TRUNCATE or other DDL"):
+        worker.commit()
+    worker.release()
+    assert db.totals()["deposits"] == 0
+
+
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK"])
 def test_ending_the_transaction_in_the_body_is_an_error(db, worker, key, statement):
     worker.lock(key)

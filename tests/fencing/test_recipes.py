@@ -119,3 +119,23 @@ def test_query_behind_a_deadlock_is_rolled_back(db, worker, key):
     worker.release()
     assert db.totals()["deposits"] == 0
     assert worker.call("sql SELECT @@autocommit") == "1"
+
+
+@each(MYSQL)
+@pytest.mark.parametrize("statement", ["TRUNCATE ledger", "ROLLBACK"])
+@pytest.mark.parametrize("commit", ["commit", "commit_in_body"])
+def test_writes_after_the_transaction_has_ended_are_rolled_back(
+    db, worker, reference, key, force_release, statement, commit
+):
+    """DDL commits the transaction, and a deadlock rolls it back."""
+    worker.lock(key)
+    worker.begin()
+    balance = worker.read()
+    worker.call(f"sql {statement}")
+    assert force_release(key)
+    reference().deposit(key)
+    worker.write(balance)
+    with pytest.raises(WorkerError, match="SAVEPOINT fenced does not exist"):
+        worker.call(commit)
+    worker.release()
+    assert db.totals() == {"deposits": 1, "lost": 0}

@@ -288,7 +288,8 @@ pub(crate) fn explain(dialect: SqlDialect, message: &str) -> Option<String> {
     } else if mentions(&[MARKER]) {
         Some(
             "the fenced transaction ended early, so later statements were not fenced; do not commit \
-             or roll back inside it, or ignore an error that ends it"
+             or roll back inside it, ignore an error that ends it, or on MySQL run TRUNCATE or \
+             other DDL, which commits"
                 .to_owned(),
         )
     } else {

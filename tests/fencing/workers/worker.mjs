@@ -135,6 +135,11 @@ const commands = {
     next()
   },
   commit: () => leave(),
+  /** Knex also lets the body commit. */
+  async commit_in_body() {
+    await open.db.commit()
+    await leave()
+  },
   rollback: () =>
     leave(rollbackError).catch((error) => {
       if (error !== rollbackError) throw error
