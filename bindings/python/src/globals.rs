@@ -6,7 +6,7 @@
 use pyo3::exceptions::PyImportError;
 use pyo3::panic::PanicException;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PySequence, PyString};
+use pyo3::types::{PySequence, PyString};
 use std::sync::OnceLock;
 
 static GLOBALS: OnceLock<Globals> = OnceLock::new();
@@ -14,8 +14,8 @@ static GLOBALS: OnceLock<Globals> = OnceLock::new();
 pub(crate) struct Globals {
     /// `fairlock._errors`, which defines the exception classes.
     pub(crate) errors: Py<PyModule>,
-    /// `sys.modules`
-    pub(crate) modules: Py<PyDict>,
+    /// `sys.modules`. It is not a `dict` while a Temporal workflow runs.
+    pub(crate) modules: Py<PyAny>,
     // The interned names that every `with` block looks up.
     pub(crate) asyncio: Py<PyString>,
     pub(crate) current_task: Py<PyString>,
@@ -34,7 +34,7 @@ pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let intern = |name| PyString::intern(py, name).unbind();
     let globals = Globals {
         errors: py.import("fairlock._errors")?.unbind(),
-        modules: py.import("sys")?.getattr("modules")?.extract()?,
+        modules: py.import("sys")?.getattr("modules")?.unbind(),
         asyncio: intern("asyncio"),
         current_task: intern("current_task"),
         get_running_loop: intern("_get_running_loop"),
@@ -42,11 +42,11 @@ pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         get: intern("get"),
         set: intern("set"),
     };
-    // A second import would raise the exception classes of the first, which no `except` matches.
+    // `__init__.py` prevents a second initialization by the same interpreter.
     if GLOBALS.set(globals).is_err() {
         return Err(PyImportError::new_err(
-            "fairlock can be imported only once per process; import it before anything saves and \
-             restores sys.modules, or under mod_wsgi set `WSGIApplicationGroup %{GLOBAL}`",
+            "fairlock cannot be imported in a subinterpreter; under mod_wsgi, set \
+             `WSGIApplicationGroup %{GLOBAL}`",
         ));
     }
     // PyO3 has cells of its own, for attaching a thread, fetching an exception and rejecting an

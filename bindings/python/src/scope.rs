@@ -18,8 +18,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[pyfunction]
 pub(crate) fn current_task(py: Python<'_>) -> PyResult<usize> {
     let modules = globals().modules.bind(py);
-    // asyncio is slow to import, and another thread may have only begun to import it.
-    if let Some(asyncio) = modules.get_item(&globals().asyncio)?
+    // asyncio is slow to import, so it may be missing, or another thread may have only begun.
+    let asyncio = modules.call_method1(&globals().get, (&globals().asyncio,))?;
+    if !asyncio.is_none()
         && let Some(current_task) = asyncio.getattr_opt(&globals().current_task)?
     {
         let event_loop = asyncio.call_method0(&globals().get_running_loop)?;

@@ -191,3 +191,28 @@ def test_exception_hierarchy(name: str, bases: tuple[type, ...]) -> None:
 def test_attributes_survive_pickling() -> None:
     assert pickle.loads(pickle.dumps(fairlock.Refused("text", "busy"))).code == "busy"
     assert pickle.loads(pickle.dumps(fairlock.LockLost("text", "taken"))).reason == "taken"
+
+
+def test_attributes_survive_rays_wrapper(client: fairlock.Client, other: fairlock.Client) -> None:
+    with other.lock("key"), pytest.raises(fairlock.WaitTimeout) as cause:
+        client.acquire("key", wait=0.01)
+
+    # Ray raises an instance of a subclass, which forwards only the attributes that it lacks.
+    class TaskError(fairlock.WaitTimeout):
+        def __getattr__(self, name: str) -> object:
+            return getattr(cause.value, name)
+
+    error = TaskError()
+    assert (error.key, error.key_bytes, error.position) == ("key", b"key", 1)
+    assert error.is_retryable and error.holder is not None
+
+
+def test_constructed_error_has_default_attributes() -> None:
+    error = fairlock.WaitTimeout("text")
+    assert (error.is_retryable, error.key, error.holder, error.position) == (
+        False,
+        None,
+        None,
+        None,
+    )
+    assert not hasattr(fairlock.LockLost(), "position")

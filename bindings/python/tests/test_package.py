@@ -83,11 +83,33 @@ def test_exports_and_metadata() -> None:
         fairlock.no_such_name  # type: ignore[attr-defined]  # noqa: B018
 
 
-def test_second_import_fails_with_the_remedy() -> None:
-    with mock.patch.dict(sys.modules), pytest.raises(ImportError, match="WSGIApplicationGroup"):
+def test_second_import_returns_the_first() -> None:
+    # coverage.py and Temporal hide the imported modules in this way.
+    with mock.patch.dict(sys.modules):
         for name in [name for name in sys.modules if name.split(".")[0] == "fairlock"]:
             del sys.modules[name]
-        importlib.import_module("fairlock")
+        assert importlib.import_module("fairlock") is fairlock
+
+
+def test_first_import_accepts_a_replaced_module_table() -> None:
+    # While a workflow runs, Temporal replaces the table for every thread.
+    program = """
+        import collections, sys
+        class Modules(collections.UserDict):
+            def __init__(self, modules): self.data = modules
+        sys.modules = Modules(sys.modules)
+        import fairlock
+        with fairlock.Server() as server, fairlock.Client(server.address) as client:
+            with client.lock("key"):
+                print("locked")
+    """
+    assert run(program).stdout == "locked\n"
+
+
+def test_subinterpreter_is_refused() -> None:
+    pytest.importorskip("_testcapi")
+    result = run("import _testcapi, fairlock; _testcapi.run_in_subinterp('import fairlock')")
+    assert re.search("ImportError: .*subinterpreter", result.stderr), result.stderr
 
 
 def test_methods_can_be_patched(fairlock_server: fairlock.Server, client: fairlock.Client) -> None:

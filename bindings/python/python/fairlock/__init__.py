@@ -10,7 +10,13 @@ are seconds or `timedelta` objects. Pages such as docs/semantics.md are in this 
 `fairlock.dbapi`, `fairlock.django` and `fairlock.sqlalchemy` provide fenced transactions.
 """
 
+import sys
 from typing import TYPE_CHECKING
+
+# The extension module is initialized once, and raises the exception classes of that import.
+# coverage.py and Temporal import a package again with other `sys.modules`, so reuse the first.
+_first_import = vars(sys).setdefault("_fairlock_modules", {})
+sys.modules.update(_first_import)
 
 from ._blocking import Client, Election, LockScope
 from ._errors import (
@@ -46,6 +52,10 @@ from ._types import (
     Status,
     Waiter,
     Waiters,
+)
+
+_first_import.update(
+    item for item in list(sys.modules.items()) if item[0].split(".")[0] == __name__
 )
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """Exception classes. `src/error.rs` instantiates them by name, without calling `__init__`."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from ._convert import held_lock
 from ._types import HeldLock, LostReason
@@ -9,27 +9,38 @@ from ._types import HeldLock, LostReason
 class Error(Exception):
     """Base class of fairlock's exceptions. Invalid arguments raise `ValueError` or `TypeError`."""
 
-    is_retryable: bool = False
+    is_retryable: bool
     """Whether the same call may succeed later."""
 
-    key: str | None = None
+    key: str | None
     """The key concerned, if any, without the namespace. Invalid UTF-8 becomes U+FFFD."""
 
-    key_bytes: bytes | None = None
+    key_bytes: bytes | None
     """The exact key."""
+
+    # Ray raises a subclass that forwards missing attributes, which class attributes would hide.
+    _defaults: ClassVar[dict[str, object]] = {"is_retryable": False, "key": None, "key_bytes": None}
+
+    if not TYPE_CHECKING:  # Type checkers would otherwise accept any name.
+
+        def __getattr__(self, name: str) -> object:
+            if name in self._defaults:
+                return self._defaults[name]
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
 
 class WaitTimeout(Error, TimeoutError):
     """The lock was not granted within `wait`, by `deadline`, or at once with `blocking=False`."""
 
-    position: int | None = None
+    position: int | None
     """The request's last position in the queue, starting at 1.
 
     It is `None` if the client may not inspect the key, a grant arrived too late, or the
     request was not among the first or last 100 waiters.
     """
 
-    _holder: tuple[Any, ...] | None = None
+    _holder: tuple[Any, ...] | None
+    _defaults = {**Error._defaults, "position": None, "_holder": None}
 
     @property
     def holder(self) -> HeldLock | None:
