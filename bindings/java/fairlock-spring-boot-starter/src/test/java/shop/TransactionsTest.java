@@ -378,7 +378,10 @@ class TransactionsTest {
   @Test
   void lockedWaitEndsWithATimeoutOrAnInterrupt() throws Exception {
     try (var lock = client.lock("order:1")) {
-      assertThrows(WaitTimeoutException.class, () -> orders.run(1, () -> {}));
+      var timeout = assertThrows(WaitTimeoutException.class, () -> orders.run(1, () -> {}));
+      assertEquals("order:1", timeout.key().orElseThrow());
+      assertEquals(lock.token(), timeout.holder().orElseThrow().token());
+      assertEquals(1, timeout.position().orElseThrow());
       Thread.currentThread().interrupt();
       assertThrows(IllegalStateException.class, () -> orders.runIgnoringLoss(() -> {}));
       assertTrue(Thread.interrupted());

@@ -1,5 +1,6 @@
 package io.fairlock;
 
+import java.time.Duration;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.Map;
@@ -113,6 +114,16 @@ public final class FencedLock implements Lock {
   @Override
   public void lockInterruptibly() throws InterruptedException {
     lockInterruptibly(options);
+  }
+
+  /**
+   * Like {@link #lockInterruptibly()}, but waits at most {@code maxWait}. Zero means no limit.
+   *
+   * @throws WaitTimeoutException if that time passes; it names the holder
+   * @throws IllegalArgumentException if {@code maxWait} is negative or over a year
+   */
+  public void lockInterruptibly(Duration maxWait) throws InterruptedException {
+    lockInterruptibly(options.maxWait(maxWait));
   }
 
   /** Takes the lock if that needs no waiting. It does not overtake waiting threads. */

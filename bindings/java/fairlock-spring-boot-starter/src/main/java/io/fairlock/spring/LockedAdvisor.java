@@ -3,7 +3,6 @@ package io.fairlock.spring;
 import io.fairlock.FairlockClient;
 import io.fairlock.FencedLock;
 import io.fairlock.LockLostException;
-import io.fairlock.WaitTimeoutException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
@@ -14,7 +13,6 @@ import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -218,12 +216,7 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   private static void acquire(FencedLock lock, String key, Duration maxWait) {
     try {
-      if (maxWait.isZero()) {
-        lock.lockInterruptibly();
-      } else if (!lock.tryLock(maxWait.toNanos(), TimeUnit.NANOSECONDS)) {
-        throw new WaitTimeoutException(
-            "timed out after " + maxWait.toMillis() + "ms waiting for lock \"" + key + "\"");
-      }
+      lock.lockInterruptibly(maxWait);
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
       throw new IllegalStateException("interrupted while waiting for lock \"" + key + "\"", e);
