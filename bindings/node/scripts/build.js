@@ -16,7 +16,17 @@ function compile() {
   args.push('-p', 'fairlock-node', '-p', 'fairlock-server')
   args.push('--message-format=json-render-diagnostics')
   try {
-    const options = { cwd: __dirname, stdio: ['ignore', 'pipe', 'inherit'], maxBuffer: 1 << 26 }
+    const env = { ...process.env }
+    // Rust cannot build a shared library against a static C runtime.
+    if (/^host: .*-musl$/m.test(execFileSync('cargo', ['-vV']))) {
+      env.RUSTFLAGS = `${env.RUSTFLAGS ?? ''} -Ctarget-feature=-crt-static`
+    }
+    const options = {
+      cwd: __dirname,
+      env,
+      stdio: ['ignore', 'pipe', 'inherit'],
+      maxBuffer: 1 << 26,
+    }
     const lines = execFileSync('cargo', args, options).toString().trim().split('\n')
     return path.dirname(lines.map((line) => JSON.parse(line).executable).find(Boolean))
   } catch (error) {

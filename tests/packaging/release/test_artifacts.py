@@ -336,10 +336,12 @@ class TestC:
 
     @linux
     @pytest.mark.alpine
-    @pytest.mark.parametrize("static", [False, True])
+    @pytest.mark.parametrize("static", ["nothing", "library", "program"])
     def test_pkg_config(self, prefix, static):
         query = ["pkg-config", "--cflags", "--libs", f"fairlock = {VERSION}"]
-        if static:
+        if static == "program":
+            flags = ["-static", *run(*query, "--static").split()]
+        elif static == "library":
             flags = run(*query, "--static").replace("-lfairlock", "-l:libfairlock.a").split()
         else:
             flags = [*run(*query).split(), f"-Wl,-rpath,{prefix}/lib"]

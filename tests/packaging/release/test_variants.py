@@ -4,7 +4,9 @@ import os
 import platform
 import sys
 
-from conftest import ROOT, SMOKE, build, check_pip_install, only, run, unpack
+from conftest import ROOT, SMOKE, build, check_pip_install, only, run, smoke, unpack
+
+MUSL = f"{platform.machine()}-unknown-linux-musl"
 
 
 def test_free_threaded_wheel(tmp_path):
@@ -23,8 +25,18 @@ def test_free_threaded_wheel(tmp_path):
 
 
 def test_static_server(tmp_path):
-    build(tmp_path, "--target", f"{platform.machine()}-unknown-linux-musl", "server")
+    build(tmp_path, "--target", MUSL, "server")
     server = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked") / "fairlock"
     headers = run("readelf", "--program-headers", "--dynamic", server)
     assert "INTERP" not in headers and "NEEDED" not in headers
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
+
+
+def test_c_library_for_musl(tmp_path, monkeypatch):
+    build(tmp_path, "--target", MUSL, "c")
+    prefix = unpack(only(tmp_path, "*.tar.gz"), tmp_path / "unpacked")
+    monkeypatch.setenv("PKG_CONFIG_PATH", str(prefix / "lib/pkgconfig"))
+    flags = run("pkg-config", "--cflags", "--libs", "fairlock").split()
+    run("musl-gcc", SMOKE / "client.c", "-o", "client", *flags, f"-Wl,-rpath,{prefix}/lib")
+    assert "ld-musl" in run("readelf", "--program-headers", "client")
+    smoke(prefix / "bin/fairlock", "c", "./client")
