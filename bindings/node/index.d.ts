@@ -338,6 +338,7 @@ export class Election {
       | 'leaseMs'
       | 'waitMs'
       | 'deadline'
+      | 'minHoldMs'
       | 'maxHoldMs'
       | 'releaseAfterDisconnectMs'
       | 'onLost'
@@ -683,6 +684,8 @@ export interface Status {
   peers: string[]
   /** The number of voting members in Raft mode, or `null` in priority mode. */
   voters: number | null
+  /** Whether a requested handoff keeps a lower-priority node active. */
+  preemptionSuspended: boolean
   /** The misconfiguration or absent peers that keep this node from serving, if any. */
   problem: string | null
   /** The ID of the node's cluster as 16 hex digits, or `null` until it has formed or joined one. */
@@ -696,7 +699,7 @@ export interface Status {
  * server ignores the `log*` and `admin*` settings.
  */
 export interface ServerOptions {
-  /** Default: `node`, or `127.0.0.1:7420`. Port 0 selects a free port. */
+  /** Default: `node`, or a free port on 127.0.0.1. */
   listen?: string
   dataDir?: string
   ephemeral?: boolean
@@ -749,7 +752,7 @@ export interface ServerOptions {
  * A server embedded in this process. It keeps the process alive until it is stopped.
  *
  * @example
- * await using server = await Server.start({ listen: '127.0.0.1:0' })
+ * await using server = await Server.start()
  * await using client = new Client(server.address)
  */
 export class Server implements AsyncDisposable {

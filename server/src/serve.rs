@@ -31,13 +31,17 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     crate::runtime()?.block_on(run(settings))
 }
 
-async fn run(settings: Settings) -> Result<u8, Failure> {
+async fn run(mut settings: Settings) -> Result<u8, Failure> {
     // Install the handlers first so that a signal during startup is not lost.
     let mut stop = Signals::new(&[SIGINT, SIGTERM])?;
     let mut hangup = Signals::new(&[SIGHUP])?;
     let cluster = addresses(settings.peers.as_deref());
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
+    // By default, the builder would take a free port.
+    if settings.node.is_none() {
+        settings.listen = Some(settings.listen_address().to_owned());
+    }
     let builder = Server::builder().settings(settings).log_directly();
     let mut server = builder.start().await?;
     let node = view(&server);

@@ -277,7 +277,7 @@ test('Client.connect waits for a connection', async (t) => {
   assert.equal(status.node, server.address)
   assert.deepEqual(status.standbys, [])
   assert.deepEqual(status.peers, [status.node])
-  assert.deepEqual([status.voters, status.problem], [null, null])
+  assert.deepEqual([status.voters, status.preemptionSuspended, status.problem], [null, false, null])
   assert.match(status.clusterId, /^[0-9a-f]{16}$/)
   assert.match(status.version, /^\d+\.\d+\.\d+/)
 })

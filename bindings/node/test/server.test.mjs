@@ -28,7 +28,7 @@ test('starts on a free port, serves, stops', async () => {
 })
 
 test('Symbol.asyncDispose stops the server', async () => {
-  const server = await Server.start({ listen: '127.0.0.1:0' })
+  const server = await Server.start()
   await server[Symbol.asyncDispose]()
   await assert.rejects(Client.connect({ servers: server.address, retryForMs: 0 }), {
     code: 'ERR_CONNECTION_FAILED',
@@ -71,4 +71,11 @@ test('ServerOptions lists every setting', () => {
   const body = /interface ServerOptions \{([^}]*)\}/.exec(types)[1]
   const declared = [...body.matchAll(/^ {2}(\w+)\?:/gm)].map((match) => match[1])
   assert.deepEqual(declared.sort(), native().Server.optionNames().sort())
+})
+
+test('servers take free ports by default', async (t) => {
+  const servers = [await Server.start()]
+  t.after(() => Promise.all(servers.map((server) => server.stop())))
+  servers.push(await Server.start())
+  assert.notEqual(servers[0].address, servers[1].address)
 })

@@ -74,6 +74,7 @@ pub(crate) fn status(status: Status) -> impl SendValue {
         status.standbys,
         status.peers,
         status.voters,
+        status.preemption_suspended,
         // PyO3 converts tuples of at most 12.
         (status.problem, status.cluster_id, status.version),
     )

@@ -36,7 +36,7 @@ def test_lock_and_queue_survive_failover(fairlock_cluster: Cluster, method: str)
     ):
         status = client.status()
         assert status.peers == fairlock_cluster.addresses
-        assert (status.voters, status.problem) == (None, None)
+        assert (status.voters, status.preemption_suspended, status.problem) == (None, False, None)
         assert status.version == fairlock.__version__
         assert status.cluster_id is not None and len(status.cluster_id) == 16
         assert status.cluster_id == other.status().cluster_id

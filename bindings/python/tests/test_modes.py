@@ -143,3 +143,9 @@ def test_asyncio(address: str) -> None:
                 assert await election.leader() is None
 
     asyncio.run(main())
+
+
+def test_campaign_with_min_hold(client: fairlock.Client) -> None:
+    with client.election("k").campaign("me", min_hold=60):
+        pass
+    assert client.try_acquire("k") is None

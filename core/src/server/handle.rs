@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let server = fairlock::Server::builder().listen("127.0.0.1:0").start_blocking()?;
+/// let server = fairlock::Server::builder().start_blocking()?;
 /// println!("listening on {}", server.address());
 /// server.stop_blocking()?;
 /// # Ok(())
@@ -44,7 +44,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Returns a builder. By default the server listens on `127.0.0.1:7420` and persists nothing.
+    /// Returns a builder. By default the server listens on a free loopback port and persists nothing.
     pub fn builder() -> ServerBuilder {
         ServerBuilder {
             settings: Settings::default(),
@@ -199,7 +199,7 @@ impl ServerBuilder {
     }
 
     /// Sets the listen address, as `host:port`. Port 0 picks a free port. The default is
-    /// `127.0.0.1:7420`, or the node's own address in a cluster.
+    /// `127.0.0.1:0`, or the node's own address in a cluster.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.settings.listen = Some(address.into());
         self
@@ -347,9 +347,13 @@ struct ServerThread {
 
 impl ServerThread {
     fn spawn(
-        builder: ServerBuilder,
+        mut builder: ServerBuilder,
         on_started: impl FnOnce(ServerView) + Send + 'static,
     ) -> io::Result<Self> {
+        // Tests that run in parallel would collide on the default port.
+        if builder.settings.listen.is_none() && builder.settings.node.is_none() {
+            builder = builder.listen("127.0.0.1:0");
+        }
         let (sender, commands) = mpsc::unbounded_channel();
         let (reload, reloads) = watch::channel(());
         let (exit, exited) = oneshot::channel();
@@ -425,7 +429,7 @@ mod tests {
 
     #[tokio::test]
     async fn panic_is_reported_by_stop() {
-        let builder = Server::builder().listen("127.0.0.1:0");
+        let builder = Server::builder();
         let mut server = builder.start().await.unwrap();
         let command = DriverCommand::Inspect(Box::new(|_| panic!("broken invariant")));
         server.thread.request_stop(command).unwrap();

@@ -60,6 +60,13 @@ fn drop_frees_address() {
 }
 
 #[test]
+fn default_address_is_a_free_port() {
+    let [first, second] = [(); 2].map(|()| fairlock::Server::builder().start_blocking().unwrap());
+    assert!(first.address().ip().is_loopback());
+    assert_ne!(first.address(), second.address());
+}
+
+#[test]
 fn address_in_use_error() {
     let server = server();
     let address = server.address();

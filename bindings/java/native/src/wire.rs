@@ -210,6 +210,7 @@ encode_as!(
     status.standbys,
     status.peers,
     status.voters,
+    status.preemption_suspended,
     status.problem,
     status.cluster_id,
     status.version,

@@ -58,7 +58,7 @@ class Election(BaseElection):
         """Return a scope that waits for leadership and resigns at exit.
 
         The leadership is always renewed. Without a wait limit, a campaign outlasts any outage. See
-        `Client.lock` for the errors and for `wait`, `deadline`, `blocking`, `max_hold`,
+        `Client.lock` for the errors and for `wait`, `deadline`, `blocking`, `min_hold`, `max_hold`,
         `release_after_disconnect`, `on_lost` and `raise_on_lost`.
 
         Args:

@@ -71,13 +71,13 @@ class AcquireOptions(TryAcquireOptions, _WaitOptions):
 
 
 class CampaignOptions(_LeaseOptions, _WaitOptions, total=False):
+    min_hold: Duration | None
     release_after_disconnect: Duration | None
     raise_on_lost: bool
 
 
 class SemaphoreOptions(CampaignOptions, AttachOptions, total=False):
     weight: int | None
-    min_hold: Duration | None
     value: str | bytes | None
     reentrant: bool
 

@@ -40,8 +40,6 @@ class Server:
     ) -> None:
         for name in settings:
             _check_name(name)
-        if listen is None and node is None:
-            listen = "127.0.0.1:0"
         settings["listen"] = None if listen is None else _convert.text(listen, "listen")
         settings["node"] = None if node is None else _convert.text(node, "node")
         if peers is not None:

@@ -180,6 +180,8 @@ class Status:
     """All nodes of the cluster in priority order, including this one."""
     voters: int | None
     """Number of voting members in Raft mode, or `None` in priority mode."""
+    preemption_suspended: bool
+    """Whether a requested handoff keeps a lower-priority node active."""
     problem: str | None
     """The misconfiguration or absent peers that keep this node from serving, if any."""
     cluster_id: str | None

@@ -26,7 +26,7 @@ class ExamplesIT {
   static final String JAR =
       FairlockClient.class.getProtectionDomain().getCodeSource().getLocation().getPath();
 
-  @AutoClose final Server server = Server.builder().listen("127.0.0.1:0").start();
+  @AutoClose final Server server = Server.builder().start();
   @TempDir Path directory;
 
   @TestFactory

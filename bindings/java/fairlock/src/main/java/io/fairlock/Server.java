@@ -10,7 +10,7 @@ import java.util.Map;
  * keep the JVM alive. Raft mode is available only in the {@code fairlock} command.
  *
  * <pre>{@code
- * try (var server = Server.builder().listen("127.0.0.1:0").start();
+ * try (var server = Server.builder().start();
  *     var client = FairlockClient.builder().servers(server.address()).build()) {
  *   client.lock("job").close();
  * }
@@ -76,7 +76,10 @@ public final class Server implements AutoCloseable {
 
     private Builder() {}
 
-    /** Sets the address to listen on. Port 0 selects a free port. Default: 127.0.0.1:7420. */
+    /**
+     * Sets the address to listen on. Default: the cluster node's address, or a free port on
+     * 127.0.0.1.
+     */
     public Builder listen(String address) {
       return set("listen", address);
     }

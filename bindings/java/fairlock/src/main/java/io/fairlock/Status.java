@@ -16,6 +16,7 @@ import org.jspecify.annotations.Nullable;
  * @param standbys the standbys that replicate this node's state
  * @param peers all nodes of the cluster, highest priority first
  * @param voters the number of voting members in Raft mode, or null in priority mode
+ * @param preemptionSuspended whether a requested handoff keeps a lower-priority node active
  * @param problem the misconfiguration or absent peers that keep this node from serving, if any
  * @param clusterId the ID of the cluster, or null until the node has formed or joined one
  * @param version the node's software version
@@ -31,6 +32,7 @@ public record Status(
     List<String> standbys,
     List<String> peers,
     @Nullable Long voters,
+    boolean preemptionSuspended,
     @Nullable String problem,
     @Nullable String clusterId,
     String version) {
@@ -47,6 +49,7 @@ public record Status(
         reply.list(Reply::text),
         reply.list(Reply::text),
         reply.optional(Reply::number),
+        reply.flag(),
         reply.optional(Reply::text),
         reply.optional(Reply::text),
         reply.text());

@@ -68,6 +68,7 @@ class ClientTest extends Fixture {
         List.of("active", 1L, 1L), List.of(status.role(), status.held(), status.waiting()));
     assertEquals(server.address(), status.active());
     assertNull(status.voters());
+    assertFalse(status.preemptionSuspended());
   }
 
   @Test
