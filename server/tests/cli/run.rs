@@ -300,6 +300,7 @@ fn documented_unit_stops_the_command_through_run() {
     let unit = guide.split("```ini\n").nth(1).expect("a unit");
     let setting = |name| unit.lines().find_map(|line| line.strip_prefix(name));
     assert_eq!(setting("KillMode="), Some("mixed"));
+    assert_eq!(setting("After="), Some("network.target fairlock.service"));
     let command = setting("ExecStart=/usr/local/bin/fairlock ").expect("a command");
     let (options, _) = command.split_once(" -- ").expect("a program");
     let text = "trap 'echo cleaned; exit' TERM; echo ready; while :; do sleep 0.01; done";
