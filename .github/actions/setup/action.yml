@@ -17,7 +17,6 @@ runs:
         rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt \
           --target wasm32-unknown-unknown --no-self-update
         rustup default 1.95.0
-        echo "CARGO_TARGET_DIR=$GITHUB_WORKSPACE/target" >>"$GITHUB_ENV"
     - uses: actions/setup-python@v5
       with:
         # The last version is the default.
