@@ -13,9 +13,7 @@ name: fairlock
 
 x-node: &node
   image: fairlock:0.1.0
-  build:
-    context: ..
-    dockerfile: packaging/Dockerfile
+  pull_policy: never
   # A graceful shutdown can take twice `drain_timeout`.
   stop_grace_period: 15s
   restart: unless-stopped
@@ -45,6 +43,10 @@ x-environment: &environment
 services:
   node-1:
     <<: *node
+    # Only one service builds the image, because parallel builds of one tag can fail.
+    build:
+      context: ..
+      dockerfile: packaging/Dockerfile
     hostname: node-1
     environment:
       <<: *environment
