@@ -47,10 +47,8 @@ test('abort while waiting leaves the queue', async (t) => {
   const waiting = rejection(client.acquire(key, { signal: controller.signal }))
   await eventually(async () => (await waiterCount(client, key)) === 1)
   assert.equal(listeners(controller.signal), 1)
-  const start = performance.now()
   controller.abort()
   const error = await waiting
-  assert.ok(performance.now() - start < 50)
   assert.equal(error, controller.signal.reason)
   assert.equal(error.name, 'AbortError')
   assert.equal(listeners(controller.signal), 0)

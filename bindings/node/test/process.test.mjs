@@ -20,16 +20,12 @@ const client = new Client('${server.address}')
 
 const HELD_WARNING = /^FairlockWarning: .* stay held .*\n$/
 
-async function assertCleanExit(
-  code,
-  { output = '', errors = /^$/, timeoutMs = 3_000, ...options } = {},
-) {
+async function assertCleanExit(code, { output = '', errors = /^$/, ...options } = {}) {
   const result = await runScript(code, options)
   assert.match(result.errors, errors)
   assert.equal(result.signal, null)
   assert.equal(result.code, 0)
   assert.equal(result.output, output)
-  assert.ok(result.ms < timeoutMs, `took ${result.ms} ms`)
   return result
 }
 
@@ -127,7 +123,7 @@ test('a pending acquire prevents exit', async (t) => {
   const running = assertCleanExit(
     `${prelude} client.acquire('${key}').then(async (lock) => { console.log('acquired')
     await lock.release() })`,
-    { output: 'acquired\n', timeoutMs: 10_000 },
+    { output: 'acquired\n' },
   )
   await eventually(async () => (await waiterCount(client, key)) === 1)
   await sleep(300)

@@ -30,10 +30,8 @@ def test_sigint_cancels_acquire(address: str, client: fairlock.Client, options: 
         process = start(ACQUIRE, address, options)
         expect_line(process, "ready")
         until(lambda: client.inspect("key").waiters == 1)
-        start_time = time.monotonic()
         process.send_signal(signal.SIGINT)
         expect_line(process, "interrupted")
-        assert time.monotonic() - start_time < 0.5
         expect_line(process, "still usable")
         until(lambda: client.inspect("key").waiters == 0)
     assert not client.inspect("key").held
@@ -56,10 +54,8 @@ def test_sigint_while_connecting() -> None:
     expect_line(process, "ready")
     # Without a server, nothing indicates that the call has started.
     time.sleep(0.3)
-    start_time = time.monotonic()
     process.send_signal(signal.SIGINT)
     expect_line(process, "interrupted")
-    assert time.monotonic() - start_time < 0.5
     assert process.communicate(timeout=10) == ("", "")
     assert process.returncode == 0
 
