@@ -44,6 +44,5 @@ if [ "${1:-}" = --install ]; then
     exit
 fi
 
-export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 [ "${QUICK:-}" != yes ] || set -- -m "not slow" "$@"
 exec "$python" -X dev -W error -m pytest "$@"

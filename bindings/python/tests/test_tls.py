@@ -3,20 +3,30 @@
 import asyncio
 import os
 import socket
-import subprocess
+from datetime import datetime
 from pathlib import Path
 
 import pytest
+import trustme
 
 import fairlock
-
-CERTIFICATES = os.environ.get("FAIRLOCK_TEST_CERTIFICATES", "")
 
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("certificates")
-    subprocess.run([CERTIFICATES, str(directory)], check=True)
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(str(directory / "ca.pem"))
+    hosts = "localhost", "127.0.0.1"
+    certificates = {
+        "server": authority.issue_cert(*hosts),
+        "client": authority.issue_cert(*hosts),
+        "expired": authority.issue_cert(*hosts, not_after=datetime(2001, 1, 1)),
+        "stranger": trustme.CA().issue_cert(*hosts),
+    }
+    for name, certificate in certificates.items():
+        certificate.cert_chain_pems[0].write_to_path(str(directory / f"{name}.pem"))
+        certificate.private_key_pem.write_to_path(str(directory / f"{name}.key"))
     return directory
 
 
