@@ -26,8 +26,7 @@ jobs:
       matrix:
         include:
           - suites: standard
-          - suites: style docs busy simulation valgrind admin
-          - suites: release cross-check
+          - suites: style docs busy simulation admin
           - suites: sources variants
           # Network namespaces and the image tests need root.
           - suites: processes chaos deployment recipes fencing

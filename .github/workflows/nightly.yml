@@ -27,7 +27,8 @@ jobs:
         include:
           - suites: seed-search simulation-search raft-search
           - suites: mutants
-          - suites: fuzz
+          - suites: fuzz valgrind
+          - suites: release cross-check
           - suites: upgrade oldest-rust oldest-python newest-go
           # Network namespaces and registering QEMU need root.
           - suites: chaos-search emulation sqlx
