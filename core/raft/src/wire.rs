@@ -184,8 +184,6 @@ impl From<AppendRequest> for AppendEntriesRequest<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
-    /// Part of the format, although this version never sends it.
-    PartialSuccess(Option<WireLogId>),
     Conflict,
     HigherVote(WireVote),
 }
@@ -211,7 +209,6 @@ impl AppendResponse {
     ) -> Option<AppendResult<Types>> {
         Some(match self {
             Self::Success => Ok(last),
-            Self::PartialSuccess(accepted) => Ok(accepted.map(Into::into)),
             Self::Conflict => Err(AppendError::Conflict {
                 log_id: previous?,
                 hint: None,

@@ -193,7 +193,6 @@ fn messages_and_records_are_unchanged() {
     });
     samples.add_enum("AppendResponse", [
         AppendResponse::Success,
-        AppendResponse::PartialSuccess(wire_last()),
         AppendResponse::Conflict,
         AppendResponse::HigherVote(wire_vote()),
     ]);
