@@ -54,7 +54,7 @@ pub struct EngineStats {
     /// Total grants.
     pub granted: u64,
     /// Total grants to waiters.
-    pub granted_to_waiters: u64,
+    pub waiter_grants: u64,
     /// Total grants that were released or cancelled.
     pub released: u64,
     /// Total leases that expired.

@@ -215,7 +215,7 @@ fn counters_and_histograms() {
         memory_used: 1359,
         max_memory: 4 << 30,
         granted: 3,
-        granted_to_waiters: 1,
+        waiter_grants: 1,
         released: 1,
         expired: 1,
         ..EngineStats::default()

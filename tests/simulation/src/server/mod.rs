@@ -265,7 +265,7 @@ impl Server {
         let Some(status) = self.node().map(Node::status) else {
             return;
         };
-        coverage.add(Case::WaiterGranted, status.stats.granted_to_waiters);
+        coverage.add(Case::WaiterGranted, status.stats.waiter_grants);
         coverage.add(Case::LeaseExpiry, status.stats.expired);
         coverage.add(Case::ReleasedAfterDisconnect, status.stats.disconnected);
         coverage.add(Case::GrantRevoked, status.stats.undelivered);
