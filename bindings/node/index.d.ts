@@ -766,8 +766,8 @@ export class Server implements AsyncDisposable {
   static start(options?: ServerOptions): Promise<Server>
 
   /**
-   * Reserves a local address for a server that this process starts later. Use it to build the
-   * `peers` list of a test cluster.
+   * Reserves a local address, such as `127.0.0.1:40123`, for a server that this process starts
+   * later. Use it to build the `peers` list of a test cluster.
    */
   static freeAddress(): string
 

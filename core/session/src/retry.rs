@@ -1,15 +1,15 @@
 //! The delivery policy for acquires, attaches and queries: resend only after an attempt fails.
 //!
-//! There is one rule. A call fails once it has made one attempt per connection, *and* `retry_for`
-//! has passed, without reaching an active node. While no connection is established, the failed
-//! dials are the attempts.
+//! A call retries on the next connection, at once and later with a backoff. It fails once it has
+//! made one attempt per connection, *and* `retry_for` has passed, without reaching an active node
+//! (Clients 5). While no connection is established, the failed dials are the attempts. Both counts
+//! restart after a failover, and when the active node answers a ping that follows a retry.
 //!
-//! A stalled connection may only be slow. A call that may wait has a place in a queue to lose, so
-//! it stays until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
+//! A call that may wait is more patient in two ways:
 //!
-//! A call retries on the next connection, at once and later with a backoff. A failover restarts
-//! both counts of Clients 5, and so does the active node's answer to a ping after a retry. If a
-//! call may wait, the time that a silent dial takes to fail does not count towards `retry_for`.
+//! - A stalled connection may only be slow, and the call has a place in a queue to lose. It stays
+//!   until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
+//! - The time that a silent dial takes to fail does not count towards `retry_for`.
 
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind};

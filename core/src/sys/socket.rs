@@ -125,7 +125,8 @@ impl AsyncRead for Socket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.is_at_read_limit() {
-            // A handshake in tokio-rustls yields only after two pending reads in a row.
+            // A handshake in tokio-rustls yields only after two pending reads in a row. It does not
+            // document that, so `handshake_yields_while_records_arrive` fails if it changes.
             if self.deferred < 2 {
                 self.deferred += 1;
                 cx.waker().wake_by_ref();

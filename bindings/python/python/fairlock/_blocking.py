@@ -279,7 +279,8 @@ class Client(BaseClient):
     def release(self, key: Key, token: int) -> bool:
         """Release a lock by token. Return `False` if the token does not hold the key.
 
-        The lock may belong to another client; see "Authorization" in docs/semantics.md.
+        The lock may belong to another client; see "Authorization" in docs/semantics.md. Raises
+        `Refused` if that is not permitted, and `ReleaseUnconfirmed` if no server replies in 5 s.
         """
         return run(self._handle.release(_convert.encode(key), _convert.token(token)))
 

@@ -39,7 +39,7 @@ class Cluster:
             raise
 
     def start(self, address: str) -> None:
-        """Start a stopped node."""
+        """Start a stopped node. Raise `ValueError` if it runs, or `ServerError` if it fails."""
         if address in self._nodes:
             raise ValueError(f"node {address} is already running")
         self._nodes[address] = Server(peers=self.addresses, node=address, **self._settings)

@@ -56,6 +56,7 @@ public final class FairlockClient implements AutoCloseable {
 
   /**
    * Returns a {@link java.util.concurrent.locks.Lock} for {@code key}, without contacting a server.
+   * The lock is exclusive, and its lease of 30 s is renewed until it is unlocked.
    */
   public FencedLock reentrantLock(String key) {
     return reentrantLock(key, LockOptions.defaults());

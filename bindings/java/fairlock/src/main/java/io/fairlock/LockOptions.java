@@ -110,8 +110,8 @@ public final class LockOptions {
   }
 
   /**
-   * Requests a permit of a semaphore that has {@code limit} of them. See "Shared locks and
-   * semaphores" in docs/semantics.md.
+   * Requests a permit of a semaphore that has {@code limit} of them, at least 1. See "Shared locks
+   * and semaphores" in docs/semantics.md.
    */
   public LockOptions limit(int limit) {
     return with("limit", (long) limit);
