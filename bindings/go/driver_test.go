@@ -1,6 +1,6 @@
 package fairlock_test
 
-// One test for each duty under "The driver's contract" in docs/architecture.md.
+// One test for each duty under "The driver's contract" in core/session/README.md.
 
 import (
 	"context"

@@ -34,7 +34,7 @@ const (
 )
 
 // A session drives one instance of the Rust session, which makes every protocol decision. See "The
-// driver's contract" in docs/architecture.md.
+// driver's contract" in core/session/README.md.
 type session struct {
 	dialer *dialer
 	logs   *logQueue

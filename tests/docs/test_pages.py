@@ -154,8 +154,9 @@ class TestBook:
             assert cited and all(target.is_file() for target in cited), language
 
 
-def test_architecture_paths_exist():
-    text = (ROOT / "docs/architecture.md").read_text()
+@pytest.mark.parametrize("page", ["docs/architecture.md", "core/session/README.md"])
+def test_architecture_paths_exist(page):
+    text = (ROOT / page).read_text()
     paths = re.findall(r"`((?:core|server|bindings|tests)/[^` ]+)[^`]*`", text)
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
