@@ -18,7 +18,7 @@ def test_placeholders_stop_publication(tmp_path):
 
     assert run(PACKAGING / "check-placeholders", cwd=tmp_path).returncode == 2, "no repository"
     succeed("git", "init", tmp_path)
-    (tmp_path / "CONTRIBUTING.md").write_text(f"Replace {PLACEHOLDER}.\n")
+    (tmp_path / "RELEASING.md").write_text(f"Replace {PLACEHOLDER}.\n")
     done = check(f"{PLACEHOLDER}/fairlock")
     assert (done.returncode, done.stdout) == (1, f"go.mod:1:module {PLACEHOLDER}/fairlock\n")
     assert check("fairlock.test/fairlock").returncode == 0
