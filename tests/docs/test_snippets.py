@@ -53,6 +53,8 @@ EXAMPLES = {
     "text": "examples/expected/*.txt",
 }
 EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh", "transcript")]
+[DEMO_OUTPUT] = [b for b in blocks("README.md") if b.language == "text"]
+EXCERPTS.remove(DEMO_OUTPUT)
 EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
 
 
@@ -104,6 +106,13 @@ def test_rust_example(sandbox, name):
     output = subprocess.check_output(program, env=sandbox.env, text=True, timeout=TIMEOUT)
     expected = (ROOT / f"examples/expected/{name}.txt").read_text()
     assert re.sub(r"token \d+", "token N", output) == expected
+
+
+def test_demo_prints_what_the_readme_shows(sandbox):
+    command = [os.environ["FAIRLOCK_BIN"], "demo", "--fast"]
+    output = subprocess.check_output(command, env=sandbox.env, text=True, timeout=TIMEOUT)
+    shown, printed = (re.sub(r"token \d+", "token N", text) for text in (DEMO_OUTPUT.code, output))
+    assert shown in printed
 
 
 def test_shielded_scope_outlives_its_caller(sandbox):
