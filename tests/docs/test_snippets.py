@@ -42,12 +42,12 @@ PAGES = [
 ]
 EXAMPLES = {
     "c": "examples/c/*.c",
-    "cron": "examples/recipes/crontab",
+    "cron": "examples/recipes/cron/crontab",
     "go": "examples/go/*/*.go",
-    "haproxy": "examples/recipes/*.cfg",
+    "haproxy": "examples/recipes/haproxy/*.cfg",
     "java": "examples/**/*.java",
-    "js": "examples/*/*.mjs",
-    "python": "examples/*/*.py",
+    "js": "examples/**/*.mjs",
+    "python": "examples/**/*.py",
     "rust": "examples/**/*.rs",
     "sql": "examples/*/*.sql",
     "text": "examples/expected/*.txt",

@@ -34,7 +34,8 @@ import telemetry
 from both_locks import both_locks
 from polling import wait_for
 
-RECIPES = Path(accounts.__file__).resolve().parent
+RECIPES = Path(accounts.__file__).resolve().parents[1]
+RECIPE_MODULES = os.pathsep.join(str(path) for path in RECIPES.iterdir() if path.is_dir())
 urlopen = build_opener(ProxyHandler({})).open
 
 
@@ -43,7 +44,7 @@ def eventually(probe):
 
 
 def spawn_python(sandbox, arguments):
-    sandbox.env["PYTHONPATH"] = str(RECIPES)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     return sandbox.spawn(sys.executable, "-B", "-m", *sandbox.map_ports(arguments).split())
 
 
@@ -112,7 +113,7 @@ def test_cron_job_runs_once(sandbox, client):
     job = sandbox.home / "make-report"
     job.write_text("#!/bin/sh\necho report\n")
     job.chmod(0o755)
-    crontab = sandbox.map_ports((RECIPES / "crontab").read_text())
+    crontab = sandbox.map_ports((RECIPES / "cron/crontab").read_text())
     crontab = crontab.replace("/usr/local/bin", str(sandbox.home))
     *variables, entry = crontab.replace("locks.example.com", "127.0.0.1").splitlines()
     # cron passes on almost nothing but the crontab's own variables.
@@ -143,10 +144,10 @@ console.log(await runOrSkip('report', () => text(process.stdin)))
 def test_job_runs_or_skips(sandbox, client, language):
     if language == "node":
         install_node_packages(sandbox)
-        shutil.copy(RECIPES / "jobs.mjs", sandbox.home)
+        shutil.copy(RECIPES / "jobs/jobs.mjs", sandbox.home)
         command = ["node", "--input-type=module", "--eval", NODE_JOB]
     else:
-        sandbox.env["PYTHONPATH"] = str(RECIPES)
+        sandbox.env["PYTHONPATH"] = RECIPE_MODULES
         command = [sys.executable, "-B", "-c", PYTHON_JOB]
     jobs = [sandbox.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in "abc"]
     eventually(lambda: [job.poll() for job in jobs].count(0) == 2)
@@ -237,7 +238,7 @@ def deposit(sandbox, client, db, framework):
     if framework == "express":
         install_node_packages(sandbox)
         sandbox.env["PORT"] = sandbox.map_ports("7430")
-        process = sandbox.spawn("node", shutil.copy(RECIPES / "express.mjs", sandbox.home))
+        process = sandbox.spawn("node", shutil.copy(RECIPES / "express/express.mjs", sandbox.home))
     else:
         (sandbox.home / "settings.py").write_text(DJANGO_SETTINGS)
         sandbox.env["DJANGO_SETTINGS_MODULE"] = "settings"
@@ -442,7 +443,7 @@ def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch
 
 
 def test_eager_celery_task_logs_no_loss(sandbox, client):
-    sandbox.env["PYTHONPATH"] = str(RECIPES)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     program = (
         "import tasks, time; tasks.app.conf.task_always_eager = True; "
         "print(tasks.request_export('acme').get()); time.sleep(0.2)"  # Logging is asynchronous.
@@ -494,7 +495,7 @@ async def lifespan(app):
 
 app = fastapi.FastAPI(lifespan=lifespan)
 """
-GUNICORN = f"gunicorn --config {RECIPES}/web_leader.py -b 127.0.0.1:0 web:app"
+GUNICORN = f"gunicorn --config {RECIPES}/gunicorn/web_leader.py -b 127.0.0.1:0 web:app"
 LEADING_SERVERS = {
     "gunicorn": GUNICORN,
     "gunicorn-gevent": f"{GUNICORN} -k gevent",
@@ -608,7 +609,7 @@ def test_haproxy_across_failover(sandbox):
     for port in (7431, 7432, 7433):
         eventually(lambda: urlopen(f"http://127.0.0.1:{sandbox.ports[port]}/readyz").read())
     config = sandbox.home / "haproxy.cfg"
-    config.write_text(sandbox.map_ports((RECIPES / "haproxy.cfg").read_text()))
+    config.write_text(sandbox.map_ports((RECIPES / "haproxy/haproxy.cfg").read_text()))
     sandbox.spawn("haproxy", "-db", "-n", "200", "-f", config)
     eventually(lambda: sandbox.connect(7420))
 

@@ -61,7 +61,7 @@
 
   <build>
     <finalName>bank</finalName>
-    <sourceDirectory>${repository}/examples/recipes/bank</sourceDirectory>
+    <sourceDirectory>${repository}/examples/recipes/spring/bank</sourceDirectory>
     <resources>
       <resource>
         <directory>src/main/resources</directory>
