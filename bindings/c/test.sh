@@ -146,9 +146,12 @@ for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c ra
 done
 job example-guard guard_example ../../examples/c/guard.cpp
 job raii-c++20 native tests/programs/raii.cpp c++20
-for source in ../../examples/c/*.c; do
-    job "example-$(basename "$source" .c)" example "$source"
+for expected in ../../examples/expected/*.txt; do
+    name=$(basename "$expected" .txt)
+    job "example-$name" example "../../examples/c/$name.c"
 done
+# `tests/run recipes` runs this one.
+job example-leader_election compile ../../examples/c/leader_election.c
 wait
 
 passed=0 failed=0

@@ -1,80 +1,77 @@
 /*
- * Elects a leader. The other candidates wait, and take over in the order of their campaigns.
+ * One candidate in an election. Run it with different names in two terminals, and stop the leader
+ * with Ctrl+C: the other candidate takes over.
  *
  * The client renews the lease in the background, so a leader can stay for longer than one lease.
  * A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
  */
 
+#define _POSIX_C_SOURCE 200809L
 #include <fairlock.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
-static volatile sig_atomic_t stopping;
+static sigset_t stop_signals;
 
-static void request_stop(int number)
+static void *cancel_on_signal(void *token)
 {
-    (void)number;
-    stopping = 1;
-}
-
-static void check(fairlock_status status)
-{
-    if (status != FAIRLOCK_OK) {
-        fprintf(stderr, "error: %s\n", fairlock_last_error());
-        exit(EXIT_FAILURE);
-    }
-}
-
-static fairlock_lock *campaign(fairlock_client *client, const char *name)
-{
-    fairlock_lock *lock;
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    /* If the leader crashes, the next candidate takes over when the lease expires. */
-    options.lease_ms = 10000;
-    check(fairlock_campaign(client, "leader", strlen("leader"), name, strlen(name), &options,
-                            &lock));
-    return lock;
-}
-
-static void lead(const char *name, fairlock_lock *lock, int steps)
-{
-    printf("%s is the leader\n", name);
-    for (int i = 0; i < steps && !stopping; i++) {
-        /* Do one step of the leader's work here. Then pause, unless the leadership has ended. */
-        if (fairlock_lock_wait_lost(lock, 50, NULL) != FAIRLOCK_WAIT_TIMEOUT)
-            break;
-    }
-    printf("%s %s\n", name, fairlock_lock_held(lock) ? "steps down" : "lost the lock");
-    fairlock_resign(lock); /* Frees the handle even if the lock was lost. */
-}
-
-static void *run_beta(void *client)
-{
-    lead("beta", campaign(client, "beta"), 1);
+    int number;
+    sigwait(&stop_signals, &number);
+    fairlock_cancel(token);
     return NULL;
 }
 
-int main(void)
+static void lead(const char *name, fairlock_lock *lock)
 {
-    fairlock_client *alpha, *beta;
-    check(fairlock_client_open(NULL, NULL, &alpha));
-    check(fairlock_client_open(NULL, NULL, &beta));
+    printf("%s is the leader\n", name);
+    /* The wait times out for as long as the lock is held and the token is not cancelled. */
+    while (fairlock_lock_wait_lost(lock, 1000, NULL) == FAIRLOCK_WAIT_TIMEOUT) {
+        /* Do one step of the leader's work here. */
+    }
+    printf("%s steps down\n", name);
+    /* With a cancelled token, the call would not wait for the server. */
+    fairlock_cancel_token *token = fairlock_use_cancel_token(NULL);
+    fairlock_resign(lock); /* Frees the handle even if the lock was lost. */
+    fairlock_use_cancel_token(token);
+}
 
-    /* Let alpha win, so that the output is deterministic. */
-    fairlock_lock *lock = campaign(alpha, "alpha");
+int main(int argc, char **argv)
+{
+    if (argc != 2) {
+        fprintf(stderr, "usage: leader_election NAME\n");
+        return 1;
+    }
+    const char *name = argv[1];
+    setvbuf(stdout, NULL, _IOLBF, 0);
+
     /* By default these kill the process, which leaves no leader until the lease expires. */
-    signal(SIGINT, request_stop);
-    signal(SIGTERM, request_stop);
+    sigemptyset(&stop_signals);
+    sigaddset(&stop_signals, SIGINT);
+    sigaddset(&stop_signals, SIGTERM);
+    pthread_sigmask(SIG_BLOCK, &stop_signals, NULL);
+    fairlock_cancel_token *token = fairlock_cancel_token_new();
+    fairlock_use_cancel_token(token);
     pthread_t thread;
-    if (pthread_create(&thread, NULL, run_beta, beta) != 0)
-        return EXIT_FAILURE;
-    lead("alpha", lock, 25);
-    pthread_join(thread, NULL);
+    if (pthread_create(&thread, NULL, cancel_on_signal, token) != 0)
+        return 1;
 
-    fairlock_client_close(alpha);
-    fairlock_client_close(beta);
-    return 0;
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    /* If the leader crashes, the next candidate takes over when the lease expires. */
+    options.lease_ms = 10000;
+    fairlock_client *client;
+    fairlock_status status = fairlock_client_open(NULL, NULL, &client);
+    if (status == FAIRLOCK_OK)
+        printf("%s is a candidate\n", name);
+    while (status == FAIRLOCK_OK) {
+        fairlock_lock *lock;
+        status = fairlock_campaign(client, "leader", FAIRLOCK_NUL_TERMINATED, name,
+                                   FAIRLOCK_NUL_TERMINATED, &options, &lock);
+        if (status == FAIRLOCK_OK)
+            lead(name, lock);
+    }
+    if (status != FAIRLOCK_CANCELLED)
+        fprintf(stderr, "error: %s\n", fairlock_last_error());
+    fairlock_client_close(client);
+    return status != FAIRLOCK_CANCELLED;
 }

@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"bufio"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,5 +33,38 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 				t.Errorf("got %v and:\n%s\nwant:\n%s", err, got, want)
 			}
 		})
+	}
+}
+
+func TestCandidateTakesOverAfterInterrupt(t *testing.T) {
+	t.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(t).Addr)
+	program := filepath.Join(t.TempDir(), "candidate")
+	if output, err := exec.Command("go", "build", "-o", program, "./leader_election").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	start := func(name string) (*exec.Cmd, func(string)) {
+		cmd := exec.CommandContext(t.Context(), program, name)
+		stdout, _ := cmd.StdoutPipe()
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		lines := bufio.NewScanner(stdout)
+		return cmd, func(want string) {
+			t.Helper()
+			if !lines.Scan() || lines.Text() != want {
+				t.Fatalf("got %q, want %q", lines.Text(), want)
+			}
+		}
+	}
+	alpha, expectAlpha := start("alpha")
+	expectAlpha("alpha is a candidate")
+	expectAlpha("alpha is the leader")
+	_, expectBeta := start("beta")
+	expectBeta("beta is a candidate")
+	alpha.Process.Signal(os.Interrupt)
+	expectAlpha("alpha steps down")
+	expectBeta("beta is the leader")
+	if err := alpha.Wait(); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -1,4 +1,5 @@
-// Elects a leader. The other candidates wait, and take over in the order of their campaigns.
+// One candidate in an election. Run it with different names in two terminals, and stop the leader
+// with Ctrl+C: the other candidate takes over.
 //
 // The client renews the lease in the background, so a leader can stay for longer than one lease.
 // A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
@@ -6,41 +7,34 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Client, ClientClosed } from 'fairlock'
 
-function campaign(client, name) {
-  // If the leader crashes, the next candidate takes over when the lease expires.
-  return client.election('leader').campaign(name, { leaseMs: 10_000 })
+const name = process.argv[2]
+if (!name) {
+  console.error('usage: leader_election.mjs NAME')
+  process.exit(1)
 }
 
-async function lead(name, lock, workMs) {
+async function lead(lock) {
   console.log(`${name} is the leader`)
   try {
     // The leader's work. The signal aborts it if the lock is lost or the client is closed.
-    await sleep(workMs, undefined, { signal: lock.lostSignal })
-    console.log(`${name} steps down`)
+    for (;;) await sleep(1_000, undefined, { signal: lock.lostSignal })
   } catch (error) {
     if (!lock.lostSignal.aborted) throw error
-    console.log(`${name} lost the lock`)
   } finally {
+    console.log(`${name} steps down`)
     await lock.resign()
   }
 }
 
-const alpha = new Client()
-const beta = new Client()
-const close = () => Promise.all([alpha.close(), beta.close()])
-
+const client = new Client()
 // By default these kill the process, which leaves no leader until the lease expires. Closing ends
-// the campaigns and aborts the leader's work, so that it resigns.
-for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, close)
+// the campaign and aborts the leader's work, so that it resigns.
+for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => client.close())
 
+console.log(`${name} is a candidate`)
 try {
-  // Let alpha win, so that the output is deterministic.
-  const alphaLock = await campaign(alpha, 'alpha')
-  await Promise.all([
-    lead('alpha', alphaLock, 1_250),
-    campaign(beta, 'beta').then((betaLock) => lead('beta', betaLock, 50)),
-  ])
+  // If the leader crashes, the next candidate takes over when the lease expires.
+  for (;;) await lead(await client.election('leader').campaign(name, { leaseMs: 10_000 }))
 } catch (error) {
   if (!(error instanceof ClientClosed)) throw error
 }
-await close()

@@ -99,7 +99,7 @@ def test_shell(sandbox, page):
         assert re.search(pattern, output), f"{block.location}:\n{output}"
 
 
-@pytest.mark.parametrize("name", sorted(p.stem for p in ROOT.glob("examples/rust/src/bin/*.rs")))
+@pytest.mark.parametrize("name", sorted(p.stem for p in ROOT.glob("examples/expected/*.txt")))
 def test_rust_example(sandbox, name):
     sandbox.serve()
     program = Path(os.environ["CARGO_TARGET_DIR"], "debug", name)

@@ -574,7 +574,7 @@ def test_django_leader_replaces_a_broken_database_connection(sandbox, client, db
 
 
 @pytest.mark.parametrize("language", ["c", "node", "python", "rust"])
-def test_election_example_resigns_on_sigterm(sandbox, client, language):
+def test_election_example(sandbox, client, language):
     source = RECIPES.parent / language / "leader_election"
     bindings = RECIPES.parents[1] / "bindings"
     build = Path(os.environ["FAIRLOCK_BIN"]).parent
@@ -589,11 +589,38 @@ def test_election_example_resigns_on_sigterm(sandbox, client, language):
         command = [sys.executable, f"{source}.py"]
     else:
         command = [build / "leader_election"]
-    process = sandbox.spawn(*command, stdout=subprocess.DEVNULL)
-    eventually(lambda: client.inspect("leader").waiters)
-    process.terminate()
-    assert process.wait() == 0
+
+    def start(name, waiters):
+        process = sandbox.spawn(*command, name, stdout=subprocess.PIPE)
+        eventually(lambda: (key := client.inspect("leader")).held and key.waiters == waiters)
+        assert process.stdout.readline() == f"{name} is a candidate\n"
+        return process
+
+    def stop(process):
+        process.terminate()
+        assert process.wait() == 0
+        return process.stdout.read()
+
+    alpha, beta, gamma = start("alpha", 0), start("beta", 1), start("gamma", 2)
+    assert stop(gamma) == ""
+    assert alpha.stdout.readline() == "alpha is the leader\n"
+    client.force_release("leader")
+    assert alpha.stdout.readline() == "alpha steps down\n"
+    assert beta.stdout.readline() == "beta is the leader\n"
+    assert stop(beta) == "beta steps down\n"
+    assert alpha.stdout.readline() == "alpha is the leader\n"
+    assert stop(alpha) == "alpha steps down\n"
     assert not client.locked("leader")
+
+
+def test_observer_prints_each_leader(sandbox, client):
+    observer = sandbox.spawn(
+        sys.executable, RECIPES / "elections/observer.py", stdout=subprocess.PIPE
+    )
+    assert observer.stdout.readline() == "no leader\n"
+    with client.election("scheduler").campaign("alpha"):
+        assert observer.stdout.readline() == "alpha is the leader\n"
+    assert observer.stdout.readline() == "no leader\n"
 
 
 def test_haproxy_across_failover(sandbox):

@@ -34,7 +34,8 @@ test('every example has expected output', () => {
       .readdirSync(examples)
       .filter((name) => name.endsWith('.mjs'))
       .sort(),
-    Object.keys(outputs).sort(),
+    // `tests/run recipes` runs the election, which does not end by itself.
+    [...Object.keys(outputs), 'leader_election.mjs'].sort(),
   )
 })
 

@@ -197,7 +197,8 @@ def test_examples(address: str, name: str) -> None:
 
 
 def test_all_examples_are_tested() -> None:
-    assert {path.stem for path in EXAMPLES.glob("*.py")} == set(OUTPUTS)
+    # `tests/run recipes` runs the election, which does not end by itself.
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == {*OUTPUTS, "leader_election"}
 
 
 def output_of(program: str, address: str) -> str:

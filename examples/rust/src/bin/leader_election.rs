@@ -1,55 +1,48 @@
-//! Elects a leader. The other candidates wait, and take over in the order of their campaigns.
+//! One candidate in an election. Run it with different names in two terminals, and stop the leader
+//! with Ctrl+C: the other candidate takes over.
 //!
 //! The client renews the lease in the background, so a leader can stay for longer than one lease.
 //! A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
-use fairlock::{Client, Error, Lock};
+use fairlock::Client;
 use signal_hook::{consts::SIGINT, consts::SIGTERM, iterator::Signals};
 use std::time::Duration;
 
-async fn campaign(client: &Client, name: &str) -> Result<Lock, Error> {
-    // If the leader crashes, the next candidate takes over when the lease expires.
-    let lease = Duration::from_secs(10);
-    client.election("leader").campaign(name).lease(lease).await
-}
-
-async fn lead(name: &str, lock: Lock, work_time: Duration) -> Result<(), Error> {
-    println!("{name} is the leader");
-    let work = tokio::time::sleep(work_time);
-    tokio::select! {
-        () = work => println!("{name} steps down"),
-        _ = lock.wait_lost() => println!("{name} lost the lock"),
+async fn work() {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    lock.resign().await?;
-    Ok(())
-}
-
-async fn elect(alpha: &Client, beta: &Client) -> Result<(), Error> {
-    // Let alpha win, so that the output is deterministic.
-    let lock = campaign(alpha, "alpha").await?;
-    let first = lead("alpha", lock, Duration::from_millis(250));
-    let second = async {
-        let lock = campaign(beta, "beta").await?;
-        lead("beta", lock, Duration::from_millis(50)).await
-    };
-    tokio::try_join!(first, second)?;
-    Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let name = std::env::args()
+        .nth(1)
+        .ok_or("usage: leader_election NAME")?;
     // By default a signal kills the process, which leaves no leader until the lease expires.
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let (terminate, terminated) = tokio::sync::oneshot::channel();
+    let (terminate, mut terminated) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || terminate.send(signals.forever().next()));
 
-    let alpha = Client::builder().build()?;
-    let beta = Client::builder().build()?;
-    // Dropping the future stops the work, resigns and withdraws the waiting candidate.
-    tokio::select! {
-        result = elect(&alpha, &beta) => result?,
-        _ = terminated => {}
+    let client = Client::builder().build()?;
+    let election = client.election("leader");
+    println!("{name} is a candidate");
+    while !terminated.is_terminated() {
+        // If the leader crashes, the next candidate takes over when the lease expires.
+        let campaign = election.campaign(&name).lease(Duration::from_secs(10));
+        let lock = tokio::select! {
+            lock = campaign => lock?,
+            _ = &mut terminated => break,
+        };
+        println!("{name} is the leader");
+        tokio::select! {
+            () = work() => {}
+            _ = lock.wait_lost() => {}
+            _ = &mut terminated => {}
+        }
+        println!("{name} steps down");
+        lock.resign().await?;
     }
-    tokio::try_join!(alpha.close(), beta.close())?;
+    client.close().await?;
     Ok(())
 }

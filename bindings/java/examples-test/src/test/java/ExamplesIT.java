@@ -1,6 +1,5 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.DynamicTest.dynamicTest;
 
@@ -32,18 +31,23 @@ class ExamplesIT {
   @TestFactory
   Stream<DynamicTest> examplePrintsTheExpectedOutput() throws IOException {
     return Files.list(ROOT.resolve("examples/java"))
+        .filter(source -> !source.endsWith("LeaderElection.java"))
         .map(source -> dynamicTest(source.getFileName().toString(), () -> checkExample(source)));
   }
 
   @Test
-  void leaderResignsOnSigterm() throws Exception {
+  void leaderCampaignsAgainAndResignsOnSigterm() throws Exception {
     Process leader =
-        command("-cp", JAR, ROOT.resolve("examples/java/LeaderElection.java").toString()).start();
+        command("-cp", JAR, ROOT.resolve("examples/java/LeaderElection.java").toString(), "alpha")
+            .start();
     try (var client = FairlockClient.builder().servers(server.address()).build()) {
+      assertEquals("alpha is a candidate", leader.inputReader().readLine());
+      assertEquals("alpha is the leader", leader.inputReader().readLine());
+      client.forceRelease("leader");
+      assertEquals("alpha steps down", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
       leader.toHandle().destroy();
-      // The JVM may halt between the release and the message about the loss.
-      assertNotEquals("alpha steps down", leader.inputReader().readLine());
+      assertEquals("alpha steps down", leader.inputReader().readLine());
       assertTrue(leader.waitFor(60, TimeUnit.SECONDS));
       assertFalse(client.locked("leader"));
     } finally {
