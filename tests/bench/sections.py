@@ -224,8 +224,10 @@ def memory(bench):
         early = sum(samples.values("early")) or "none"
         return f"{duration(samples.median('p99'))} at p99, {early} early"
 
-    keys, waiters, leases = map(bench.size, [1_000_000, 10_000, 100_000])
-    add_row("held", f"Memory per lock, with {keys:,} keys", size, {"Redis": Redis}, count=keys)
+    # Hash tables grow in steps, so the cost of a key depends on their number.
+    for keys in map(bench.size, [300_000, 700_000, 1_000_000]):
+        add_row("held", f"Memory per lock, with {keys:,} keys", size, {"Redis": Redis}, count=keys)
+    waiters, leases = map(bench.size, [10_000, 100_000])
     add_row("queue", "Memory per waiter on a shared connection", size, count=waiters)
     label = "Memory per waiter with its own connection"
     add_row("queue", label, size, count=waiters, connections=waiters)
