@@ -17,6 +17,8 @@ struct Process {
     /// The last position that it reached in each term.
     reached: Vec<Position>,
     stopping: bool,
+    /// Whether a node gave up waiting for it while it was stopping and refused connections.
+    given_up: bool,
     lost_term_file: bool,
 }
 
@@ -57,8 +59,11 @@ impl Survivors {
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
                 self.processes[node].stopping = false;
+                let given_up = std::mem::take(&mut self.processes[node].given_up);
                 let reached = self.processes[node].reached.drain(..);
-                if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals) {
+                if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals)
+                    && !given_up
+                {
                     journals.extend(reached.filter(|end| usize::from(end.node) == node));
                 }
             }
@@ -151,6 +156,9 @@ impl Survivors {
 
     /// Records that a node may have become active without the others' journals (Durability 7).
     pub(super) fn discard_journals(&mut self) {
+        for process in &mut self.processes {
+            process.given_up = process.stopping;
+        }
         self.journals.iter_mut().for_each(Vec::clear);
     }
 
