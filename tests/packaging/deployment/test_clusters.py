@@ -62,9 +62,10 @@ def test_compose_is_valid():
     succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE, COMPOSE_RAFT)
     compose = yaml.safe_load(COMPOSE.read_text())
     instructions, _ = dockerfile()
+    [build] = [service["build"] for service in compose["services"].values() if "build" in service]
+    assert (COMPOSE.parent / build["context"] / build["dockerfile"]).is_file()
+    assert len({service["image"] for service in compose["services"].values()}) == 1
     for service in compose["services"].values():
-        build = service["build"]
-        assert (COMPOSE.parent / build["context"] / build["dockerfile"]).is_file()
         for volume in service["volumes"]:
             name, path = volume.split(":")
             assert name in compose["volumes"]
