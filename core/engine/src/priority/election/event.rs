@@ -49,8 +49,8 @@ pub enum ElectionEvent {
 /// A change in connectivity. Each node sends only on the connections that it dialed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LinkEvent {
-    /// A dial and its handshake succeeded.
-    Connected,
+    /// A dial and its handshake succeeded. The process that answered has this incarnation.
+    Connected(u64),
     /// A dial was refused, so the peer's process is not running.
     Refused,
     /// A new connection closed before the peer answered the handshake.

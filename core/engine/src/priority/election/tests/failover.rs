@@ -70,6 +70,20 @@ fn synced_standby_beats_rebooted_active() {
 }
 
 #[test]
+fn rebooted_peer_gets_its_own_failure_timeout() {
+    let mut s = Scenario::converged(2);
+    s.link(Partition, 0, 1);
+    s.node(Crash, 0);
+    s.run(700);
+    s.step(Step::Heal);
+    // Node 1 reaches the new process, which may have newer entries, but receives no heartbeat.
+    s.world.link_mut(0, 1).state.dial_error = Some(LinkEvent::Rejected);
+    s.node(Start, 0);
+    let elapsed = s.until_serving(1);
+    assert!((1000..=1250).contains(&elapsed), "{elapsed} ms");
+}
+
+#[test]
 fn witness_prevents_failover() {
     let mut s = Scenario::converged(3);
     s.link(Partition, 0, 1);
