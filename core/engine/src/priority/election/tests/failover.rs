@@ -84,6 +84,20 @@ fn rebooted_peer_gets_its_own_failure_timeout() {
 }
 
 #[test]
+fn crash_loop_delays_failover_only_once() {
+    let mut s = Scenario::converged(2);
+    s.node(Pause, 0);
+    // New processes answer every dial, but none of them sends a heartbeat.
+    for incarnation in 1..=3 {
+        for event in [LinkEvent::OutboundClosed, LinkEvent::Connected(incarnation)] {
+            s.inject(1, ElectionEvent::Link(id(0), event));
+        }
+        s.run(400);
+    }
+    assert!(s.is_active(1));
+}
+
+#[test]
 fn witness_prevents_failover() {
     let mut s = Scenario::converged(3);
     s.link(Partition, 0, 1);
