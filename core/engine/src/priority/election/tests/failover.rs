@@ -85,16 +85,22 @@ fn rebooted_peer_gets_its_own_failure_timeout() {
 
 #[test]
 fn crash_loop_delays_failover_only_once() {
-    let mut s = Scenario::converged(2);
-    s.node(Pause, 0);
-    // New processes answer every dial, but none of them sends a heartbeat.
-    for incarnation in 1..=3 {
-        for event in [LinkEvent::OutboundClosed, LinkEvent::Connected(incarnation)] {
-            s.inject(1, ElectionEvent::Link(id(0), event));
+    for refused_at_first in [false, true] {
+        let mut s = Scenario::converged(3);
+        let inject = |s: &mut Scenario, event| s.inject(1, ElectionEvent::Link(id(2), event));
+        s.node(Pause, 0);
+        s.node(Pause, 2);
+        if refused_at_first {
+            inject(&mut s, LinkEvent::Refused);
         }
-        s.run(400);
+        // New processes answer every dial, but none of them sends a heartbeat.
+        for incarnation in 1..=3 {
+            inject(&mut s, LinkEvent::OutboundClosed);
+            inject(&mut s, LinkEvent::Connected(incarnation));
+            s.run(400);
+        }
+        assert!(s.is_active(1), "refused at first: {refused_at_first}");
     }
-    assert!(s.is_active(1));
 }
 
 #[test]
