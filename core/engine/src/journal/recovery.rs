@@ -160,7 +160,12 @@ impl<'a> RecoveryInput<'a> {
             .numbers(FileId::Segment)
             .filter(|number| Some(*number) > start)
         {
-            replay.read_segment(FileId::Segment(number))?;
+            let (segment, base) = (FileId::Segment(number), replay.position);
+            replay.read_segment(segment)?;
+            // An interrupted start leaves an empty segment, whose fsync would delay the next grant.
+            if replay.position == base {
+                replay.used.remove(&segment);
+            }
         }
 
         // The files before a temporary snapshot are needed again if power loss destroys it.

@@ -49,6 +49,31 @@ fn compaction_bounds_disk_usage() {
 }
 
 #[test]
+fn interrupted_starts_add_no_fsyncs() {
+    let fsyncs_before_first_grant = |interrupted_starts| {
+        let mut node = Harness::with_keys(Durability::Fsync, 5);
+        for _ in 0..=interrupted_starts {
+            node.restart();
+            node.run(&[]);
+        }
+        node.promote();
+        node.journal.request_sync(node.position.index);
+        let append = node.poll_job().unwrap();
+        node.submit(append);
+        let sync = node.poll_job().unwrap();
+        assert_eq!(sync.queue, DiskQueue::Sync);
+        let fsyncs = sync.operations.len();
+        node.submit(sync);
+        node.run(&[DiskQueue::Sync]);
+        for seed in 0..20 {
+            assert_eq!(node.after_power_loss(seed), node.position);
+        }
+        fsyncs
+    };
+    assert_eq!(fsyncs_before_first_grant(5), fsyncs_before_first_grant(0));
+}
+
+#[test]
 fn failed_compaction_keeps_the_journal() {
     let mut node = Harness::with_keys(Durability::Fsync, 5);
     node.restart();
