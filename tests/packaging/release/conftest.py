@@ -14,7 +14,7 @@ WINDOWS = sys.platform == "win32"
 EXE = ".exe" if WINDOWS else ""
 
 
-def run(program, *arguments, code=0, **options):
+def run(program, *arguments, code=0, timeout=2400, **options):
     """Check the exit code and return the output."""
     result = subprocess.run(
         [shutil.which(str(program)) or program, *arguments],
@@ -23,7 +23,7 @@ def run(program, *arguments, code=0, **options):
         stderr=subprocess.STDOUT,
         encoding="utf-8",
         errors="replace",
-        timeout=2400,
+        timeout=timeout,
         **options,
     )
     assert result.returncode == code, result.stdout
@@ -31,7 +31,8 @@ def run(program, *arguments, code=0, **options):
 
 
 def build(directory, *arguments):
-    run("bash", ROOT / "packaging/build", "--out", directory, *arguments)
+    # An optimized build of every artifact can take an hour on a busy machine.
+    run("bash", ROOT / "packaging/build", "--out", directory, *arguments, timeout=None)
     return directory
 
 
