@@ -48,29 +48,39 @@ fn compaction_bounds_disk_usage() {
     }
 }
 
+/// Restarts a node, and returns how long its first grant takes if every fsync takes 4 s.
+fn first_grant_on_slow_disk(interrupted_starts: usize) -> Millis {
+    let mut node = Harness::with_keys(Durability::Fsync, 5);
+    for _ in 0..=interrupted_starts {
+        node.restart();
+        node.run(&[]);
+    }
+    let started = node.now.time;
+    node.promote();
+    node.journal.request_sync(node.position.index);
+    node.run(&[]);
+    while node.journal.synced_index() < node.position.index {
+        node.now.time = node.now.time.after(Millis(4_000));
+        if let Some(completion) = node.disk.step(DiskQueue::Sync) {
+            node.journal.complete(node.now, completion);
+        }
+        node.run(&[]);
+        assert!(node.journal.is_healthy());
+    }
+    for seed in 0..20 {
+        assert_eq!(node.after_power_loss(seed), node.position);
+    }
+    node.now.time.since(started)
+}
+
+#[test]
+fn slow_fsyncs_do_not_add_up_to_a_stall() {
+    assert!(first_grant_on_slow_disk(0) > Millis(10_000));
+}
+
 #[test]
 fn interrupted_starts_add_no_fsyncs() {
-    let fsyncs_before_first_grant = |interrupted_starts| {
-        let mut node = Harness::with_keys(Durability::Fsync, 5);
-        for _ in 0..=interrupted_starts {
-            node.restart();
-            node.run(&[]);
-        }
-        node.promote();
-        node.journal.request_sync(node.position.index);
-        let append = node.poll_job().unwrap();
-        node.submit(append);
-        let sync = node.poll_job().unwrap();
-        assert_eq!(sync.queue, DiskQueue::Sync);
-        let fsyncs = sync.operations.len();
-        node.submit(sync);
-        node.run(&[DiskQueue::Sync]);
-        for seed in 0..20 {
-            assert_eq!(node.after_power_loss(seed), node.position);
-        }
-        fsyncs
-    };
-    assert_eq!(fsyncs_before_first_grant(5), fsyncs_before_first_grant(0));
+    assert_eq!(first_grant_on_slow_disk(5), first_grant_on_slow_disk(0));
 }
 
 #[test]
