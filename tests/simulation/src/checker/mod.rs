@@ -576,7 +576,8 @@ impl Checker {
                 let duration = request.renewal.expect("a renewal");
                 // Every copy of a long lease outlasts the run, whether or not it has this renewal.
                 if duration > SHORTEST_RENEWAL && duration.0 < LONG_LEASE.0 / 2 {
-                    self.survivors.extended(token, request.read_at, position);
+                    let until = request.read_at + duration.0 * MS;
+                    self.survivors.extended(token, until, position);
                     self.grants
                         .renewed(now, request.node, token, duration, &self.model);
                 }

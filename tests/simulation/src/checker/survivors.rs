@@ -24,8 +24,8 @@ struct Process {
 
 #[derive(Default)]
 struct Lease {
-    /// When the request that last extended it was read.
-    extended_at: Micros,
+    /// The latest expiry that a renewal has set, or else when the acquire was read.
+    until: Micros,
     /// Positions at which a table had the extended lease.
     positions: Vec<Position>,
 }
@@ -110,10 +110,12 @@ impl Survivors {
     }
 
     /// Records a grant or renewal. Older copies of the lease may expire too early.
-    pub(super) fn extended(&mut self, token: Token, read_at: Micros, position: Position) {
+    ///
+    /// A short renewal does not count, because a node that has lost a longer one also accepts it.
+    pub(super) fn extended(&mut self, token: Token, until: Micros, position: Position) {
         let lease = self.leases.entry(token).or_default();
-        if read_at >= lease.extended_at {
-            (lease.extended_at, lease.positions) = (read_at, vec![position]);
+        if until >= lease.until {
+            (lease.until, lease.positions) = (until, vec![position]);
         }
     }
 
