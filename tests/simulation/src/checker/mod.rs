@@ -347,7 +347,9 @@ impl Checker {
             } else if let Some(survivor) = self.survivors.of_grant(token) {
                 let message = format!("{problem} {hold:?}, which node {survivor} knew");
                 self.fail(now, Property::MergeKeepsGrants, message);
-            } else if let Some(issuer) = self.survivors.journal_with(token) {
+            } else if let Some(issuer) = self.survivors.journal_with(token)
+                && (expiry.is_none() || !self.model.may_stop_waiting_early(now, index))
+            {
                 let message = format!("{problem} {hold:?}, although node {issuer} shut down");
                 self.fail(now, Property::Durability, message);
             }

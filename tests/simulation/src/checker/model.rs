@@ -16,6 +16,8 @@ const SETTLE_TIME: Micros = 4 * SECOND;
 const SETTLE_FSYNCS: u64 = 8;
 /// The longest outage that ordinary operations may cause, and how many fsyncs it may take in addition.
 const OUTAGE: (Micros, u64) = (4 * SECOND, 4);
+/// How long a starting node waits for its peers once a client has returned (Clustering 3).
+const RETURNING_CLIENT_WAIT: Micros = 5 * SECOND;
 /// How long a rebooted node may take to replace its previous process's connections.
 const CONNECT_TIME: Micros = 1500 * MS;
 /// The settle time for nodes that start together with empty disks.
@@ -150,6 +152,12 @@ impl Model {
         };
         // Its clock may run fast.
         now - since > self.discovery_timeout * 97 / 100
+    }
+
+    /// Returns whether a returning client may have ended `node`'s wait for its peers. Tokens do not
+    /// reveal a peer's newer renewals, so the holders must restore those (Clustering 3 and 8).
+    pub(super) fn may_stop_waiting_early(&self, now: Micros, node: usize) -> bool {
+        now - self.nodes[node].started_at > RETURNING_CLIENT_WAIT * 97 / 100
     }
 
     /// Returns how long the nodes that are `up` may wait for the others (Clustering 3).
