@@ -152,9 +152,8 @@ fn unexpected_result_fails() {
 
 #[test]
 fn early_event_fails() {
-    let setup = "node a\nclient a nowait\ndo 1 send A_1\na.x < A 1\ndo 2 wait 20\ndo 3 send A_2\n";
-    let (step, reason, late) = expect_failure(&format!("{setup}+200ms a.x < A 2"));
-    assert_eq!((step, late), (6, false));
+    let (step, reason, late) = expect_failure("node a\nclient a nowait\ndo 1 send A\n+60s a.x < A");
+    assert_eq!((step, late), (3, false));
     assert!(reason.starts_with("arrived too early"), "{reason}");
 }
 
@@ -184,9 +183,11 @@ fn only_a_delay_makes_a_failure_inconclusive() {
 
 #[test]
 fn unconsumed_event_fails() {
-    let (step, reason, _) = expect_failure("node a\nclient a nowait\ndo 1 send A_k");
-    assert_eq!(step, 3);
-    assert!(reason.contains("a.? < A k"), "{reason}");
+    // Waiting for the second request ensures that the first has arrived.
+    let (step, reason, _) =
+        expect_failure("node a\nclient a nowait\ndo 1 send A_k\ndo 2 send R_k\na.x <~ R k");
+    assert_eq!(step, 5);
+    assert!(reason.contains("a.x < A k"), "{reason}");
 }
 
 #[test]
