@@ -54,6 +54,8 @@ static void acquire_over_tls(void)
         start_tls_server(cert_path("server.pem"), cert_path("server.key"), NULL);
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
     options.server_name = "localhost";
+    /* Under valgrind, the process's first handshake can exceed the server's limit of 5 s. */
+    options.retry_for_ms = TIMEOUT_SECONDS * 1000;
     fairlock_client *client;
     fairlock_lock *lock;
     OK(fairlock_client_open(fairlock_server_address(server), &options, &client));
