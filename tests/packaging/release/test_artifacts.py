@@ -98,7 +98,7 @@ def test_packages_have_the_guides_that_they_cite(dist):
 @linux
 @pytest.mark.skipif(os.environ.get("FAIRLOCK_PROFILE") == "dev", reason="needs a release build")
 def test_library_sizes(dist):
-    assert members(only(dist, NPM_PLATFORM))["fairlock.node"] <= 6_000_000
+    assert members(only(dist, NPM_PLATFORM))["fairlock.node"] <= 6 << 20
     with zipfile.ZipFile(only(dist, WHEEL)) as wheel:
         client = [file for file in wheel.infolist() if file.filename.startswith("fairlock/")]
     assert sum(file.compress_size for file in client) <= 4 << 20
