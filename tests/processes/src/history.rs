@@ -24,7 +24,7 @@ pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
 /// How late a timeout may be on a loaded machine.
 const SLACK: u64 = 8 * SECOND;
-/// How long TCP retransmission may delay a `stale` reply that was sent during a split brain.
+/// How long TCP retransmission may delay the news of a loss during a split brain or its merge.
 const REPLY_DELAY: u64 = 3 * SECOND;
 
 /// An acquire call and, if it succeeded, the release or loss of the lock.
@@ -345,6 +345,15 @@ fn is_unavailable(error: &str) -> bool {
         .any(|kind| error.contains(kind))
 }
 
+/// Returns the time by which both `attempt` and another call had requested its key.
+fn contended_since(attempt: &Attempt, history: &[Attempt]) -> Option<Timestamp> {
+    history
+        .iter()
+        .filter(|other| other.key == attempt.key && other.outcome != attempt.outcome)
+        .map(|other| other.invoked.max(attempt.invoked))
+        .min()
+}
+
 struct Checker<'a> {
     windows: &'a [FaultWindow],
     report: Report,
@@ -432,11 +441,11 @@ impl Checker<'_> {
                     self.violation("late timeout", false, || format!("{attempt:?}"));
                 }
             }
-            self.check_release(attempt);
+            self.check_release(attempt, history);
         }
     }
 
-    fn check_release(&mut self, attempt: &Attempt) {
+    fn check_release(&mut self, attempt: &Attempt, history: &[Attempt]) {
         if let Some((at, _)) = attempt.lost {
             self.check_loss("lock lost", attempt, at - REPLY_DELAY, at);
         }
@@ -447,7 +456,13 @@ impl Checker<'_> {
         match &release.outcome {
             Ok(true) => {}
             Ok(false) if attempt.lost.is_some() => {}
-            Ok(false) => self.check_loss("stale release", attempt, from, to),
+            Ok(false) => {
+                // A merge may have outranked the grant shortly before the release, while the
+                // notification was still in flight (Clustering 19). That takes a rival.
+                let merged = contended_since(attempt, history)
+                    .map_or(from, |since| since.clamp(from - REPLY_DELAY, from));
+                self.check_loss("stale release", attempt, merged, to);
+            }
             Err(text) => {
                 let tolerated = is_unavailable(text) && self.outage(from, to);
                 self.violation("release failed", tolerated, || {
@@ -791,6 +806,21 @@ mod tests {
                 ["stale release", "overlapping holders"]
             );
         }
+    }
+
+    #[test]
+    fn release_may_find_lock_outranked() {
+        let healed = [FaultWindow::partition(START, START + 4)];
+        let stale = |released| {
+            let mut attempt = grant("a", 1, 0, 1, released);
+            attempt.release.as_mut().expect("released").outcome = Ok(false);
+            attempt
+        };
+        let rival = |key| grant(key, 2, 2, 3, 8);
+        assert_eq!(violated_rules(&[stale(9), rival("a")], &healed), [""; 0]);
+        let (uncontended, late) = ([stale(9), rival("b")], [stale(5 + REPLY_DELAY), rival("a")]);
+        assert_eq!(violated_rules(&uncontended, &healed), ["stale release"]);
+        assert_eq!(violated_rules(&late, &healed), ["stale release"]);
     }
 
     #[test]
