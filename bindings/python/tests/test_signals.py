@@ -154,8 +154,11 @@ def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
     with client.lock("key"):
         process = start(
             """
-            import asyncio, fairlock
+            import asyncio, signal, fairlock
             async def main():
+                # asyncio.run() misses a signal that arrives just before the loop starts to wait,
+                # unless the loop has a wakeup descriptor. Any handler gives it one.
+                asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, print)
                 async with fairlock.AsyncClient() as client:
                     async with client.lock("key"):
                         pass
