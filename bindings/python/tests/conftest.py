@@ -25,6 +25,12 @@ for name in list(os.environ):
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+# With `-X dev`, asyncio logs every step that takes 0.1 s, as any step can on a busy machine.
+_IGNORE_SLOW_STEPS = """\
+import logging
+logging.getLogger("asyncio").addFilter(lambda record: not record.msg.startswith("Executing"))
+"""
+
 _scripts: "list[subprocess.Popen[str]]" = []
 
 
@@ -83,8 +89,11 @@ def start(
     source: str, address: str = "", *arguments: str, strict: bool = True
 ) -> "subprocess.Popen[str]":
     flags = ["-X", "dev", "-W", "error"] if strict else ["-X", "faulthandler"]
+    source = textwrap.dedent(source)
+    if strict and "asyncio" in source:
+        source = _IGNORE_SLOW_STEPS + source
     process = subprocess.Popen(
-        [sys.executable, *flags, "-c", textwrap.dedent(source), *arguments],
+        [sys.executable, *flags, "-c", source, *arguments],
         env={**os.environ, "FAIRLOCK_SERVERS": address},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
