@@ -9,10 +9,12 @@
 #include <fairlock.h>
 
 #include <inttypes.h>
+#include <limits.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 enum { MAX_OPERATIONS = 32, MAX_WORDS = 24 };
 
@@ -50,8 +52,13 @@ struct command {
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 
 static void report(const struct operation *operation, const char *text) {
-    /* stdio locks the stream per call, so lines from different threads do not interleave. */
-    printf("%s %s %s\n", operation->context->run_id, operation->name, text);
+    /*
+     * One write to a pipe is atomic. This avoids stdio, because exit() flushes a stream without
+     * locking it, and so repeats a line that another thread is writing.
+     */
+    char line[PIPE_BUF];
+    int length = snprintf(line, sizeof line, "%s %s %s\n", operation->context->run_id, operation->name, text);
+    if (length >= PIPE_BUF || write(STDOUT_FILENO, line, (size_t)length) != length) abort();
 }
 
 static void report_status(const struct operation *operation, fairlock_status status) {
