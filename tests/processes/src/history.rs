@@ -24,7 +24,7 @@ pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
 /// How late a timeout may be on a loaded machine.
 const SLACK: u64 = 8 * SECOND;
-/// How long TCP retransmission may delay the news of a loss during a split brain or its merge.
+/// How long TCP retransmission may delay a `stale` reply or a notification after a split brain.
 const REPLY_DELAY: u64 = 3 * SECOND;
 
 /// An acquire call and, if it succeeded, the release or loss of the lock.
@@ -457,11 +457,11 @@ impl Checker<'_> {
             Ok(true) => {}
             Ok(false) if attempt.lost.is_some() => {}
             Ok(false) => {
-                // A merge may have outranked the grant shortly before the release, while the
-                // notification was still in flight (Clustering 19). That takes a rival.
-                let merged = contended_since(attempt, history)
+                // The holder may release an outranked grant before the notification arrives
+                // (Clustering 19). A merge can only outrank a grant whose key is contended.
+                let earliest_loss = contended_since(attempt, history)
                     .map_or(from, |since| since.clamp(from - REPLY_DELAY, from));
-                self.check_loss("stale release", attempt, merged, to);
+                self.check_loss("stale release", attempt, earliest_loss, to);
             }
             Err(text) => {
                 let tolerated = is_unavailable(text) && self.outage(from, to);
