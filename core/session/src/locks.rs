@@ -8,7 +8,7 @@ use crate::io::{
 use crate::lease::{Lease, LockLease};
 use crate::maps;
 use crate::option_name::option;
-use crate::time::{MILLISECOND, Micros, SECOND, Timers, Timestamp, micros};
+use crate::time::{MILLISECOND, Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,9 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MAX_DETACHED: usize = 100_000;
-/// How long the holder of a stale token has to stop its work before the session releases the grant.
-/// This exceeds the 5 s after which `fairlock run` kills its command at the latest.
-const STALE_RELEASE_DELAY: Micros = 6 * SECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LockState {
@@ -59,8 +56,6 @@ pub(crate) struct TrackedLock {
     /// When a node may have started the timer of that option. Cleared by a later verification.
     pub(crate) disconnected_at: Option<Timestamp>,
     pub(crate) state: LockState,
-    /// When the session releases a stale grant that the application has not released.
-    pub(crate) release_at: Option<Timestamp>,
     pub(crate) acquired_at: Timestamp,
     /// The loss that was reported to the application. It names the lost member of a set. The state
     /// is `Lost`, except that a campaign stays `Held` after the client has closed.
@@ -113,7 +108,6 @@ impl TrackedLock {
             disconnected_at: None,
             membership: SetMembership::Single,
             state: LockState::Held,
-            release_at: None,
             acquired_at: now,
             loss: None,
             is_campaign: false,
@@ -209,10 +203,17 @@ impl TrackedLock {
         Error::lost_because(reason, &cause, &key)
     }
 
-    /// Schedules the release of a held lock that is about to be reported as lost.
-    pub(crate) fn schedule_release(&mut self, now: Timestamp) {
-        if self.state == LockState::Held {
-            self.release_at = Some(now + STALE_RELEASE_DELAY);
+    /// Returns whether a call that releases the lock waits for the reply (Clients 9).
+    ///
+    /// A lock that was taken may keep its keys for most of a lease, and its holder is likely to exit
+    /// next. After any other loss, little of the lease is left, and no server may be reachable.
+    pub(crate) fn awaits_release(&self) -> bool {
+        match self.state {
+            LockState::Lost { needs_release } => {
+                let reason = self.loss.as_ref().and_then(Error::lost_reason);
+                needs_release && reason == Some(LostReason::Taken)
+            }
+            _ => true,
         }
     }
 
@@ -220,7 +221,6 @@ impl TrackedLock {
     pub(crate) fn skip_release(&mut self) {
         if let LockState::Lost { needs_release } = &mut self.state {
             *needs_release = false;
-            self.release_at = None;
         }
     }
 
@@ -262,7 +262,7 @@ impl TrackedLock {
             LockState::Held => Some(self.lost_at()),
             LockState::Lost {
                 needs_release: true,
-            } => Some(self.release_at.unwrap_or(self.lease.expires_at())),
+            } => Some(self.lease.expires_at()),
             _ => None,
         }
     }
@@ -373,9 +373,7 @@ impl TrackedLocks {
         let result = modify(lock);
         // The application may already have acted on the end of the lock.
         debug_assert!(was_held || lock.state != LockState::Held, "a lock revived");
-        let keep = lock.has_handle
-            || lock.release_at.is_some()
-            || matches!(lock.state, LockState::Held | LockState::Releasing);
+        let keep = lock.has_handle || matches!(lock.state, LockState::Held | LockState::Releasing);
         self.timers.set(id, lock.deadline());
         if lock.state != LockState::Held || lock.loss.is_some() {
             let (waits, loss) = (std::mem::take(&mut lock.waits), lock.loss.clone());
@@ -443,7 +441,7 @@ impl TrackedLocks {
         self.timers.next_deadline()
     }
 
-    /// Returns a lock that must be renewed, released or reported lost, or whose lease has ended.
+    /// Returns a lock that must be renewed or reported lost, or whose lease has ended.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<LockId> {
         self.timers.pop_expired(now)
     }

@@ -277,16 +277,6 @@ impl OpContext {
         }
     }
 
-    /// Reports a lock as lost because a node has found its token stale, and schedules the release of
-    /// its keys. Any of them may be outranked, and would block waiters for its lease (Clustering 19).
-    pub(crate) fn lose_stale_lock(&mut self, id: LockId) {
-        let now = self.now;
-        for member in self.locks.members(id) {
-            self.locks.update(member, |lock| lock.schedule_release(now));
-        }
-        self.lose_lock(id, LostReason::Taken);
-    }
-
     /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
     pub(crate) fn lose_lock(&mut self, id: LockId, reason: LostReason) {
         let Some(lock) = self

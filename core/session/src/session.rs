@@ -308,7 +308,6 @@ impl Session {
         }
         recovery::verify_locks(cx);
         while let Some(lock) = cx.locks.pop_due(now) {
-            ReleaseOp::if_scheduled(lock, cx);
             // This reports the loss instead if the lease has expired.
             RenewOp::for_lock(lock, None, None, cx);
         }
@@ -513,7 +512,6 @@ impl Session {
         let mut leaders = Vec::new();
         for id in cx.locks.ids() {
             cx.check_expiry(id);
-            ReleaseOp::if_scheduled(id, cx);
             cx.locks.update(id, |lock| lock.limit_renewal(false));
             let is_leader = |lock: &&TrackedLock| lock.is_campaign && lock.is_held(cx.now);
             if let Some(lock) = cx.locks.get(id).filter(is_leader) {
@@ -537,7 +535,6 @@ impl Session {
             Self::log_held(cx);
         }
         for id in cx.locks.ids() {
-            ReleaseOp::if_scheduled(id, cx);
             cx.stop_renewals(id, Error::closed);
             cx.locks.detach(id);
         }

@@ -92,7 +92,7 @@ impl ReleaseOp {
         .spawn(None, cx)
     }
 
-    /// Releases a lock for a caller. Completes immediately if it is already lost or released.
+    /// Releases a lock for a caller. Completes immediately if it has expired or is released.
     pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         cx.locks.update(id, |lock| lock.release_called = true);
@@ -100,12 +100,18 @@ impl ReleaseOp {
             Some(LockState::Released { was_held }) => {
                 cx.complete(call, Ok(CallOutcome::confirmed_if(was_held)))
             }
-            Some(LockState::Lost { .. }) | None => {
+            _ if ReleaseOp::awaits_reply(id, cx) => {
+                ReleaseOp::for_lock(id, ReleaseCause::Lock, Some(call), cx)
+            }
+            _ => {
                 ReleaseOp::implicit(id, cx);
                 cx.complete(call, Ok(CallOutcome::Stale));
             }
-            Some(_) => ReleaseOp::for_lock(id, ReleaseCause::Lock, Some(call), cx),
         }
+    }
+
+    fn awaits_reply(id: LockId, cx: &OpContext) -> bool {
+        !cx.router.pool.is_closed() && cx.locks.get(id).is_some_and(TrackedLock::awaits_release)
     }
 
     /// Releases a lock at the end of its scope, unless the body has released or detached it.
@@ -113,13 +119,13 @@ impl ReleaseOp {
         cx.check_expiry(id);
         let lock = cx.locks.update(id, |lock| {
             let was_called = mem::replace(&mut lock.release_called, true);
-            (was_called, lock.state, lock.loss.clone())
+            (was_called, lock.loss.clone())
         });
         match lock {
-            Some((false, LockState::Held, _)) => {
+            Some((false, _)) if ReleaseOp::awaits_reply(id, cx) => {
                 ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
             }
-            Some((false, _, Some(loss))) => {
+            Some((false, Some(loss))) => {
                 ReleaseOp::implicit(id, cx);
                 cx.complete(call, Err(loss));
             }
@@ -145,13 +151,6 @@ impl ReleaseOp {
                 cx.locks.update(id, TrackedLock::skip_release);
             }
             _ => {}
-        }
-    }
-
-    /// Releases a lock now, if the session would otherwise release it later.
-    pub(crate) fn if_scheduled(id: LockId, cx: &mut OpContext) {
-        if (cx.locks.get(id)).is_some_and(|lock| lock.release_at.is_some()) {
-            ReleaseOp::implicit(id, cx);
         }
     }
 
@@ -262,7 +261,7 @@ impl ReleaseOp {
         cx.finish(exchange, result);
     }
 
-    /// Returns the loss of a campaign that has kept its key after the client closed.
+    /// Returns the loss of a lock that was taken, or of a campaign whose client has closed.
     fn reported_loss(&self, cx: &OpContext) -> Option<Error> {
         cx.locks.get(self.cause.lock()?)?.loss.clone()
     }

@@ -231,7 +231,7 @@ impl RenewOp {
             (RenewTarget::Lock(id), None) => {
                 let error = Error::lost(LostReason::Taken, &self.key.decode());
                 self.finish(Err(error), exchange, cx);
-                cx.lose_stale_lock(id);
+                cx.lose_lock(id, LostReason::Taken);
             }
             (RenewTarget::Verification { lock, .. }, _) => {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
@@ -240,7 +240,7 @@ impl RenewOp {
                     // Every disconnect restarts the verification, so this request is more recent.
                     cx.locks.update(lock, |lock| lock.disconnected_at = None);
                 } else {
-                    cx.lose_stale_lock(lock);
+                    cx.lose_lock(lock, LostReason::Taken);
                 }
             }
             // The reply took so long that the caller would get a lock that is already lost.
@@ -262,7 +262,7 @@ impl RenewOp {
             // The user has lost its permission, so the notification is all there will be.
             RenewTarget::Verification { lock, notified } if denied && notified => {
                 self.finish(Err(error), exchange, cx);
-                cx.lose_stale_lock(lock);
+                cx.lose_lock(lock, LostReason::Taken);
             }
             RenewTarget::Verification { lock, .. } => {
                 self.is_too_long |= *error.kind() == ErrorKind::InvalidArgument;

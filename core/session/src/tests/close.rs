@@ -268,7 +268,7 @@ fn closed_session_ends_however_its_last_lock_does() {
     h.advance(SECOND);
     answer(&mut h, "K k stale");
     assert_eq!(h.lost, [(lock, LostReason::Taken)]);
-    h.advance_alive(6 * SECOND);
+    h.submit(Command::ReleaseLock { lock });
     answer(&mut h, "R k stale");
     assert!(h.finished);
 }

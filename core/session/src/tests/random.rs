@@ -157,9 +157,7 @@ impl Simulation {
             session.handle_collected(lock, self.now);
             return lifecycle.collected.push(lock);
         }
-        if session.lock_status(lock, self.now).lost != Some(LostReason::Taken) {
-            lifecycle.owed.insert(token);
-        }
+        lifecycle.owed.insert(token);
         self.delivered.remove(&token);
         match way % 4 {
             0 => return session.discard_lock(lock, self.now),

@@ -100,6 +100,28 @@ fn losing_one_key_loses_set() {
 }
 
 #[test]
+fn release_of_taken_set_waits_for_every_key() {
+    for is_scope in [false, true] {
+        let mut h = Harness::connected(&["a:1"]);
+        let lock = h.hold_set();
+        h.reply(0, "! ended a 1");
+        h.respond("K a 1", "K a stale");
+        let (release, expected) = match is_scope {
+            true => (
+                Command::FinishLock { lock },
+                Err(h.session.loss(lock).unwrap()),
+            ),
+            false => (Command::ReleaseLock { lock }, Ok(CallOutcome::Stale)),
+        };
+        let call = h.submit(release);
+        h.respond("R a 1", "R a stale");
+        assert_eq!(h.result(call), None);
+        h.respond("R b 2", "R b ok");
+        assert_eq!(h.result(call), Some(expected));
+    }
+}
+
+#[test]
 fn release_waits_for_every_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
