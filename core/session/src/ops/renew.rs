@@ -265,7 +265,13 @@ impl RenewOp {
                 cx.lose_lock(lock, LostReason::Taken);
             }
             RenewTarget::Verification { lock, .. } => {
-                self.is_too_long |= *error.kind() == ErrorKind::InvalidArgument;
+                if *error.kind() == ErrorKind::InvalidArgument && !self.is_too_long {
+                    self.is_too_long = true;
+                    // The node may lack the renewal that it refuses to restore.
+                    cx.locks.update(lock, |lock| lock.lease.drop_extensions());
+                    let message = format!("cannot restore a renewal: {error}");
+                    cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
+                }
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);

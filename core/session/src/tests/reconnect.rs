@@ -382,32 +382,30 @@ fn verification_restores_renewals() {
         h.advance(SECOND);
         let (_, line) = h.all_lines().pop().expect("a verification");
         assert!(line.starts_with("K k 100 0.001 #"), "{line}");
+        assert_eq!(h.status(lock).remaining, 27 * SECOND, "no extension");
     }
 }
 
 #[test]
-fn stale_lock_is_released_once_its_holder_has_had_time_to_stop() {
-    let endings: [fn(&mut Harness, LockId); 5] = [
-        |h, lock| _ = h.submit(Command::ReleaseLock { lock }),
+fn stale_lock_is_released_only_by_its_holder() {
+    let events: [fn(&mut Harness, LockId); 4] = [
+        |_, _| {},
         |h, _| _ = h.submit(Command::Close),
         |h, _| _ = h.submit(Command::Exit),
-        |h, _| h.advance_alive(5 * SECOND),
-        |h, lock| {
-            h.session.handle_collected(lock, h.now);
-            h.advance_alive(5 * SECOND)
-        },
+        |h, lock| _ = h.session.handle_collected(lock, h.now),
     ];
-    for end in endings {
+    for event in events {
         let mut h = Harness::connected(&["a:1"]);
-        let lock = h.hold("k", 600_000, false).lock;
-        let (slot, tag) = reconnect(&mut h);
-        h.reply(slot, &format!("K k stale {tag}"));
-        h.advance(SECOND);
-        assert_eq!(h.all_lines(), []);
-        end(&mut h, lock);
-        let mut lines = h.all_lines();
-        lines.retain(|(_, line)| line.starts_with("R k 100 #"));
-        assert_eq!(lines.len(), 1);
+        let lock = h.hold("k", 30_000, true).lock;
+        h.reply(0, "! ended k 100");
+        let (slot, line) = h.all_lines().pop().expect("a verification");
+        h.reply(slot, &format!("K k stale {}", tag(&line)));
+        assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+        event(&mut h, lock);
+        for _ in 0..40 {
+            assert_eq!(h.all_lines(), []);
+            h.advance_alive(SECOND);
+        }
     }
 }
 
