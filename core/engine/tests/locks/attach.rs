@@ -77,12 +77,29 @@ fn merge_does_not_restore_old_token() {
 }
 
 #[test]
-fn contested_grant_cannot_be_attached() {
+fn only_winner_of_conflict_can_be_attached() {
     let (mut f, [a, b]) = setup();
-    let own = f.hold(a, "k").token;
-    f.merge(&foreign(3, "k", 5));
+    let (loser, winner) = (f.hold(a, "k").token, foreign(3, "k", 5));
+    f.merge(&winner);
     f.engine.advance_term(f.now, term(2)).unwrap();
-    assert_eq!(attach(&mut f, b, own, tag(1, 0)), None);
+    f.advance(0);
+    assert_eq!(attach(&mut f, b, loser, tag(1, 0)), None);
+    let new = attach(&mut f, b, winner.token, tag(2, 0)).unwrap();
+    assert_eq!(attach(&mut f, b, winner.token, tag(2, 1)), Some(new));
+    assert_eq!(f.row("k").token, new);
+}
+
+#[test]
+fn attach_during_conflict_scan_leaves_one_holder() {
+    let (mut f, [a, b]) = setup();
+    let (lower, higher) = (f.hold(a, "k").token, foreign(3, "k", 5));
+    f.merge(&higher);
+    f.engine.advance_term(f.now, term(2)).unwrap();
+    // The scan has passed the higher token.
+    f.handle_timeout(4);
+    attach(&mut f, b, lower, tag(1, 0)).unwrap();
+    f.advance(0);
+    assert!(!f.engine.renew(f.now, key("k"), higher.token, Millis(1)));
 }
 
 #[test]
