@@ -4,6 +4,9 @@
 //! with the winners so far, and is *outranked* otherwise. An outranked grant has a stale token, but
 //! stays in the table until it is released or expires, because its client may still be working.
 //!
+//! A node that is cut off also keeps grants that no application uses. Such *abandoned* grants are
+//! visited last, so they outrank nobody. They stay in the table too, because a node cannot be sure.
+//!
 //! The decision is a record, so it survives a failover, and also the end of the winner's grant.
 
 use super::collections::{KeyQueue, Slot};
@@ -12,7 +15,7 @@ use super::{EndCause, Engine, GrantId};
 use crate::record::{Owner, Record, RequestId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Token};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The keys whose holders may be incompatible.
@@ -20,6 +23,8 @@ use std::sync::Arc;
 pub(super) struct Conflicts {
     keys: KeyQueue,
     scan: Option<HolderScan>,
+    /// Grants of those keys that had expired here, and that a merge restored without a renewal.
+    revived: BTreeSet<Token>,
 }
 
 impl Conflicts {
@@ -33,6 +38,8 @@ struct HolderScan {
     key: Key,
     /// The token of the last holder that was visited.
     last: Option<Token>,
+    /// The holders that were passed over, highest token first.
+    abandoned: VecDeque<GrantId>,
     winners: ModeUsage,
     winning_requests: BTreeSet<RequestId>,
     /// The client of the highest token, which the incidents name.
@@ -47,6 +54,13 @@ impl Engine {
         }
     }
 
+    /// Ranks a grant that has just been merged below the other holders of its key.
+    pub(super) fn mark_revived(&mut self, key: &Key, token: Token) {
+        if self.table.holder_count(key.as_ref()) > 1 {
+            self.conflicts.revived.insert(token);
+        }
+    }
+
     /// Examines up to `limit` keys and holders, and returns their number.
     pub(super) fn resolve_conflicts(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
@@ -54,7 +68,10 @@ impl Engine {
                 Some(scan) => self.visit_next_holder(now, scan),
                 None => match self.conflicts.keys.pop() {
                     Some(key) => self.start_scan(key),
-                    None => return count,
+                    None => {
+                        self.conflicts.revived.clear();
+                        return count;
+                    }
                 },
             };
         }
@@ -67,6 +84,7 @@ impl Engine {
         (!holders.are_compatible()).then(|| HolderScan {
             key,
             last: None,
+            abandoned: VecDeque::new(),
             winners: ModeUsage::default(),
             winning_requests: BTreeSet::new(),
             first_winner: None,
@@ -76,25 +94,55 @@ impl Engine {
     /// Returns the scan, unless its key has no holder left to visit.
     fn visit_next_holder(&mut self, now: Time, mut scan: HolderScan) -> Option<HolderScan> {
         let lock = self.table.find_lock(scan.key.as_ref())?;
-        let grant @ GrantId { token, slot } = self.table.grant_before(lock, scan.last)?;
-        scan.last = Some(token);
-        // If both sides granted one request, its client uses only one of the tokens.
-        let request = self.table.request_id(slot);
-        let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
-        if is_duplicate || self.has_ended(now, grant) {
-            return Some(scan);
-        }
-        let mode = self.table.mode(slot);
-        scan.winners.add(mode);
-        let owner = self.table.owner(slot);
-        let by = scan.first_winner.get_or_insert_with(|| owner.clone());
-        if scan.winners.is_compatible() {
-            scan.winning_requests.extend(request);
+        if let Some(grant) = self.table.grant_before(lock, scan.last) {
+            scan.last = Some(grant.token);
+            if self.is_abandoned(now, grant) {
+                scan.abandoned.push_back(grant);
+            } else if let Err(by) = self.admit_winner(now, grant, &mut scan) {
+                self.outrank(now, grant, EndCause::Outranked { by });
+            }
         } else {
-            scan.winners.remove(mode);
-            self.outrank(now, grant, EndCause::Outranked { by: by.clone() });
+            let grant = scan.abandoned.pop_front()?;
+            if self.table.holds(grant) && self.admit_winner(now, grant, &mut scan).is_err() {
+                self.outrank(now, grant, EndCause::Superseded);
+            }
         }
         Some(scan)
+    }
+
+    /// Adds a grant to the winners, or returns the first of them if it is incompatible.
+    fn admit_winner(
+        &self,
+        now: Time,
+        grant: GrantId,
+        scan: &mut HolderScan,
+    ) -> Result<(), Arc<Owner>> {
+        // If both sides granted one request, its client uses only one of the tokens.
+        let request = self.table.request_id(grant.slot);
+        let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
+        if is_duplicate || self.has_ended(now, grant) {
+            return Ok(());
+        }
+        let mode = self.table.mode(grant.slot);
+        scan.winners.add(mode);
+        let owner = self.table.owner(grant.slot);
+        let first = scan.first_winner.get_or_insert_with(|| owner.clone());
+        if !scan.winners.is_compatible() {
+            scan.winners.remove(mode);
+            return Err(first.clone());
+        }
+        scan.winning_requests.extend(request);
+        Ok(())
+    }
+
+    /// Returns whether a grant's client has moved on to a later attempt, or only a restart of all
+    /// leases, here or on the other node, has kept the grant from expiring.
+    fn is_abandoned(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
+        let request = self.table.request_id(slot);
+        let latest_attempt = request.and_then(|id| self.table.finished_attempt(id));
+        latest_attempt > Some(self.table.request(slot).attempt)
+            || self.table.deadline_without_restart(slot) <= now
+            || self.conflicts.revived.contains(&token)
     }
 
     /// Also covers a grant that an overdue timer or an unfinished merge has yet to remove.

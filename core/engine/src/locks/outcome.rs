@@ -71,8 +71,8 @@ pub enum EndCause {
     Undelivered,
     /// Its client stayed disconnected for `release_after_disconnect`.
     Disconnected,
-    /// A later attempt of its request replaced it, or a merge showed that another node had
-    /// outranked it (Clustering 17 and 19).
+    /// A later attempt of its request replaced it, or a merge showed that it was abandoned or that
+    /// another node had outranked it (Clustering 17 and 19).
     Superseded,
     /// It conflicts with a grant that has a higher token (Clustering 19).
     Outranked {

@@ -25,7 +25,7 @@ use super::frame::SyncRequest;
 use crate::cluster::{ClusterContext, NodeId};
 use crate::locks::MergePosition;
 use crate::log::Position;
-use crate::record::{self, Record, RecordError};
+use crate::record::{self, QueuedRequest, Record, RecordError};
 use crate::time::Time;
 use bytes::Bytes;
 use fairlock_protocol::Millis;
@@ -216,13 +216,22 @@ impl MergeSender {
             | Record::Retained { key, token, .. }
             | Record::Outranked { key, token }
             | Record::GrantRetried { key, token, .. } => (key, token),
-            // The engine merges only grants and tombstones, so a release becomes its tombstone.
+            // The grant is gone, so a release becomes its tombstone.
             Record::Released { token, .. } => {
                 let (first, last) = (token, token);
                 return Some(Record::TokensReleased { first, last });
             }
-            record @ (Record::TokensReleased { .. } | Record::ReleaseRemembered { .. }) => {
+            record @ (Record::TokensReleased { .. }
+            | Record::ReleaseRemembered { .. }
+            | Record::DedupInserted { .. }) => {
                 return Some(record);
+            }
+            // The active node may have granted an earlier attempt of this request.
+            Record::Enqueued(QueuedRequest {
+                key, id: waiter, ..
+            })
+            | Record::WaiterRetried { key, waiter, .. } => {
+                return cx.engine.table().merge_attempt(&key, waiter);
             }
             _ => return None,
         };
@@ -330,7 +339,10 @@ impl MergeReceiver {
         self.heard_at = now;
         let granted = cx.engine.stats().granted;
         for record in record::decode(&part.records) {
-            cx.engine.merge(now, record?);
+            match self.coverage {
+                MergeCoverage::Partial => cx.engine.merge(now, record?),
+                _ => cx.engine.merge_unchanged(now, record?),
+            }
         }
         // A new token could be below the merged ones, until the term has advanced past them.
         debug_assert_eq!(cx.engine.stats().granted, granted);
