@@ -14,7 +14,7 @@ use crate::metrics::Counters;
 use crate::priority::Priority;
 use crate::raft::{self, MembershipChange, NO_QUORUM, Raft, RaftStatus};
 use crate::time::Time;
-use fairlock_protocol::{ClusterId, Role};
+use fairlock_protocol::{ClusterId, Millis, Role};
 use std::ops::Range;
 
 const NEEDS_RAFT: &str = "membership requests need cluster_mode = raft; in priority mode, see \
@@ -369,6 +369,11 @@ impl Replication {
     /// Returns a hash of the `peers` setting, if that defines the cluster.
     pub(crate) fn peers_hash(&self) -> Option<u64> {
         self.priority().and_then(Priority::peers_hash)
+    }
+
+    /// Returns how long this node has been active, if another node may be active too.
+    pub(crate) fn active_for(&self, now: Time) -> Option<Millis> {
+        self.priority()?.active_for(now)
     }
 
     /// Returns whether there can be other nodes.

@@ -303,6 +303,7 @@ const REPLIES: &[&str] = &[
     "O k 5 value=n value=a%20b #7",
     "H 1 role=active node=a:1 active=- peers=a:1 server=1",
     "H 1 role=active node=a:1 active=- peers=a:1,b:1 server=1 cluster=00c0ffee00c0ffee peers_hash=7",
+    "H 1 role=active node=a:1 active=a:1 peers=a:1,b:1 server=1 peers_hash=7 active_for=99999999.5",
     "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 cluster=00c0ffee00c0ffee",
     "W k 100000 #7",
     "g a:1 17 learner lagging 5 #7",

@@ -167,6 +167,7 @@ impl Handler {
             server: version::RELEASE,
             cluster: reported_cluster,
             peers_hash: cluster.peers_hash(),
+            active_for: cluster.active_for(cx.now.time),
         });
         cx.gate
             .push(cx.store, cx.counters, self.endpoint.socket, &reply);

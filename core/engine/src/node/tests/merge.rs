@@ -297,7 +297,8 @@ fn winner_keeps_its_cluster_id() {
     let client = group.nodes[1].connect();
     let hello = group.nodes[1].request(client, "H 1");
     let (_, hash) = hello.split_once(&format!(" cluster={loser} ")).unwrap();
-    assert!(request(&mut group.nodes[0], "H 1").ends_with(hash));
+    let (hash, _) = hash.split_once(" active_for=").unwrap();
+    assert!(request(&mut group.nodes[0], "H 1").contains(hash));
 
     group.blocked.clear();
     group.run(SETTLE);
@@ -333,5 +334,85 @@ fn single_node_has_cluster_id_before_promotion() {
     assert_eq!(
         (server.node.role(), cluster_id(&mut server)),
         (Role::Active, id)
+    );
+}
+
+/// Starts a pair in which either node is the active one, and so sends or receives a later merge.
+fn start_with_active(active: usize, backlog_bytes: usize) -> Pair {
+    let mut pair = Pair::new(|config| {
+        config.cluster.timing.preempt = false;
+        config.backlog_bytes = backlog_bytes;
+    });
+    pair.run(500);
+    request(&mut pair.nodes[0], ["P", "G handoff b:1"][active]);
+    pair.run(500);
+    assert_eq!(pair.nodes[active].node.role(), Role::Active);
+    pair
+}
+
+#[test]
+fn grant_to_abandoned_attempt_is_no_rival() {
+    let hello = format!("H 1 id={:032}", 7);
+    for (old, backlog_bytes) in [(0, 1 << 20), (0, 500), (1, 1 << 20)] {
+        for retry in ["A k 30 0 #1.1", "A k 30 0.1 #1.1", "C k #1.1"] {
+            let mut pair = start_with_active(old, backlog_bytes);
+            let client = pair.nodes[old].connect();
+            let leader = pair.nodes[old].acquire(client, "A k 4 -");
+            request(&mut pair.nodes[old], &format!("{hello}\nA k 30 0 #1"));
+            pair.run(10);
+            pair.isolate(old);
+            pair.run(2000);
+            let renewal = format!("K k {leader} 600");
+            request(
+                &mut pair.nodes[1 - old],
+                &format!("{hello}\n{retry}\n{renewal}"),
+            );
+            pair.run(3000);
+            for n in 0..20 {
+                acquire(&mut pair.nodes[1 - old], &format!("k{n}"));
+            }
+            assert!(held(&pair.nodes[old])[0] > leader);
+            pair.blocked.clear();
+            pair.run(SETTLE);
+            let reply = request(&mut pair.nodes[0], &renewal);
+            assert_eq!(reply, "K k ok", "{old} {backlog_bytes} {retry}");
+        }
+    }
+}
+
+#[test]
+fn lease_that_an_isolated_standby_restarted_is_no_rival() {
+    for active in [0, 1] {
+        let mut pair = start_with_active(active, 1 << 20);
+        let client = pair.nodes[active].connect();
+        let oldest = pair.nodes[active].acquire(client, "A k 600 - limit=2");
+        let dead = pair.nodes[active].acquire(client, "A k 10 - limit=2");
+        pair.run(8000);
+        pair.isolate(active);
+        pair.run(3000);
+        let newest = pair.nodes[active].acquire(client, "A k 600 - limit=2");
+        pair.blocked.clear();
+        pair.run(SETTLE);
+        let replies = [oldest, dead, newest]
+            .map(|token| request(&mut pair.nodes[0], &format!("K k {token} 1")));
+        assert_eq!(replies, ["K k ok", "K k stale", "K k ok"], "{active}");
+    }
+}
+
+#[test]
+fn hello_has_time_in_role_while_peer_is_absent() {
+    let active_for = |server: &mut Harness| {
+        let hello = request(server, "H 1");
+        let (_, seconds) = hello.split_once(" active_for=")?;
+        seconds.parse::<f64>().ok().map(f64::round)
+    };
+    let mut pair = start::<2>();
+    pair.run(500);
+    assert_eq!(pair.nodes.each_mut().map(active_for), [None, None]);
+    pair.isolate(0);
+    pair.run(SETTLE);
+    assert_eq!(
+        pair.nodes.each_mut().map(active_for),
+        [Some(5.0), Some(3.0)]
     );
 }
