@@ -1,94 +1,123 @@
-//! What the client knows about the active node, and when that calls for verifying its locks.
+//! Decides which node the client uses (Clients 16). The pool reports what servers say, and the
+//! router picks among the connections that this module prefers.
+//!
+//! The client's *own node* is the one that a redirect or an announcement has named, or else the
+//! first whose hello has the role `active`. These rules change it:
+//!
+//! 1. The client follows a redirect or an announcement, except under rule 2. A Raft leader has a
+//!    majority, so it is always the right node.
+//! 2. In priority mode, a node that is named by any server but the own node is only a *rival*. It
+//!    may have lost its link to the own node, and lack this client's grants. The client pings its
+//!    own node, and moves to the rival only if that node misses the ping, fails or becomes suspect.
+//!    A rival is forgotten when its reporter disconnects or names another node.
+//! 3. A new client that has no grant prefers the node that has been active longer, because the
+//!    running clients have stayed there.
+//! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
+//!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
+//!    active, or a failover happens. In priority mode, a late reply does not make the own node
+//!    suspect while another node is there to announce a failover.
+//!
+//! After every change of node, and every reconnect, the client verifies its locks.
 
 use crate::Address;
-use crate::connection::Connection;
+use crate::connection::{Connection, Greeting};
+use crate::io::PoolSlot;
+use crate::time::{MILLISECOND, Micros, Timestamp};
 use fairlock_protocol::Role;
 
-/// Something that the pool has learned.
-#[derive(Clone, Copy)]
-pub(crate) enum Observation<'a> {
-    /// A node's hello has the role `active`.
-    Hello(&'a Address),
-    /// A redirect (`M`) names the node.
-    Redirect(&'a Address),
-    /// A failover notification (`N`) names the node.
-    Announcement(&'a Address),
-    /// The named node is out of reach, or has redirected to a node that the client may not use.
-    Gone,
-    /// The servers may have forgotten a grant or its options, although the same node may be active.
-    Discontinuity,
+/// How long the own node has to answer the ping of rule 2, in addition to two round trips. This
+/// allows for one TCP retransmission, and delays the failover from a frozen node by as much.
+const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
+
+/// What one connection contributes to the choice. Only this module changes it.
+#[derive(Default)]
+pub(crate) struct Standing {
+    /// Whether the client has accepted the hello's role `active`. This outlives the socket.
+    claims_active: bool,
+    suspect: bool,
+    /// The rival that the server has last named, which may be the server itself.
+    rival: Option<Address>,
 }
 
-/// A node that a redirect or a notification has named.
-struct Named {
-    address: Address,
-    /// Whether a notification has named it, and not only a redirect.
-    announced: bool,
+impl Standing {
+    pub(crate) fn claims_active(&self) -> bool {
+        self.claims_active
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.suspect
+    }
+
+    /// Keeps new requests off a connection that is about to be reopened.
+    pub(crate) fn drain(&mut self) {
+        self.suspect = true;
+    }
+
+    pub(crate) fn on_close(&mut self) {
+        self.suspect = false;
+        self.rival = None;
+    }
+}
+
+/// The message that named a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A redirect (`M`). These can loop, so they do not count as failovers.
+    Redirect,
+    /// A failover notification (`N`).
+    Announcement,
+}
+
+/// The progress of the ping of rule 2.
+#[derive(Clone, Copy)]
+struct Doubt {
+    since: Timestamp,
+    /// When the ping became late. That may be the fault of this process or its network, so the
+    /// client moves only once the reporter of a rival has answered a later ping.
+    missed_at: Option<Timestamp>,
 }
 
 #[derive(Default)]
 pub(crate) struct ActiveNode {
-    named: Option<Named>,
-    /// The node last known to be active, from any source. Unlike `named`, this outlives its
-    /// connections.
-    last_seen: Option<Address>,
+    named: Option<(Address, Source)>,
+    /// The latest own node. Unlike `named`, this outlives its connections.
+    last_used: Option<Address>,
+    doubt: Option<Doubt>,
     failovers: u64,
     needs_verification: bool,
+    /// Whether the own node has changed since the last log record.
+    has_moved: bool,
 }
 
 impl ActiveNode {
-    /// Records an observation, and returns the active node if it is news to the application.
-    pub(crate) fn observe<'a>(&mut self, observation: Observation<'a>) -> Option<&'a Address> {
-        use Observation::{Announcement, Discontinuity, Gone, Hello, Redirect};
-        let has_moved = match observation {
-            Hello(node) | Redirect(node) | Announcement(node) => {
-                let previous = self.last_seen.replace(node.clone());
-                previous.is_some_and(|previous| previous != *node)
-            }
-            Gone | Discontinuity => false,
-        };
-        let is_failover = match observation {
-            Hello(_) => has_moved,
-            Announcement(node) => !(self.is_announced() && self.address() == Some(node)),
-            // Redirects can loop, so they do not count.
-            Redirect(_) | Gone | Discontinuity => false,
-        };
-        self.failovers += u64::from(is_failover);
-        self.needs_verification |= has_moved || is_failover || matches!(observation, Discontinuity);
-        match observation {
-            Redirect(node) | Announcement(node) => {
-                let is_new = self.address() != Some(node);
-                self.named = Some(Named {
-                    address: node.clone(),
-                    announced: is_failover || (!is_new && self.is_announced()),
-                });
-                is_new.then_some(node)
-            }
-            Gone => {
-                self.named = None;
-                None
-            }
-            Hello(node) => has_moved.then_some(node),
-            Discontinuity => None,
-        }
-    }
-
-    /// Returns the active node, if a redirect or a notification has named one.
+    /// Returns the own node, unless only its hello makes it so.
     pub(crate) fn address(&self) -> Option<&Address> {
-        self.named.as_ref().map(|named| &named.address)
+        self.named.as_ref().map(|(address, _)| address)
     }
 
-    /// Returns whether a notification has named the active node.
+    /// Returns whether an announcement has named the own node.
     pub(crate) fn is_announced(&self) -> bool {
-        self.named.as_ref().is_some_and(|named| named.announced)
+        matches!(self.named, Some((_, Source::Announcement)))
     }
 
-    /// Returns whether a connection leads to the active node, falling back on the role in its hello.
+    /// Returns whether a connection leads to the own node.
     pub(crate) fn is_reached_by(&self, connection: &Connection) -> bool {
         match self.address() {
             Some(address) => connection.leads_to(address),
-            None => connection.role == Some(Role::Active),
+            None => connection.standing.claims_active,
         }
+    }
+
+    /// Returns whether a connection to the own node is healthy and responsive.
+    pub(crate) fn is_serving(&self, connection: &Connection) -> bool {
+        connection.is_healthy() && connection.is_responsive() && self.is_reached_by(connection)
+    }
+
+    /// Returns whether a connection leads to the own node, and that has not failed on it. One that
+    /// has just broken gets an attempt to reconnect.
+    fn is_viable(&self, connection: &Connection) -> bool {
+        let may_connect = connection.is_connecting() && connection.consecutive_failures == 0;
+        (connection.is_healthy() || may_connect) && self.is_reached_by(connection)
     }
 
     /// Returns a counter that increases when a node takes over.
@@ -96,11 +125,264 @@ impl ActiveNode {
         self.failovers
     }
 
-    /// Returns true once after grants may have been lost, as soon as the active node can be asked.
+    /// Handles the hello of a connection that is now established.
+    pub(crate) fn handle_hello(
+        &mut self,
+        connections: &mut [Connection],
+        slot: PoolSlot,
+        hello: &Greeting,
+        is_new_client: bool,
+        now: Timestamp,
+    ) {
+        let has_peers = hello.peers.len() > 1;
+        connections[slot].standing = Standing {
+            suspect: hello.role != Role::Active && hello.active.is_none() && has_peers,
+            ..Standing::default()
+        };
+        // A node that knew no active node may have won the election. Its requests can stay there.
+        for connection in connections.iter_mut() {
+            if hello
+                .active
+                .as_ref()
+                .is_some_and(|node| connection.leads_to(node))
+            {
+                connection.standing.suspect = false;
+            }
+        }
+        if hello.role != Role::Active {
+            return;
+        }
+        let node = connections[slot].node_address().clone();
+        self.forget_if_unreachable(connections);
+        if is_new_client && self.is_younger_than(connections, slot, now) {
+            self.last_used = None;
+            self.follow(connections, &node, Source::Announcement);
+        }
+        let is_other = |c: &Connection| self.is_serving(c) && !c.leads_to(&node);
+        let other_serves = connections.iter().any(is_other);
+        // A single node can have several addresses, and the client uses them all.
+        if self.stays_despite(connections, slot, &node, now) || (other_serves && has_peers) {
+            return;
+        }
+        for connection in connections.iter_mut() {
+            connection.standing.claims_active |= connection.is_up() && connection.leads_to(&node);
+        }
+        self.doubt = None;
+        if !other_serves && self.move_to(&node) {
+            self.failovers += 1;
+        }
+    }
+
+    /// Returns whether the own node is another one than that at `slot`, and became active later.
+    fn is_younger_than(&self, connections: &[Connection], slot: PoolSlot, now: Timestamp) -> bool {
+        let other = &connections[slot];
+        connections.iter().any(|own| {
+            let times = own.active_for(now).zip(other.active_for(now));
+            self.is_reached_by(own)
+                && own.node != other.node
+                && times.is_some_and(|(own, other)| own < other)
+        })
+    }
+
+    /// Applies rule 2 to the report of the server at `from` that `node` is active. Returns whether
+    /// that node is only a rival.
+    pub(crate) fn stays_despite(
+        &mut self,
+        connections: &mut [Connection],
+        from: PoolSlot,
+        node: &Address,
+        now: Timestamp,
+    ) -> bool {
+        connections[from].standing.rival = None;
+        let reporter = &connections[from];
+        let Some(own) = connections.iter().find(|c| self.is_viable(c)) else {
+            return false;
+        };
+        if !reporter.is_priority_node() || reporter.node == own.node || own.leads_to(node) {
+            return false;
+        }
+        // Requests wait for a named node to reconnect, instead of trying the rival.
+        self.named
+            .get_or_insert_with(|| (own.node_address().clone(), Source::Redirect));
+        connections[from].standing.rival = Some(node.clone());
+        self.start_doubt(connections, now);
+        true
+    }
+
+    fn start_doubt(&mut self, connections: &mut [Connection], now: Timestamp) {
+        if self.doubt.is_none() {
+            self.doubt = Some(Doubt {
+                since: now,
+                missed_at: None,
+            });
+            ping(connections, |c| self.is_reached_by(c));
+        }
+    }
+
+    /// Handles the reply to a ping that was sent at `sent_at`.
+    pub(crate) fn handle_pong(&mut self, connection: &Connection, sent_at: Timestamp) {
+        if self.is_reached_by(connection) {
+            self.doubt.take_if(|doubt| doubt.since <= sent_at);
+        }
+    }
+
+    /// Returns when to call [`Self::poll_successor`], even without another input.
+    pub(crate) fn deadline(&self, connections: &[Connection]) -> Option<Timestamp> {
+        let doubt = self.doubt.filter(|doubt| doubt.missed_at.is_none())?;
+        self.ping_deadline(connections, doubt.since)
+    }
+
+    /// The pong may be behind other replies, so each of those restarts the timeout.
+    fn ping_deadline(&self, connections: &[Connection], since: Timestamp) -> Option<Timestamp> {
+        let own = connections.iter().filter(|c| self.is_viable(c));
+        let deadlines = own.map(|c| {
+            since.max(c.stream.liveness.last_received()) + PROMPT_PING_TIMEOUT + 2 * c.round_trip
+        });
+        deadlines.max()
+    }
+
+    /// Returns the rival to follow, once the own node has failed or missed its ping (rule 2).
+    pub(crate) fn poll_successor(
+        &mut self,
+        connections: &mut [Connection],
+        now: Timestamp,
+    ) -> Option<Address> {
+        if !connections.iter().any(is_reporter) {
+            self.doubt = None;
+            return None;
+        }
+        if !connections.iter().any(|c| c.is_up() && self.is_viable(c)) {
+            self.start_doubt(connections, now);
+        }
+        let deadline = self.ping_deadline(connections, self.doubt?.since);
+        let doubt = self.doubt.as_mut()?;
+        let confirmed_after = match (deadline, doubt.missed_at) {
+            // The own node has failed, which needs no confirmation.
+            (None, _) => Timestamp::ZERO,
+            (Some(deadline), _) if now < deadline => {
+                doubt.missed_at = None;
+                return None;
+            }
+            (Some(_), None) => {
+                doubt.missed_at = Some(now);
+                ping(connections, is_reporter);
+                return None;
+            }
+            (Some(_), Some(missed_at)) => missed_at,
+        };
+        let successor = connections
+            .iter_mut()
+            .filter(|c| c.stream.last_answered_sent_at >= confirmed_after)
+            .find_map(|c| c.standing.rival.take())?;
+        // If the client may not dial the successor, this makes it look for another way there.
+        for connection in connections {
+            connection.standing.suspect |= connection.is_up() && self.is_reached_by(connection);
+        }
+        Some(successor)
+    }
+
+    /// Makes `node` the own node (rule 1).
+    pub(crate) fn follow(
+        &mut self,
+        connections: &mut [Connection],
+        node: &Address,
+        source: Source,
+    ) {
+        let is_new = self.address() != Some(node);
+        let is_announced = source == Source::Announcement;
+        for connection in connections {
+            let leads_there = connection.leads_to(node);
+            let standing = &mut connection.standing;
+            standing.suspect &= !(is_announced || leads_there);
+            standing.claims_active &= leads_there;
+            standing.rival.take_if(|_| is_new);
+        }
+        self.doubt.take_if(|_| is_new);
+        self.move_to(node);
+        if is_new || !self.is_announced() {
+            self.named = Some((node.clone(), source));
+            self.failovers += u64::from(is_announced);
+            self.needs_verification |= is_announced;
+        }
+    }
+
+    /// Returns whether the client has used another node before.
+    fn move_to(&mut self, node: &Address) -> bool {
+        let previous = self.last_used.replace(node.clone());
+        let has_moved = previous.is_some_and(|previous| previous != *node);
+        self.has_moved |= has_moved;
+        self.needs_verification |= has_moved;
+        has_moved
+    }
+
+    /// Records that a server is not active, because it has redirected to a node that the client
+    /// may not use.
+    pub(crate) fn disown(&mut self, connection: &mut Connection) {
+        connection.standing.claims_active = false;
+        self.named.take_if(|(node, _)| connection.leads_to(node));
+    }
+
+    /// Handles the failure of a connection to the own node. Requests then try the other nodes,
+    /// unless one may be a rival and the pool `redials` at once.
+    pub(crate) fn handle_failure(&mut self, connections: &[Connection], redials: bool) {
+        if !(redials && connections.iter().any(is_reporter)) {
+            self.forget_if_unreachable(connections);
+        }
+    }
+
+    /// Forgets the named node if no connection leads to it, or soon may.
+    fn forget_if_unreachable(&mut self, connections: &[Connection]) {
+        self.named
+            .take_if(|(node, _)| !connections.iter().any(|c| c.leads_to(node) && !c.is_down()));
+    }
+
+    /// Returns whether the node at `slot` stays in use although a reply is late (rule 4).
+    pub(crate) fn tolerates_delay(&self, connections: &[Connection], slot: PoolSlot) -> bool {
+        let late = &connections[slot];
+        let would_announce = |c: &Connection| c.is_responsive() && c.node != late.node;
+        late.is_priority_node()
+            && self.is_reached_by(late)
+            && connections.iter().any(would_announce)
+    }
+
+    /// Records that the servers may have forgotten a grant or its options, although the same node
+    /// may be active.
+    pub(crate) fn require_verification(&mut self) {
+        self.needs_verification = true;
+    }
+
+    /// Returns true once after grants may have been lost, as soon as the own node can be asked.
     pub(crate) fn take_needs_verification(&mut self, connections: &[Connection]) -> bool {
         let can_ask = |c: &Connection| c.is_up() && self.address().is_none_or(|a| c.leads_to(a));
         let is_due = self.needs_verification && connections.iter().any(can_ask);
         self.needs_verification &= !is_due;
         is_due
+    }
+
+    /// Returns the own node once after it has replaced another.
+    pub(crate) fn take_move(&mut self) -> Option<Address> {
+        std::mem::take(&mut self.has_moved).then(|| self.last_used.clone())?
+    }
+}
+
+/// Marks all connections to the node at `slot` (rule 4).
+pub(crate) fn set_suspect(connections: &mut [Connection], slot: PoolSlot, suspect: bool) {
+    if connections[slot].standing.suspect != suspect {
+        let node = connections[slot].node.clone();
+        for connection in connections {
+            if connection.is_up() && connection.node == node {
+                connection.standing.suspect = suspect;
+            }
+        }
+    }
+}
+
+fn is_reporter(connection: &Connection) -> bool {
+    connection.standing.rival.is_some()
+}
+
+fn ping(connections: &mut [Connection], filter: impl Fn(&Connection) -> bool) {
+    for connection in connections.iter_mut().filter(|c| c.is_up() && filter(c)) {
+        connection.stream.liveness.request_ping();
     }
 }

@@ -1,5 +1,6 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
+use crate::active::Standing;
 use crate::io::{PoolConnectionId, PoolSlot};
 use crate::liveness::Liveness;
 use crate::selector::{ClusterReport, DialProgress, ServerReport};
@@ -61,6 +62,10 @@ pub(crate) struct Greeting {
     pub(crate) active: Option<Address>,
     pub(crate) peers: Vec<Address>,
     pub(crate) cluster: Option<ClusterReport>,
+    /// Whether the node belongs to a priority cluster, in which several nodes can be active.
+    pub(crate) is_priority_node: bool,
+    /// How long the node had been active, if it could not reach all its peers.
+    pub(crate) active_for: Option<Micros>,
 }
 
 /// A request line that was written to a connection.
@@ -88,8 +93,6 @@ pub(crate) struct SocketState {
     pub(crate) served_sequence: u64,
     /// The latest send time of any answered request. Later replies were produced after this time.
     pub(crate) last_answered_sent_at: Timestamp,
-    /// Whether requests should avoid the connection, because its node does not seem to serve them.
-    pub(crate) suspect: bool,
     /// Whether a request on it has enabled `release_after_disconnect`. Only the end of such a
     /// connection lets its node start a timer.
     pub(crate) uses_disconnect_timer: bool,
@@ -110,7 +113,10 @@ pub(crate) struct Connection {
     pub(crate) greeting: Option<Greeting>,
     /// The address that the server advertised in its last hello.
     pub(crate) node: Option<Address>,
-    pub(crate) role: Option<Role>,
+    pub(crate) standing: Standing,
+    /// The shortest time in which the server has answered, since the last hello.
+    pub(crate) round_trip: Micros,
+    is_leaving: bool,
 
     /// When and why the connection last failed. Cleared by a successful handshake.
     failure: Option<(Timestamp, AttemptError)>,
@@ -135,7 +141,9 @@ impl Connection {
             stream: SocketState::default(),
             greeting: None,
             node: None,
-            role: None,
+            standing: Standing::default(),
+            round_trip: 0,
+            is_leaving: false,
             failure: None,
             error: None,
             attempt_started_at: Timestamp::ZERO,
@@ -150,7 +158,7 @@ impl Connection {
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_up() && !self.stream.suspect
+        self.is_up() && !self.standing.is_suspect()
     }
 
     /// Returns whether a ping is late, and nothing has arrived since it was sent.
@@ -189,7 +197,7 @@ impl Connection {
 
     /// Returns whether the server announced that it is shutting down.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.role == Some(Role::Leaving)
+        self.is_leaving
     }
 
     pub(crate) fn is_flapping(&self) -> bool {
@@ -199,6 +207,23 @@ impl Connection {
     /// Returns whether `address` is the dialed or the advertised address of the server.
     pub(crate) fn leads_to(&self, address: &Address) -> bool {
         self.address == *address || self.node.as_ref() == Some(address)
+    }
+
+    /// Returns the advertised address of the server, or else the dialed one.
+    pub(crate) fn node_address(&self) -> &Address {
+        self.node.as_ref().unwrap_or(&self.address)
+    }
+
+    pub(crate) fn is_priority_node(&self) -> bool {
+        self.greeting
+            .as_ref()
+            .is_some_and(|hello| hello.is_priority_node)
+    }
+
+    /// Returns how long the server has been active, if its hello reported that.
+    pub(crate) fn active_for(&self, now: Timestamp) -> Option<Micros> {
+        let hello = self.greeting.as_ref()?;
+        Some(hello.active_for? + (now - hello.received_at))
     }
 
     /// Describes the connection to the selector.
@@ -218,6 +243,7 @@ impl Connection {
                 },
             },
             cluster: greeting.and_then(|greeting| greeting.cluster.as_ref()),
+            may_have_rival: greeting.is_some_and(|greeting| greeting.active_for.is_some()),
         }
     }
 
@@ -241,13 +267,14 @@ impl Connection {
 
     /// Returns whether the connection, or a request on its current socket, has failed.
     pub(crate) fn has_failed(&self) -> bool {
-        self.stream.suspect || self.last_error(self.stream.established_at).is_some()
+        self.standing.is_suspect() || self.last_error(self.stream.established_at).is_some()
     }
 
     /// Returns whether closing the connection would interrupt no request that its node can serve.
     pub(crate) fn is_replaceable(&self) -> bool {
         let error = self.last_error(self.stream.established_at);
-        let declined = self.stream.suspect && matches!(error, Some(AttemptError::Unavailable(_)));
+        let declined =
+            self.standing.is_suspect() && matches!(error, Some(AttemptError::Unavailable(_)));
         declined || self.stream.liveness.is_idle()
     }
 
@@ -297,7 +324,8 @@ impl Connection {
         // Requests may use only a connection whose cluster the selector has judged.
         debug_assert_eq!(self.state, ConnectionState::Answered);
         self.node.clone_from(&hello.node);
-        self.role = Some(hello.role);
+        self.is_leaving = hello.role == Role::Leaving;
+        self.round_trip = hello.received_at - self.stream.liveness.last_sent();
         self.state = ConnectionState::Established;
         self.stream.established_at = now;
         self.failure = None;

@@ -105,6 +105,10 @@ impl Liveness {
         self.last_ping
     }
 
+    pub(crate) fn last_sent(&self) -> Timestamp {
+        self.last_sent
+    }
+
     pub(crate) fn last_received(&self) -> Timestamp {
         self.last_received
     }

@@ -64,11 +64,18 @@ fn notify(transition: Transition, cx: &mut OpContext) {
     cx.router.pool.connect_to_peers(cx.now);
 }
 
-/// Handles the notification that the node at `address` has become active.
+/// Handles the notification from the server at `from` that the node at `address` has become active.
+pub(crate) fn handle_announcement(from: PoolSlot, address: &str, cx: &mut OpContext) {
+    if !cx.router.pool.stays_despite(from, address, cx.now) {
+        fail_over(address, cx);
+    }
+}
+
+/// Makes the node at `address` the client's own.
 ///
 /// The previous active node may be paused with its connections still open, so requests move to the
 /// new one as soon as it is connected.
-pub(crate) fn handle_failover(address: &str, cx: &mut OpContext) {
+fn fail_over(address: &str, cx: &mut OpContext) {
     let reachability = cx.router.pool.handle_failover(address, cx.now);
     if reachability != Reachability::Forbidden
         && let Some(active) = cx.router.pool.active()
@@ -100,8 +107,12 @@ pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) 
     }
 }
 
-/// Verifies the held locks if the client has reconnected, or the active node has changed or is lost.
-pub(crate) fn verify_locks(cx: &mut OpContext) {
+/// Leaves a node that has failed for its rival. Then verifies the held locks if the client has
+/// reconnected, or the active node has changed or is lost.
+pub(crate) fn review_active_node(cx: &mut OpContext) {
+    if let Some(successor) = cx.router.pool.poll_successor(cx.now) {
+        fail_over(successor.as_str(), cx);
+    }
     if cx.router.pool.take_needs_verification() {
         for id in cx.locks.ids() {
             // A renewal in flight is no substitute, because its caller may cancel it.

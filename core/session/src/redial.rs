@@ -103,8 +103,7 @@ pub(crate) fn reopen_seed(pool: &mut Pool, now: Timestamp) -> Option<Transition>
         .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
         .min()?;
     if busy {
-        // Drain the connection first.
-        pool[slot].stream.suspect = true;
+        pool[slot].standing.drain();
         return None;
     }
     let transition = pool.close(slot, false);

@@ -53,6 +53,8 @@ pub(crate) struct ServerReport<'a> {
     pub(crate) contact: DialProgress,
     /// `None` unless the server has answered, and has an ID.
     pub(crate) cluster: Option<&'a ClusterReport>,
+    /// Whether the server is active, and cannot rule out that a peer is active too.
+    pub(crate) may_have_rival: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -93,6 +95,10 @@ impl Selector {
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.waiting
+    }
+
+    pub(crate) fn has_granted(&self) -> bool {
+        self.has_granted
     }
 
     pub(crate) fn record_grant(&mut self) {
@@ -145,7 +151,9 @@ impl Selector {
                 && !reporters.iter().any(has_answered)
         });
         let deadline = first_answer + BRIEF_WAIT;
-        if pending > 0 && pending >= lead && now < deadline {
+        // The first request must not go to the newer of two active nodes (Clients 16).
+        let needs_all = servers.iter().any(|server| server.may_have_rival);
+        if pending > 0 && (pending >= lead || needs_all) && now < deadline {
             self.waiting = Some(deadline);
         } else {
             self.current = (lead > 0).then(|| favourite.clone());
@@ -301,6 +309,7 @@ mod tests {
                     is_seed: *is_seed,
                     contact: *contact,
                     cluster: cluster.as_ref(),
+                    may_have_rival: false,
                 });
             let servers: Vec<_> = servers.collect();
             selector.update(&servers, Timestamp(now));

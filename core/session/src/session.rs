@@ -265,7 +265,7 @@ impl Session {
         {
             self.fail_connection(connection, failure, now);
         }
-        recovery::verify_locks(&mut self.cx);
+        recovery::review_active_node(&mut self.cx);
         self.settle();
     }
 
@@ -277,7 +277,7 @@ impl Session {
         now: Timestamp,
     ) {
         self.fail_connection(connection, AttemptError::Transport(error), now);
-        recovery::verify_locks(&mut self.cx);
+        recovery::review_active_node(&mut self.cx);
         self.settle();
     }
 
@@ -306,7 +306,7 @@ impl Session {
         while let Some(id) = cx.scheduler.pop_due(now) {
             cx.dispatch(id, OpInput::Trigger(Trigger::Timeout));
         }
-        recovery::verify_locks(cx);
+        recovery::review_active_node(cx);
         while let Some(lock) = cx.locks.pop_due(now) {
             // This reports the loss instead if the lease has expired.
             RenewOp::for_lock(lock, None, None, cx);
@@ -323,6 +323,7 @@ impl Session {
         };
         earliest([
             self.cx.router.pool.next_deadline().map(|(at, _)| at),
+            self.cx.router.pool.successor_deadline(),
             redial::deadline(&self.cx.router.pool),
             self.cx.router.pool.selector.deadline(),
             self.cx.scheduler.next_deadline(),

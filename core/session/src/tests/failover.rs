@@ -604,3 +604,18 @@ fn busy_connection_to_unavailable_node_is_replaced() {
     h.advance(100 * MS);
     assert_ne!(sockets(&h)[slot], before[slot]);
 }
+
+#[test]
+fn late_reply_clears_suspicion() {
+    let mut h = cluster();
+    h.reply(2, "N a:1");
+    let lock = h.hold("k", 30_000, false).lock;
+    h.submit(Command::ReleaseLock { lock });
+    let first = h.line(0);
+    h.advance(200 * MS);
+    let (other, second) = h.all_lines().pop().expect("a retransmission");
+    h.reply(other, &format!("R k ok {}", tag(&second)));
+    h.reply(0, &format!("R k ok {}", tag(&first)));
+    h.acquire("x", Wait::Forever);
+    h.line(0);
+}

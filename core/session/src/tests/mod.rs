@@ -20,6 +20,7 @@ mod restart;
 mod scope;
 mod sets;
 mod silence;
+mod split_brain;
 
 use super::time::{MILLISECOND as MS, SECOND, from_duration};
 use super::*;

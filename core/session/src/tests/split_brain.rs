@@ -1,0 +1,236 @@
+//! The choice between two nodes of a priority cluster that both claim to be active (Clients 16).
+
+use super::*;
+
+const NODES: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+impl Harness {
+    /// Completes the handshake of a priority node that names `active`, with further `fields`.
+    fn greet(&mut self, slot: PoolSlot, active: &str, fields: &str) {
+        self.connect(slot);
+        self.send_hello(slot, active, fields);
+    }
+
+    fn send_hello(&mut self, slot: PoolSlot, active: &str, fields: &str) {
+        let node = &self.sockets[&slot].address;
+        let role = if node == active { "active" } else { "standby" };
+        let cluster = "peers=a:1,b:1,c:1 server=0 cluster=0000000000000001 peers_hash=7";
+        let hello = format!("H 1 role={role} node={node} active={active} {cluster} {fields}");
+        self.reply(slot, hello.trim_end());
+    }
+
+    /// Advances time while only `slots` answer pings and status requests, as active nodes.
+    fn advance_answering(&mut self, slots: &[PoolSlot], time: Micros) {
+        for _ in 0..time / MS {
+            self.advance(MS);
+            for &slot in slots {
+                let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
+                let probes = lines.extract_if(.., |line| line.starts_with(['P', 'S']));
+                for probe in probes.collect::<Vec<_>>() {
+                    let status = format!(
+                        "S role=active node={0} active={0} term=1 held=0 waiting=0 connections=1 \
+                         standbys=- server=0",
+                        NODES[slot]
+                    );
+                    self.reply(slot, if probe == "S" { &status } else { &probe });
+                }
+            }
+        }
+    }
+
+    /// Returns the connection that a new request uses.
+    fn next_route(&mut self) -> PoolSlot {
+        self.acquire("probe", Wait::No);
+        let mut lines = self.all_lines().into_iter();
+        let sent = lines.find(|(_, line)| line.starts_with("A probe"));
+        let (slot, line) = sent.expect("an acquire");
+        self.reply(slot, &format!("T probe {}", tag(&line)));
+        slot
+    }
+
+    fn logged_failovers(&self) -> usize {
+        let records = self.logs.iter();
+        records.filter(|record| record.event == "failover").count()
+    }
+}
+
+/// A client of a healthy cluster whose first node is active.
+fn healthy() -> Harness {
+    let mut h = Harness::new(&NODES);
+    for slot in 0..3 {
+        h.greet(slot, "a:1", "");
+    }
+    h
+}
+
+/// A client that has stayed with the first node, although the second has announced itself.
+fn split() -> Harness {
+    let mut h = healthy();
+    h.reply(1, "N b:1");
+    h.advance_alive(SECOND);
+    h
+}
+
+#[test]
+fn stays_with_node_that_answers() {
+    for announcer in [1, 2] {
+        let mut h = healthy();
+        h.hold("held", 60_000, false);
+        h.acquire("k", Wait::Forever);
+        h.line(0);
+        h.reply(announcer, "N b:1");
+        h.advance_alive(20 * SECOND);
+        assert_eq!(h.lines(1), [""; 0]);
+        assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+    }
+}
+
+#[test]
+fn leaves_node_that_misses_prompt_ping() {
+    let mut h = healthy();
+    h.acquire("k", Wait::Forever);
+    h.reply(1, "N b:1");
+    h.advance_answering(&[1], 240 * MS);
+    assert_eq!(h.lines(1), [""; 0]);
+    // A second announcement does not extend the time.
+    h.reply(2, "N b:1");
+    h.advance_answering(&[1], 20 * MS);
+    assert_eq!(h.line(1), "A k 30 0 #1.1");
+    assert_eq!(h.logged_failovers(), 1);
+}
+
+#[test]
+fn leaves_node_that_fails_later() {
+    let failures: [fn(&mut Harness, &str); 5] = [
+        |h, _| h.reply(0, "N b:1"),
+        |h, tag| h.reply(0, &format!("M A k b:1 {tag}")),
+        |h, tag| h.reply(0, &format!("E A k unavailable {tag} no active node")),
+        |h, _| h.advance_answering(&[1], 2_300 * MS),
+        |h, _| {
+            h.disconnect(0);
+            h.refuse(0);
+        },
+    ];
+    for (case, fail) in failures.into_iter().enumerate() {
+        let mut h = split();
+        h.acquire("k", Wait::Forever);
+        let line = h.line(0);
+        fail(&mut h, tag(&line));
+        assert!(h.line(1).starts_with("A k "), "case {case}");
+        assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
+    }
+}
+
+#[test]
+fn stays_with_node_that_reconnects_promptly() {
+    let mut h = split();
+    h.acquire("k", Wait::Forever);
+    h.disconnect(0);
+    h.advance_answering(&[1], 100 * MS);
+    h.greet(0, "a:1", "");
+    h.advance_alive(SECOND);
+    assert!(h.line(0).starts_with("A k "));
+    assert_eq!(h.all_lines(), []);
+}
+
+#[test]
+fn late_reply_sends_nothing_to_other_nodes() {
+    for mut h in [healthy(), split()] {
+        let lock = h.hold("k", 60_000, false).lock;
+        h.submit(Command::ReleaseLock { lock });
+        h.advance(900 * MS);
+        assert!(h.all_lines().iter().all(|(slot, _)| *slot == 0));
+        assert_eq!(h.next_route(), 0);
+    }
+}
+
+#[test]
+fn pause_of_client_is_no_missed_ping() {
+    let mut h = healthy();
+    h.reply(1, "N b:1");
+    h.now += 3 * SECOND;
+    h.advance_alive(SECOND);
+    assert_eq!(h.next_route(), 0);
+}
+
+#[test]
+fn slow_path_gets_more_time() {
+    let mut h = Harness::new(&NODES[..2]);
+    h.connect(0);
+    h.advance(1_500 * MS);
+    h.send_hello(0, "a:1", "");
+    h.greet(1, "a:1", "");
+    h.reply(1, "N b:1");
+    h.advance_answering(&[1], 2 * SECOND);
+    h.advance_alive(5 * SECOND);
+    assert_eq!(h.next_route(), 0);
+}
+
+#[test]
+fn announcement_ends_with_its_connection_or_a_correction() {
+    let endings: [fn(&mut Harness); 2] = [|h| h.disconnect(1), |h| h.reply(1, "N a:1")];
+    for end in endings {
+        let mut h = split();
+        end(&mut h);
+        h.disconnect(0);
+        h.refuse(0);
+        assert_eq!(h.logged_failovers(), 0);
+    }
+}
+
+#[test]
+fn new_client_chooses_node_that_has_been_active_longer() {
+    for order in [[0, 1, 2], [1, 2, 0], [2, 1, 0], [2, 0, 1]] {
+        for older in [0, 1] {
+            let mut h = Harness::new(&NODES);
+            h.acquire("k", Wait::Forever);
+            for slot in order {
+                h.advance(10 * MS);
+                match slot {
+                    2 => h.greet(slot, "b:1", ""),
+                    _ if slot == older => h.greet(slot, NODES[slot], "active_for=86400"),
+                    _ => h.greet(slot, NODES[slot], "active_for=2"),
+                }
+            }
+            h.advance_alive(SECOND);
+            assert_eq!(h.all_lines(), [(older, "A k 30 0 #1".into())], "{order:?}");
+            assert_eq!(h.logged_failovers(), 0);
+        }
+    }
+}
+
+#[test]
+fn new_client_waits_for_silent_node_only_if_its_peer_misses_it() {
+    for (fields, wait) in [("", 0), ("active_for=2", 200 * MS)] {
+        let mut h = Harness::new(&NODES);
+        h.acquire("k", Wait::Forever);
+        h.greet(1, "b:1", fields);
+        h.greet(2, "b:1", "");
+        assert_eq!(h.sockets[&1].lines.is_empty(), wait > 0);
+        h.advance(wait);
+        assert_eq!(h.line(1), "A k 30 0 #1");
+    }
+}
+
+#[test]
+fn running_client_ignores_older_node() {
+    let mut h = Harness::new(&NODES[..2]);
+    h.greet(1, "b:1", "active_for=2");
+    h.advance(SECOND);
+    h.hold("k", 60_000, false);
+    h.greet(0, "a:1", "active_for=86400");
+    h.advance_alive(SECOND);
+    assert_eq!((h.next_route(), h.logged_failovers()), (1, 0));
+}
+
+#[test]
+fn first_redirect_is_no_failover() {
+    let mut h = Harness::new(&NODES);
+    h.greet(1, "a:1", "");
+    h.greet(2, "a:1", "");
+    h.acquire("k", Wait::Forever);
+    let (slot, _) = h.all_lines().pop().expect("an acquire");
+    h.reply(slot, "M A k a:1 #1");
+    h.greet(0, "a:1", "");
+    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+}
