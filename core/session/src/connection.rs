@@ -337,6 +337,8 @@ impl Connection {
     pub(crate) fn record_failure(&mut self, failure: AttemptError, now: Timestamp) {
         self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
+            // The address may be a balancer that has failed, while the node behind it still serves.
+            self.node.take_if(|node| *node != self.address);
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             self.finished_attempts = self.finished_attempts.saturating_add(1);
             return;

@@ -619,3 +619,13 @@ fn late_reply_clears_suspicion() {
     h.acquire("x", Wait::Forever);
     h.line(0);
 }
+
+#[test]
+fn node_behind_dead_balancer_is_dialed() {
+    let mut h = load_balanced();
+    for slot in [0, 1] {
+        h.disconnect(slot);
+        h.refuse(slot);
+    }
+    assert!(addresses(&h).contains(&"n0:1"), "{:?}", addresses(&h));
+}
