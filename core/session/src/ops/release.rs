@@ -92,7 +92,7 @@ impl ReleaseOp {
         .spawn(None, cx)
     }
 
-    /// Releases a lock for a caller. Completes immediately if it has expired or is released.
+    /// Releases a lock for a caller. Completes immediately if it is released or its lease ran out.
     pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         cx.locks.update(id, |lock| lock.release_called = true);
@@ -322,8 +322,11 @@ impl ReleaseOp {
                 lock.maybe_released |= exchange.is_in_doubt();
             });
         }
+        let loss = self.reported_loss(cx);
+        let was_taken = loss.as_ref().and_then(Error::lost_reason) == Some(LostReason::Taken);
         let result = match self.cause {
-            ReleaseCause::Scope(_) => self.reported_loss(cx).map_or(Ok(CallOutcome::Done), Err),
+            ReleaseCause::Scope(_) => loss.map_or(Ok(CallOutcome::Done), Err),
+            _ if was_taken => Ok(CallOutcome::Stale),
             _ => Err(error),
         };
         cx.finish(exchange, result);

@@ -122,6 +122,17 @@ fn release_of_taken_set_waits_for_every_key() {
 }
 
 #[test]
+fn unconfirmed_release_of_taken_set_reports_the_loss() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+    h.reply(0, "! ended a 1");
+    h.respond("K a 1", "K a stale");
+    let call = h.submit(Command::ReleaseLock { lock });
+    h.advance(5 * SECOND);
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Stale)));
+}
+
+#[test]
 fn release_waits_for_every_key() {
     let mut h = Harness::connected(&["a:1"]);
     let lock = h.hold_set();
