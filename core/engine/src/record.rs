@@ -94,7 +94,7 @@ pub enum Record {
     HandoffStarted,
     /// The tombstone from a `ReleaseRemembered` was evicted.
     ReleaseForgotten { token: Token, release: StaleRelease },
-    /// A grant conflicts with a higher token. It keeps the key until it is released or expires.
+    /// A grant has lost a conflict. It keeps the key until it is released or expires.
     Outranked { key: Key, token: Token },
 }
 
@@ -182,7 +182,7 @@ pub struct Grant {
     pub min_hold: Millis,
     /// Set if the token is stale, and only `min_hold` keeps the key held.
     pub retained: Option<EndReason>,
-    /// Whether the token is stale, because the grant has conflicted with a higher one.
+    /// Whether the token is stale, because the grant has lost a conflict.
     pub outranked: bool,
     /// Which other holders the key may have.
     pub mode: Mode,

@@ -5,7 +5,7 @@
 //! stays in the table until it is released or expires, because its client may still be working.
 //!
 //! A node that is cut off also keeps grants that no application uses. Such *abandoned* grants are
-//! visited last, so they outrank nobody. They stay in the table too, because a node cannot be sure.
+//! visited last, so they outrank no real holder. They are not removed, because a node cannot be sure.
 //!
 //! The decision is a record, so it survives a failover, and also the end of the winner's grant.
 
@@ -98,30 +98,26 @@ impl Engine {
             scan.last = Some(grant.token);
             if self.is_abandoned(now, grant) {
                 scan.abandoned.push_back(grant);
-            } else if let Err(by) = self.admit_winner(now, grant, &mut scan) {
+            } else if let Some(by) = self.rank(now, grant, &mut scan) {
                 self.outrank(now, grant, EndCause::Outranked { by });
             }
         } else {
             let grant = scan.abandoned.pop_front()?;
-            if self.table.holds(grant) && self.admit_winner(now, grant, &mut scan).is_err() {
+            if self.table.holds(grant) && self.rank(now, grant, &mut scan).is_some() {
                 self.outrank(now, grant, EndCause::Superseded);
             }
         }
         Some(scan)
     }
 
-    /// Adds a grant to the winners, or returns the first of them if it is incompatible.
-    fn admit_winner(
-        &self,
-        now: Time,
-        grant: GrantId,
-        scan: &mut HolderScan,
-    ) -> Result<(), Arc<Owner>> {
+    /// Adds a grant to the winners, unless it does not count. If it is incompatible with them,
+    /// returns the client of the first winner instead.
+    fn rank(&self, now: Time, grant: GrantId, scan: &mut HolderScan) -> Option<Arc<Owner>> {
         // If both sides granted one request, its client uses only one of the tokens.
         let request = self.table.request_id(grant.slot);
         let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
         if is_duplicate || self.has_ended(now, grant) {
-            return Ok(());
+            return None;
         }
         let mode = self.table.mode(grant.slot);
         scan.winners.add(mode);
@@ -129,10 +125,10 @@ impl Engine {
         let first = scan.first_winner.get_or_insert_with(|| owner.clone());
         if !scan.winners.is_compatible() {
             scan.winners.remove(mode);
-            return Err(first.clone());
+            return Some(first.clone());
         }
         scan.winning_requests.extend(request);
-        Ok(())
+        None
     }
 
     /// Returns whether a grant's client has moved on to a later attempt, or only a restart of all
