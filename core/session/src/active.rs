@@ -1,5 +1,5 @@
-//! Decides which node the client uses (Clients 16). The pool reports what servers say, and the
-//! router picks among the connections that this module prefers.
+//! Decides which node the client uses (Clients 16). The pool passes on the servers' reports, and
+//! the router picks among the connections that this module prefers.
 //!
 //! The client's *own node* is the one that a redirect or an announcement has named, or else the
 //! first whose hello has the role `active`. These rules change it:
@@ -59,18 +59,18 @@ impl Standing {
     }
 }
 
-/// The message that named a node.
+/// Whether following a node counts as a failover, which resends requests and restarts their retries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A redirect (`M`). These can loop, so they do not count as failovers.
+    /// It does not, as for a redirect (`M`), because those can loop.
     Redirect,
-    /// A failover notification (`N`).
+    /// It does, as for a failover notification (`N`).
     Announcement,
 }
 
 /// The progress of the ping of rule 2.
 #[derive(Clone, Copy)]
-struct Doubt {
+struct PingCheck {
     since: Timestamp,
     /// When the ping became late. That may be the fault of this process or its network, so the
     /// client moves only once the reporter of a rival has answered a later ping.
@@ -82,7 +82,7 @@ pub(crate) struct ActiveNode {
     named: Option<(Address, Source)>,
     /// The latest own node. Unlike `named`, this outlives its connections.
     last_used: Option<Address>,
-    doubt: Option<Doubt>,
+    check: Option<PingCheck>,
     failovers: u64,
     needs_verification: bool,
     /// Whether the own node has changed since the last log record.
@@ -149,11 +149,12 @@ impl ActiveNode {
                 connection.standing.suspect = false;
             }
         }
+        // A balancer may have replaced the last connection to the named node with this one.
+        self.forget_if_unreachable(connections);
         if hello.role != Role::Active {
             return;
         }
         let node = connections[slot].node_address().clone();
-        self.forget_if_unreachable(connections);
         if is_new_client && self.is_younger_than(connections, slot, now) {
             self.last_used = None;
             self.follow(connections, &node, Source::Announcement);
@@ -161,13 +162,18 @@ impl ActiveNode {
         let is_other = |c: &Connection| self.is_serving(c) && !c.leads_to(&node);
         let other_serves = connections.iter().any(is_other);
         // A single node can have several addresses, and the client uses them all.
-        if self.stays_despite(connections, slot, &node, now) || (other_serves && has_peers) {
+        if self.record_if_rival(connections, slot, &node, now) || (other_serves && has_peers) {
             return;
         }
         for connection in connections.iter_mut() {
-            connection.standing.claims_active |= connection.is_up() && connection.leads_to(&node);
+            if connection.leads_to(&node) {
+                connection.standing.claims_active |= connection.is_up();
+            } else if hello.is_priority_node {
+                // The previous node may recover, and requests must not alternate between the two.
+                self.disown(connection);
+            }
         }
-        self.doubt = None;
+        self.check = None;
         if !other_serves && self.move_to(&node) {
             self.failovers += 1;
         }
@@ -186,7 +192,7 @@ impl ActiveNode {
 
     /// Applies rule 2 to the report of the server at `from` that `node` is active. Returns whether
     /// that node is only a rival.
-    pub(crate) fn stays_despite(
+    pub(crate) fn record_if_rival(
         &mut self,
         connections: &mut [Connection],
         from: PoolSlot,
@@ -205,13 +211,13 @@ impl ActiveNode {
         self.named
             .get_or_insert_with(|| (own.node_address().clone(), Source::Redirect));
         connections[from].standing.rival = Some(node.clone());
-        self.start_doubt(connections, now);
+        self.start_check(connections, now);
         true
     }
 
-    fn start_doubt(&mut self, connections: &mut [Connection], now: Timestamp) {
-        if self.doubt.is_none() {
-            self.doubt = Some(Doubt {
+    fn start_check(&mut self, connections: &mut [Connection], now: Timestamp) {
+        if self.check.is_none() {
+            self.check = Some(PingCheck {
                 since: now,
                 missed_at: None,
             });
@@ -222,14 +228,14 @@ impl ActiveNode {
     /// Handles the reply to a ping that was sent at `sent_at`.
     pub(crate) fn handle_pong(&mut self, connection: &Connection, sent_at: Timestamp) {
         if self.is_reached_by(connection) {
-            self.doubt.take_if(|doubt| doubt.since <= sent_at);
+            self.check.take_if(|check| check.since <= sent_at);
         }
     }
 
     /// Returns when to call [`Self::poll_successor`], even without another input.
     pub(crate) fn deadline(&self, connections: &[Connection]) -> Option<Timestamp> {
-        let doubt = self.doubt.filter(|doubt| doubt.missed_at.is_none())?;
-        self.ping_deadline(connections, doubt.since)
+        let check = self.check.filter(|check| check.missed_at.is_none())?;
+        self.ping_deadline(connections, check.since)
     }
 
     /// The pong may be behind other replies, so each of those restarts the timeout.
@@ -248,23 +254,23 @@ impl ActiveNode {
         now: Timestamp,
     ) -> Option<Address> {
         if !connections.iter().any(is_reporter) {
-            self.doubt = None;
+            self.check = None;
             return None;
         }
         if !connections.iter().any(|c| c.is_up() && self.is_viable(c)) {
-            self.start_doubt(connections, now);
+            self.start_check(connections, now);
         }
-        let deadline = self.ping_deadline(connections, self.doubt?.since);
-        let doubt = self.doubt.as_mut()?;
-        let confirmed_after = match (deadline, doubt.missed_at) {
+        let deadline = self.ping_deadline(connections, self.check?.since);
+        let check = self.check.as_mut()?;
+        let confirmed_after = match (deadline, check.missed_at) {
             // The own node has failed, which needs no confirmation.
             (None, _) => Timestamp::ZERO,
             (Some(deadline), _) if now < deadline => {
-                doubt.missed_at = None;
+                check.missed_at = None;
                 return None;
             }
             (Some(_), None) => {
-                doubt.missed_at = Some(now);
+                check.missed_at = Some(now);
                 ping(connections, is_reporter);
                 return None;
             }
@@ -295,9 +301,13 @@ impl ActiveNode {
             let standing = &mut connection.standing;
             standing.suspect &= !(is_announced || leads_there);
             standing.claims_active &= leads_there;
-            standing.rival.take_if(|_| is_new);
+            if is_new {
+                standing.rival = None;
+            }
         }
-        self.doubt.take_if(|_| is_new);
+        if is_new {
+            self.check = None;
+        }
         self.move_to(node);
         if is_new || !self.is_announced() {
             self.named = Some((node.clone(), source));
@@ -315,23 +325,14 @@ impl ActiveNode {
         has_moved
     }
 
-    /// Records that a server is not active, because it has redirected to a node that the client
-    /// may not use.
+    /// Stops treating a server as the own node, without naming another.
     pub(crate) fn disown(&mut self, connection: &mut Connection) {
         connection.standing.claims_active = false;
         self.named.take_if(|(node, _)| connection.leads_to(node));
     }
 
-    /// Handles the failure of a connection to the own node. Requests then try the other nodes,
-    /// unless one may be a rival and the pool `redials` at once.
-    pub(crate) fn handle_failure(&mut self, connections: &[Connection], redials: bool) {
-        if !(redials && connections.iter().any(is_reporter)) {
-            self.forget_if_unreachable(connections);
-        }
-    }
-
     /// Forgets the named node if no connection leads to it, or soon may.
-    fn forget_if_unreachable(&mut self, connections: &[Connection]) {
+    pub(crate) fn forget_if_unreachable(&mut self, connections: &[Connection]) {
         self.named
             .take_if(|(node, _)| !connections.iter().any(|c| c.leads_to(node) && !c.is_down()));
     }
@@ -361,7 +362,10 @@ impl ActiveNode {
 
     /// Returns the own node once after it has replaced another.
     pub(crate) fn take_move(&mut self) -> Option<Address> {
-        std::mem::take(&mut self.has_moved).then(|| self.last_used.clone())?
+        if !std::mem::take(&mut self.has_moved) {
+            return None;
+        }
+        self.last_used.clone()
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) struct Greeting {
     pub(crate) cluster: Option<ClusterReport>,
     /// Whether the node belongs to a priority cluster, in which several nodes can be active.
     pub(crate) is_priority_node: bool,
-    /// How long the node had been active, if it could not reach all its peers.
+    /// How long the node had been active at `received_at`, if it could not reach all its peers.
     pub(crate) active_for: Option<Micros>,
 }
 

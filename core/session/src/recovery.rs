@@ -66,7 +66,7 @@ fn notify(transition: Transition, cx: &mut OpContext) {
 
 /// Handles the notification from the server at `from` that the node at `address` has become active.
 pub(crate) fn handle_announcement(from: PoolSlot, address: &str, cx: &mut OpContext) {
-    if !cx.router.pool.stays_despite(from, address, cx.now) {
+    if !cx.router.pool.record_if_rival(from, address, cx.now) {
         fail_over(address, cx);
     }
 }
@@ -107,7 +107,7 @@ pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) 
     }
 }
 
-/// Leaves a node that has failed for its rival. Then verifies the held locks if the client has
+/// Moves to a rival if the own node has failed. Then verifies the held locks if the client has
 /// reconnected, or the active node has changed or is lost.
 pub(crate) fn review_active_node(cx: &mut OpContext) {
     if let Some(successor) = cx.router.pool.poll_successor(cx.now) {

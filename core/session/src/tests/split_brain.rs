@@ -234,3 +234,36 @@ fn first_redirect_is_no_failover() {
     h.greet(0, "a:1", "");
     assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
 }
+
+#[test]
+fn reset_does_not_return_client_to_previous_node() {
+    let mut h = healthy();
+    h.reply(1, "N b:1");
+    h.advance_answering(&[1], SECOND);
+    h.advance_alive(SECOND);
+    h.hold("k", 60_000, false);
+    h.disconnect(1);
+    assert_eq!(h.all_lines(), []);
+    h.greet(1, "b:1", "");
+    assert!(h.line(1).starts_with("K k 100 "));
+}
+
+#[test]
+fn hello_replaces_suspect_node_for_good() {
+    let mut h = healthy();
+    h.disconnect(1);
+    h.acquire("k", Wait::Forever);
+    h.reply(0, "E A k unavailable #1 no active node");
+    h.greet(1, "b:1", "");
+    h.reply(0, "R earlier ok #99");
+    assert_eq!([h.next_route(), h.next_route()], [1, 1]);
+}
+
+#[test]
+fn new_client_without_grant_moves_to_older_node() {
+    let mut h = Harness::new(&NODES[..2]);
+    h.greet(1, "b:1", "active_for=2");
+    h.advance(SECOND);
+    h.greet(0, "a:1", "active_for=86400");
+    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+}
