@@ -145,6 +145,20 @@ fn late_reply_sends_nothing_to_other_nodes() {
 }
 
 #[test]
+fn failure_of_cancelled_acquire_does_not_move_client() {
+    let mut h = split();
+    let call = h.acquire("k", Wait::Forever);
+    let line = h.line(0);
+    h.cancel(call);
+    h.reply(
+        0,
+        &format!("E A k unavailable {} lease expired", tag(&line)),
+    );
+    h.advance_alive(10 * MS);
+    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+}
+
+#[test]
 fn pause_of_client_is_no_missed_ping() {
     let mut h = healthy();
     h.reply(1, "N b:1");
