@@ -14,20 +14,27 @@
 //!    running clients have stayed there.
 //! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
 //!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
-//!    active, or a failover happens. In priority mode, a late reply does not make the own node
-//!    suspect while another node is there to announce a failover.
+//!    active, or a failover happens.
+//! 5. In priority mode, the client is *patient* with its own node while another node is there to
+//!    announce a failover. A late reply then causes no suspicion, and neither do brief declines.
 //!
 //! After every change of node, and every reconnect, the client verifies its locks.
 
 use crate::Address;
-use crate::connection::{Connection, Greeting};
+use crate::connection::{Connection, Greeting, Transmission};
 use crate::io::PoolSlot;
-use crate::time::{MILLISECOND, Micros, Timestamp};
+use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
 use fairlock_protocol::Role;
 
-/// How long the own node has to answer the ping of rule 2, in addition to two round trips. This
-/// allows for one TCP retransmission, and delays the failover from a frozen node by as much.
+/// How long the own node has at least to answer the ping of rule 2, in addition to two round trips.
+/// This delays the failover from a frozen node.
 const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
+/// How long the client must also have waited for any reply. This allows for two TCP retransmissions.
+/// With the default `failure_timeout`, a frozen node has been silent for longer when it is replaced.
+const MIN_SILENCE: Micros = 750 * MILLISECOND;
+/// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
+/// leaves a call part of the default `retry_for` to try the other nodes.
+const DECLINE_TIMEOUT: Micros = 2 * SECOND;
 
 /// What one connection contributes to the choice. Only this module changes it.
 #[derive(Default)]
@@ -83,6 +90,8 @@ pub(crate) struct ActiveNode {
     /// The latest own node. Unlike `named`, this outlives its connections.
     last_used: Option<Address>,
     check: Option<PingCheck>,
+    /// When the first request was sent that the own node has declined since the last result.
+    declining_since: Option<Timestamp>,
     failovers: u64,
     needs_verification: bool,
     /// Whether the own node has changed since the last log record.
@@ -215,8 +224,9 @@ impl ActiveNode {
         true
     }
 
-    fn start_check(&mut self, connections: &mut [Connection], now: Timestamp) {
-        if self.check.is_none() {
+    /// Pings the own node if it has a rival.
+    pub(crate) fn start_check(&mut self, connections: &mut [Connection], now: Timestamp) {
+        if self.check.is_none() && connections.iter().any(is_reporter) {
             self.check = Some(PingCheck {
                 since: now,
                 missed_at: None,
@@ -240,11 +250,12 @@ impl ActiveNode {
 
     /// The pong may be behind other replies, so each of those restarts the timeout.
     fn ping_deadline(&self, connections: &[Connection], since: Timestamp) -> Option<Timestamp> {
-        let own = connections.iter().filter(|c| self.is_viable(c));
-        let deadlines = own.map(|c| {
-            since.max(c.stream.liveness.last_received()) + PROMPT_PING_TIMEOUT + 2 * c.round_trip
-        });
-        deadlines.max()
+        let own = || connections.iter().filter(|c| self.is_viable(c));
+        let round_trip = own().map(|c| c.round_trip).max()?;
+        let last_received = own().map(|c| c.stream.liveness.last_received()).max()?;
+        let requests = own().filter_map(|c| c.stream.liveness.busy_since());
+        let silence_end = requests.fold(since, Ord::min).max(last_received) + MIN_SILENCE;
+        Some(silence_end.max(since + PROMPT_PING_TIMEOUT) + 2 * round_trip)
     }
 
     /// Returns the rival to follow, once the own node has failed or missed its ping (rule 2).
@@ -337,13 +348,28 @@ impl ActiveNode {
             .take_if(|(node, _)| !connections.iter().any(|c| c.leads_to(node) && !c.is_down()));
     }
 
-    /// Returns whether the node at `slot` stays in use although a reply is late (rule 4).
-    pub(crate) fn tolerates_delay(&self, connections: &[Connection], slot: PoolSlot) -> bool {
-        let late = &connections[slot];
-        let would_announce = |c: &Connection| c.is_responsive() && c.node != late.node;
-        late.is_priority_node()
-            && self.is_reached_by(late)
-            && connections.iter().any(would_announce)
+    /// Returns whether the node at `slot` is the own node, and rule 5 applies.
+    pub(crate) fn is_patient_with(&self, connections: &[Connection], slot: PoolSlot) -> bool {
+        let own = &connections[slot];
+        let would_announce = |c: &Connection| c.is_responsive() && c.node != own.node;
+        own.is_priority_node() && self.is_reached_by(own) && connections.iter().any(would_announce)
+    }
+
+    /// Records the reply `unavailable` to `request`, and returns whether its node stays in use.
+    pub(crate) fn tolerate_decline(
+        &mut self,
+        connections: &[Connection],
+        request: Transmission,
+        now: Timestamp,
+    ) -> bool {
+        self.is_patient_with(connections, request.connection.slot)
+            && now < *self.declining_since.get_or_insert(request.sent_at) + DECLINE_TIMEOUT
+    }
+
+    /// Records that the node at `slot` has served a request.
+    pub(crate) fn handle_result(&mut self, connections: &mut [Connection], slot: PoolSlot) {
+        self.declining_since = None;
+        set_suspect(connections, slot, false);
     }
 
     /// Records that the servers may have forgotten a grant or its options, although the same node

@@ -101,6 +101,11 @@ impl Liveness {
         self.in_flight == 0
     }
 
+    /// Returns since when requests have been in flight, if any is.
+    pub(crate) fn busy_since(&self) -> Option<Timestamp> {
+        (!self.is_idle()).then_some(self.busy_since)
+    }
+
     pub(crate) fn last_ping(&self) -> Timestamp {
         self.last_ping
     }

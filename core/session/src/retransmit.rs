@@ -125,7 +125,9 @@ impl Retransmit {
         if let Some(sent) = exchange.current()
             && now >= sent.sent_at + self.interval / 2
         {
-            router.pool.handle_late_reply(sent.connection.slot, now);
+            router
+                .pool
+                .handle_late_reply(sent.connection.slot, exchange.opcode(), now);
         }
         if exchange.state == RouteState::AwaitingAny {
             router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);

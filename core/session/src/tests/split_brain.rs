@@ -89,6 +89,7 @@ fn stays_with_node_that_answers() {
 fn leaves_node_that_misses_prompt_ping() {
     let mut h = healthy();
     h.acquire("k", Wait::Forever);
+    h.advance(800 * MS);
     h.reply(1, "N b:1");
     h.advance_answering(&[1], 240 * MS);
     assert_eq!(h.lines(1), [""; 0]);
@@ -104,7 +105,10 @@ fn leaves_node_that_fails_later() {
     let failures: [fn(&mut Harness, &str); 5] = [
         |h, _| h.reply(0, "N b:1"),
         |h, tag| h.reply(0, &format!("M A k b:1 {tag}")),
-        |h, tag| h.reply(0, &format!("E A k unavailable {tag} no active node")),
+        |h, tag| {
+            h.advance_alive(2 * SECOND);
+            h.reply(0, &format!("E A k unavailable {tag} no active node"));
+        },
         |h, _| h.advance_answering(&[1], 2_300 * MS),
         |h, _| {
             h.disconnect(0);
@@ -265,8 +269,9 @@ fn reset_does_not_return_client_to_previous_node() {
 #[test]
 fn hello_replaces_suspect_node_for_good() {
     let mut h = healthy();
-    h.disconnect(1);
     h.acquire("k", Wait::Forever);
+    h.advance_alive(2 * SECOND);
+    h.disconnect(1);
     h.reply(0, "E A k unavailable #1 no active node");
     h.greet(1, "b:1", "");
     h.reply(0, "R earlier ok #99");
@@ -280,4 +285,40 @@ fn new_client_without_grant_moves_to_older_node() {
     h.advance(SECOND);
     h.greet(0, "a:1", "active_for=86400");
     assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+}
+
+#[test]
+fn brief_stall_at_announcement_does_not_move_client() {
+    let mut h = healthy();
+    h.advance_alive(3 * SECOND);
+    h.reply(1, "N b:1");
+    h.advance_answering(&[1], 700 * MS);
+    h.advance_alive(SECOND);
+    assert_eq!(h.next_route(), 0);
+}
+
+#[test]
+fn short_lease_is_renewed_at_rival_if_own_node_falls_silent() {
+    let mut h = split();
+    h.hold("k", 2_000, true);
+    h.advance_answering(&[1], 1_500 * MS);
+    assert!(h.lines(1).iter().any(|line| line.starts_with("K k 100 2 ")));
+}
+
+#[test]
+fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
+    let mut h = split();
+    let start = h.now;
+    h.acquire("k", Wait::No);
+    while h.logged_failovers() == 0 {
+        assert!(h.now - start < 2_500 * MS);
+        h.advance_alive(100 * MS);
+        for line in h.lines(0) {
+            h.reply(
+                0,
+                &format!("E A k unavailable {} no active node", tag(&line)),
+            );
+        }
+    }
+    assert!(h.now - start >= 2 * SECOND);
 }
