@@ -5,8 +5,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// The number of earlier terms whose positions a log recognizes.
-const MAX_TERM_ENDS: usize = 64;
+/// The number of earlier terms whose positions a log recognizes. A term can be renewed every 30 s
+/// while a standby is absent, so this covers more than a day.
+const MAX_TERM_ENDS: usize = 4096;
+/// The number of those that a merge receives. It searches them for each entry that it reads.
+const RECENT_TERM_ENDS: usize = 64;
 
 /// Identifies an entry and, as in Raft, the whole history that precedes it.
 ///
@@ -114,12 +117,13 @@ impl Log {
     /// Earlier terms are forgotten after a restart, a snapshot or `MAX_TERM_ENDS` later terms. That
     /// is safe: the standby is taken to have diverged, and merges its table (Clustering 13).
     pub fn contains(&self, position: Position) -> bool {
-        position.is_within(self.history())
+        position.is_within(self.term_ends.iter().copied().chain([self.last()]))
     }
 
     /// Returns the last position of each recent term.
     pub(crate) fn history(&self) -> impl Iterator<Item = Position> {
-        std::iter::once(self.last()).chain(self.term_ends.iter().copied())
+        let earlier = self.term_ends.iter().copied().take(RECENT_TERM_ENDS);
+        std::iter::once(self.last()).chain(earlier)
     }
 
     /// Returns the entry at `index` if it is in the backlog.
@@ -166,6 +170,19 @@ mod tests {
         let contains = |(term, index)| log.contains(position(term, index));
         assert_eq!([(0, 0), (1, 2), (3, 6)].map(contains), [true; 3]);
         assert_eq!([(1, 6), (2, 6), (3, 7)].map(contains), [false; 3]);
+    }
+
+    #[test]
+    fn contains_a_day_of_renewed_terms() {
+        let mut log = Log::new(position(1, 1), 0);
+        for term in 2..=24 * 120 {
+            let entry = LogEntry {
+                position: position(term, term.into()),
+                payload: Bytes::new(),
+            };
+            log.append(Time(0), entry);
+        }
+        assert!(log.contains(position(1, 1)));
     }
 
     #[test]

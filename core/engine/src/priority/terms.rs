@@ -1,13 +1,16 @@
-//! The terms of the tokens that clients have seen (Fencing tokens 6 in `docs/semantics.md`).
+//! Terms that no peer reports: those that clients have seen, and those that an absent peer may have
+//! used (Fencing tokens 3 and 6 in `docs/semantics.md`).
 
 use crate::log_rate_limited;
 use crate::time::{Now, Time};
-use fairlock_protocol::Millis;
+use fairlock_protocol::{Millis, Token};
 
 /// How far a client's term may be ahead of the wall clock: one year.
 const MAX_CLIENT_LEAD: u32 = 31_536_000;
 /// Limits how often clients can make the active node wait for an fsync.
 const INTERVAL: Millis = Millis(1000);
+/// How long a term lasts once a peer has been absent during it.
+const RENEWAL_DELAY: Millis = Millis(30_000);
 
 /// Validates and rate-limits the terms that clients report.
 pub(super) struct ClientTerms {
@@ -68,5 +71,43 @@ impl ClientTerms {
 
     pub(super) fn highest(&self) -> u32 {
         self.highest
+    }
+}
+
+/// Decides when the active node renews its term, which moves its tokens up to the wall clock.
+///
+/// An absent peer may have used a later term. It may never report that, even if it returns, because
+/// it can lose its disk. Fenced resources would then reject this node's tokens forever.
+///
+/// Only a grant after the delay makes the renewal due. An isolated node without clients thus keeps
+/// its old term, and its journal does not outrank that of the side that serves them.
+#[derive(Default)]
+pub(super) struct TermRenewal {
+    term: Option<u32>,
+    delayed_until: Option<Time>,
+    /// The highest token before the end of the delay.
+    last_token: Option<Token>,
+}
+
+impl TermRenewal {
+    /// Returns whether to renew `term`, which is `None` unless this node is active.
+    pub(super) fn poll(
+        &mut self,
+        now: Time,
+        term: Option<u32>,
+        is_peer_absent: bool,
+        highest_token: Option<Token>,
+    ) -> bool {
+        if self.term != term {
+            self.term = term;
+            self.delayed_until = None;
+        }
+        if term.is_some() && is_peer_absent {
+            self.delayed_until.get_or_insert(now.after(RENEWAL_DELAY));
+        }
+        if self.delayed_until.is_none_or(|end| now < end) {
+            self.last_token = highest_token;
+        }
+        highest_token != self.last_token
     }
 }

@@ -13,4 +13,5 @@ mod observers;
 mod peers;
 mod raft;
 mod steps;
+mod terms;
 mod waits;

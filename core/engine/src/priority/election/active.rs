@@ -191,6 +191,10 @@ impl Active {
             cx.now >= *deadline || !cx.live_peers().any(is_pending)
         });
         self.advance_term(cx);
+        // Nothing waits for a mere renewal, so a slow write is no reason to hand off.
+        if let Some(term) = self.advancing_to.filter(|_| self.must_advance(cx)) {
+            cx.await_term(term);
+        }
         self.hand_off(cx)
     }
 
@@ -280,7 +284,17 @@ impl Active {
         )
     }
 
-    /// Starts persisting a new term if a higher one is in use elsewhere, or tokens are running out.
+    /// Returns whether a higher term is in use elsewhere, or tokens are running out.
+    fn must_advance(&self, cx: &ElectionContext) -> bool {
+        cx.terms.used() > self.term || cx.low_on_tokens
+    }
+
+    /// A renewal yields to a handoff, whose term it would overtake.
+    fn should_advance(&self, cx: &ElectionContext) -> bool {
+        self.must_advance(cx) || (cx.renewal_due && self.handoff.is_none())
+    }
+
+    /// Starts persisting a new term if one is needed.
     fn advance_term(&mut self, cx: &mut ElectionContext) {
         let elapsed = |interval| {
             self.advanced_at
@@ -297,7 +311,7 @@ impl Active {
         if cx.terms.used() <= self.term && elapsed(REPORTED_TERM_INTERVAL) {
             cx.terms.record_used(cx.terms.reported());
         }
-        if cx.terms.used() > self.term || cx.low_on_tokens {
+        if self.should_advance(cx) {
             self.advancing_to = cx.write_next_term();
         }
     }
@@ -453,7 +467,7 @@ impl Active {
         // its successor may use the same term, and after a pause, the term's first entry would make
         // this node's replica look newer than that of its replacement (Clustering 15).
         let suspended = self.node_state() == NodeState::Suspended;
-        if expected && term > cx.terms.used_anywhere() && !suspended {
+        if expected && term > cx.terms.used_anywhere() && !suspended && self.should_advance(cx) {
             self.term = term;
             self.advanced_at = Some(cx.now);
             cx.terms.record_used(term);

@@ -26,6 +26,8 @@ pub(super) struct ElectionContext {
     pub(super) merging: bool,
     /// Whether this node has used half of its term's tokens.
     pub(super) low_on_tokens: bool,
+    /// Whether an absent peer may have used a later term than this node's.
+    pub(super) renewal_due: bool,
     /// Whether this node is behind with TLS handshakes.
     pub(super) overloaded: bool,
     pub(super) replica: ReplicaStatus,
@@ -94,16 +96,22 @@ impl ElectionContext {
         }
     }
 
-    pub(super) fn write_term(&mut self, term: u32) {
+    /// Counts the disk as failed unless it completes the write of `term` in time.
+    pub(super) fn await_term(&mut self, term: u32) {
         self.disk.start_write(term, self.failure_deadline());
+    }
+
+    pub(super) fn write_term(&mut self, term: u32) {
+        self.await_term(term);
         self.emit(Effect::WriteTerm(term));
     }
 
-    /// Starts persisting the next term and returns it, unless terms are exhausted.
+    /// Starts persisting the next term and returns it, unless terms are exhausted. The write has
+    /// no deadline until [`await_term`](Self::await_term).
     pub(super) fn write_next_term(&mut self) -> Option<u32> {
         let term = self.terms.next(self.wall);
         match term {
-            Some(term) => self.write_term(term),
+            Some(term) => self.emit(Effect::WriteTerm(term)),
             None => self.notify(Notice::TermsExhausted),
         }
         term
@@ -112,7 +120,10 @@ impl ElectionContext {
     /// Returns the term for a promotion, and starts persisting it if necessary.
     pub(super) fn prepare_promotion(&mut self) -> Option<u32> {
         let spare = self.terms.spare(self.wall);
-        spare.or_else(|| self.write_next_term())
+        spare.or_else(|| {
+            self.write_next_term()
+                .inspect(|term| self.await_term(*term))
+        })
     }
 
     /// Returns a heartbeat that names no active node.

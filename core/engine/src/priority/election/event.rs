@@ -22,6 +22,8 @@ pub enum ElectionEvent {
     JournalFailed(bool),
     /// Whether half of the term's tokens are used. The node keeps serving while it advances.
     LowOnTokens(bool),
+    /// Whether to renew the term because of an absent peer. The node keeps serving meanwhile.
+    RenewalDue(bool),
     /// A token of this term exists. An active node in a lower term freezes until it has advanced.
     TermSeen(u32),
     /// A client reported this term while this node was not active.

@@ -98,3 +98,12 @@ fn term_far_behind_the_wall_clock_is_not_used() {
     s.until_serving(0);
     assert!(s.term(0) >= 100);
 }
+
+#[test]
+fn renewal_does_not_delay_a_handoff() {
+    let mut s = Scenario::converged(2);
+    s.inject(0, ElectionEvent::RenewalDue(true));
+    s.node(Shutdown, 0);
+    assert_eq!(s.until_serving(1), 0);
+    assert_eq!(s.term_advances(), 0);
+}

@@ -1,0 +1,65 @@
+//! The renewal of terms while a peer is absent (Fencing tokens 3).
+
+use super::harness::{Group, Harness, Pair};
+use crate::journal::DiskQueue;
+use fairlock_protocol::Role;
+
+/// Returns the term of a new grant.
+fn grant(node: &mut Harness) -> u64 {
+    let client = node.connect();
+    let token = node.acquire(client, "A k 30 -");
+    node.request(client, &format!("R k {token}"));
+    token >> 32
+}
+
+#[test]
+fn tokens_overtake_those_of_an_absent_peer() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let [old, new] = &mut pair.nodes;
+    let first = grant(old);
+    (old.now.wall, new.now.wall) = (1000, 1000);
+    new.advance(2000);
+    let fence = grant(new);
+
+    // Neither a short partition nor a node without clients competes with the other side.
+    old.advance(29_000);
+    assert_eq!([grant(old), grant(old)], [first; 2]);
+    old.advance(60_000);
+    assert_eq!(u64::from(old.node.status().term), first);
+
+    let client = old.connect();
+    old.request(client, "H 1");
+    for wall in [1090, 1120] {
+        old.now.wall = wall;
+        grant(old);
+        assert_eq!([grant(old), grant(old)], [u64::from(wall); 2]);
+        old.advance(30_000);
+    }
+    assert!(grant(old) > fence);
+    assert_eq!(old.read(client), "");
+    assert_eq!(old.counters().promotions, 1);
+}
+
+/// The peer may have lost its disk, and with it the term that it used.
+#[test]
+fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
+    let mut group = Group::<3>::new(|_| {});
+    group.run(500);
+    let first = grant(&mut group.nodes[0]);
+    group.blocked = vec![(2, 0)];
+    group.run(1500);
+    group.blocked.clear();
+    group.run(30_000);
+
+    group.nodes[0].stalled = Some(DiskQueue::Term);
+    grant(&mut group.nodes[0]);
+    group.run(2000);
+    assert_eq!(group.nodes[0].node.role(), Role::Active);
+    assert_eq!(grant(&mut group.nodes[0]), first);
+    group.nodes[0].resume_disk();
+    group.run(31_000);
+    for _ in 0..2 {
+        assert_eq!(grant(&mut group.nodes[0]), first + 1);
+    }
+}
