@@ -215,6 +215,28 @@ fn close_gives_up_on_stalled_fsync() {
 }
 
 #[test]
+fn failed_close_keeps_what_a_kill_keeps() {
+    for durability in [Durability::Write, Durability::Fsync] {
+        for fault in [None, Some(Fault::SyncFails)] {
+            let mut node = Harness::with_keys(durability, 5);
+            node.replace(3);
+            node.run(&[DiskQueue::Snapshot]);
+            node.toggle(9);
+            node.journal.close();
+            node.run(&[]);
+            assert_eq!(node.after_kill(), node.position);
+            node.disk.set_fault(fault);
+            if fault.is_none() {
+                node.expire_timer();
+            }
+            node.settle();
+            assert!(node.journal.is_failed() && node.journal.is_closed());
+            assert_eq!(node.after_kill(), node.position);
+        }
+    }
+}
+
+#[test]
 fn term_write_bypasses_stalled_snapshot_and_never_decreases() {
     let mut node = Harness::new(config(Durability::Fsync));
     for term in [9, 4] {
