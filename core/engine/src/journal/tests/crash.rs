@@ -218,6 +218,43 @@ fn compaction_survives_power_loss_at_every_step() {
 }
 
 #[test]
+fn interrupted_starts_leave_few_snapshots() {
+    for durability in [Durability::Write, Durability::Fsync] {
+        let mut node = Harness::with_keys(durability, 5);
+        let mut synced = node.position;
+        for start in 0..12 {
+            assert_eq!(node.restart(), node.position);
+            let job = node.poll_job().unwrap();
+            for seed in 0..50 {
+                let mut disk = node.disk.clone();
+                disk.kill_during(job.clone(), seed);
+                assert_eq!(node.recover(&disk.files()), Ok(node.position));
+                disk.power_loss(seed);
+                assert!(node.recover(&disk.files()).unwrap() >= synced);
+            }
+            node.submit(job);
+            node.promote();
+            node.toggle(100 + start);
+            // This makes a grant depend on the temporary snapshot of the previous start.
+            if start % 3 == 1 && durability == Durability::Fsync {
+                node.run(&[DiskQueue::Sync]);
+                assert_eq!(node.journal.synced_index(), node.position.index);
+                synced = node.position;
+            }
+            node.run(&[DiskQueue::Snapshot]);
+            let is_standby = start % 3 == 0;
+            if is_standby {
+                node.replace(4);
+                node.run(&[DiskQueue::Snapshot]);
+            }
+            let files = node.disk.files().into_keys();
+            let snapshots = files.filter(|file| !matches!(file, FileId::Segment(_)));
+            assert!(snapshots.count() <= 3 + usize::from(is_standby));
+        }
+    }
+}
+
+#[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn term_write_is_atomic_and_durable() {
     let mut node = Harness::with_keys(Durability::Write, 0);
