@@ -130,6 +130,10 @@ impl User {
         self.key_prefixes.is_none() && !self.permissions.contains(&false)
     }
 
+    pub(crate) fn has_lock_permission(&self) -> bool {
+        self.permissions[Permission::Lock as usize]
+    }
+
     pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
         let key = key.bytes();
         let matches = |prefix: &Key| key.starts_with(prefix.bytes());

@@ -129,7 +129,9 @@ impl Handler {
             name = %name.encoded().escape_ascii(),
             "client identified"
         );
-        if let Some(token) = hello.seen {
+        if let Some(token) = hello.seen
+            && user.is_none_or(User::has_lock_permission)
+        {
             // `seen` cannot be verified, and a new term advances the tokens of every key.
             let trusted = user.is_none_or(User::is_unrestricted);
             cx.store

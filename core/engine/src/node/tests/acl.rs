@@ -207,6 +207,30 @@ fn only_unrestricted_users_advance_term() {
 }
 
 #[test]
+fn only_users_that_may_lock_influence_discovery() {
+    let (low, high) = (1, i64::MAX);
+    for (hellos, ends_early) in [
+        (&[("viewer", low)][..], false),
+        (&[("app", low), ("viewer", high)], true),
+        (&[("app", low), ("app", high)], false),
+    ] {
+        let mut pair = Pair::new(|config| {
+            config.cluster.timing.discovery_timeout = Millis(30_000);
+            config.users = Some(vec![
+                user("app", "pw", &[Permission::Lock]),
+                user("viewer", "pw", &[Permission::Inspect, Permission::List]),
+            ]);
+        });
+        let server = &mut pair.nodes[0];
+        for (name, seen) in hellos {
+            login(server, &format!("seen={seen} auth={name}:pw"));
+        }
+        server.advance(6000);
+        assert_eq!(server.node.engine().is_active(), ends_early, "{hellos:?}");
+    }
+}
+
+#[test]
 fn deferred_request_uses_reloaded_permissions() {
     let mut server = start();
     server.stalled = Some(DiskQueue::Term);
