@@ -39,20 +39,24 @@ impl Harness {
     /// Creates a node without executing its outputs.
     pub(super) fn new(config: Config, durability: Durability) -> Self {
         let seed = config.cluster.membership.own_id().0;
-        Self::with_seed(config, durability, seed)
+        Self::recover(config, durability, seed, MemoryDisk::default())
     }
 
-    pub(super) fn with_seed(config: Config, durability: Durability, seed: u8) -> Self {
+    pub(super) fn recover(
+        config: Config,
+        durability: Durability,
+        seed: u8,
+        disk: MemoryDisk,
+    ) -> Self {
         let now = Now {
             time: Time(1_000_000),
             wall: 1,
         };
-        let disk = MemoryDisk::default();
         let journal = JournalConfig {
             durability,
             ..JournalConfig::default()
         };
-        let recovered = journal::recover(journal, now, &disk.files()).expect("empty disk");
+        let recovered = journal::recover(journal, now, &disk.files()).expect("valid files");
         Self {
             node: Node::new(config, now, recovered, [seed; 32]),
             now,

@@ -2,7 +2,7 @@
 
 use super::harness::Harness;
 use crate::cluster::{DialError, Membership, ServingState};
-use crate::journal::Durability;
+use crate::journal::{Durability, MemoryDisk};
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::{Millis, Role};
@@ -41,6 +41,10 @@ impl Network {
     }
 
     fn start(&mut self, host: char, node: char, list: &str) {
+        self.start_from(MemoryDisk::default(), host, node, list);
+    }
+
+    fn start_from(&mut self, disk: MemoryDisk, host: char, node: char, list: &str) {
         let address = |name| format!("{name}:1").replace("-:1", "-");
         let list: Vec<_> = list.chars().map(address).collect();
         let mut config = Config::default();
@@ -49,7 +53,7 @@ impl Network {
         config.cluster.timing.discovery_timeout = Millis(3000);
         config.cluster_secrets = self.secret.as_slice().to_vec();
         self.starts += 1;
-        let harness = Harness::with_seed(config, Durability::Write, self.starts);
+        let harness = Harness::recover(config, Durability::Write, self.starts, disk);
         self.hosts.insert(host, harness);
     }
 
@@ -270,6 +274,54 @@ fn one_of_two_conflicting_nodes_stops() {
             assert!(network.host(loser).node.status().term > term);
         }
     }
+}
+
+#[test]
+fn rejected_nodes_wait_for_the_active_peer() {
+    for returns in [true, false] {
+        let mut network = Network::cluster("a", "a");
+        let client = network.host('a').connect();
+        network.host('a').acquire(client, "A k 600 -");
+        network.start('b', 'b', "abc");
+        network.start('c', 'c', "abc");
+        network.assert_keeps_serving("a");
+        let disk = network.hosts.remove(&'a').unwrap().disk;
+        network.run(2000);
+        assert_eq!(network.serving(), "");
+        if returns {
+            network.start_from(disk, 'a', 'a', "abc");
+            network.run(500);
+            assert_eq!(network.serving(), "a");
+            assert_eq!(network.host('a').node.status().stats.held, 1);
+        } else {
+            network.run(1500);
+            assert_eq!(network.serving(), "b");
+        }
+    }
+}
+
+#[test]
+fn rejected_nodes_report_no_cluster_id() {
+    let mut network = Network::cluster("abc", "abc");
+    let restart = |network: &mut Network, host, list| {
+        let disk = network.hosts.remove(&host).unwrap().disk;
+        network.run(STEP);
+        network.start_from(disk, host, host, list);
+    };
+    let reports_id = |network: &mut Network| {
+        network.run(1000);
+        ['a', 'b', 'c'].map(|host| {
+            let host = network.host(host);
+            let client = host.connect();
+            host.request(client, "H 1").contains(" cluster=")
+        })
+    };
+    for (host, list) in [('c', "abc"), ('b', "abc"), ('a', "a")] {
+        restart(&mut network, host, list);
+    }
+    assert_eq!(reports_id(&mut network), [true, false, false]);
+    restart(&mut network, 'a', "abc");
+    assert_eq!(reports_id(&mut network), [true; 3]);
 }
 
 #[test]

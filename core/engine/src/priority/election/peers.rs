@@ -17,6 +17,8 @@ pub(super) struct ElectionPeer {
     pub(super) backoff: PreemptBackoff,
     /// Since when it has continuously been a synced standby of this node.
     pub(super) synced_since: Option<Time>,
+    /// When it last rejected this node while it was active.
+    pub(super) active_rejection_at: Option<Time>,
 }
 
 impl ElectionPeer {
@@ -61,6 +63,7 @@ impl Peers {
             detector: FailureDetector::new(now, timing),
             backoff: PreemptBackoff::default(),
             synced_since: None,
+            active_rejection_at: None,
         };
         Self(ids.into_iter().map(peer).collect())
     }
