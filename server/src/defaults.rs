@@ -10,13 +10,6 @@ pub(crate) const HOME: &str = if cfg!(windows) {
     "HOME"
 };
 
-/// Characters of a node's address that a file name cannot contain.
-const RESERVED: &[char] = if cfg!(windows) {
-    &['/', '\\', ':']
-} else {
-    &['/']
-};
-
 /// Describes a run-time default for the help text and the configuration reference.
 pub(crate) fn describe(setting: &str) -> Option<&'static str> {
     match setting {
@@ -30,6 +23,9 @@ pub(crate) fn describe(setting: &str) -> Option<&'static str> {
 
 /// Returns the default data directory: systemd's state directory, or else the user's, with a
 /// subdirectory per cluster node. Returns `None` if the environment names neither.
+///
+/// The subdirectory is named after the port alone. A node with a new host name or IP address must
+/// find its old files and refuse them, or a whole cluster could start again without its locks.
 pub(crate) fn data_dir(
     node: Option<&str>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -50,12 +46,17 @@ pub(crate) fn data_dir(
             })
         })?;
         let state = state.join("fairlock");
-        Some(match node {
-            Some(node) => state.join(node.replace(RESERVED, "_")),
+        Some(match node.and_then(port) {
+            Some(port) => state.join(port.to_string()),
             None => state,
         })
     };
     absolute("STATE_DIRECTORY").or_else(user_state_dir)
+}
+
+fn port(address: &str) -> Option<u16> {
+    let (_, port) = address.rsplit_once(':')?;
+    port.parse().ok()
 }
 
 #[cfg(all(test, unix))]
@@ -78,8 +79,8 @@ mod tests {
         assert_eq!(with(service), Some(PathBuf::from("/var/lib/fairlock")));
         assert_eq!(with_node(Some("a:7420"), service), with(service));
         assert_eq!(
-            with_node(Some("a/b:7420"), &[("HOME", "/home/a")]),
-            Some(PathBuf::from("/home/a/.local/state/fairlock/a_b:7420"))
+            with_node(Some("[::1]:7420"), &[("HOME", "/home/a")]),
+            Some(PathBuf::from("/home/a/.local/state/fairlock/7420"))
         );
         assert_eq!(
             with(&[("XDG_STATE_HOME", "/state"), ("HOME", "/home/a")]),

@@ -165,7 +165,8 @@ impl Storage {
         // With a copy of another member's files, two nodes would vote under one ID.
         if log.address != address {
             let text = format!(
-                "belongs to node {}, not {address}; check `node` and `data_dir`",
+                "belongs to node {}, not {address}; check `node` and `data_dir`, or see \
+                 `fairlock recover --help` if all nodes have new addresses",
                 log.address
             );
             return Err(io::Error::other(text));

@@ -188,6 +188,13 @@ impl DataDir {
         match error.problem {
             // The advice for a damaged file would lose its locks.
             FormatError::Unsupported(_) => directory_error(&self.path)(io::Error::other(error)),
+            FormatError::OtherNode(..) => ServerError::Journal {
+                path: self.directory(DiskDirectory::Journal),
+                problem: format!(
+                    "{error} (check `node` and `data_dir`, or see `fairlock recover --help` if all \
+                     nodes have new addresses)"
+                ),
+            },
             _ => self.file_error(error.file, &error.problem),
         }
     }

@@ -1,7 +1,7 @@
 //! Startup, configuration and shutdown of `fairlock serve`.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, RawClient, TIMEOUT, TempDir, fairlock, outcome};
+use fairlock_test_support::{Cluster, Process, RawClient, TIMEOUT, TempDir, fairlock, outcome};
 use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -158,6 +158,33 @@ fn data_dir_defaults_to_xdg_state() {
     assert!(dir.path().join("fairlock").is_dir());
     server.signal(Signal::TERM);
     assert_eq!(server.wait().code, 0);
+}
+
+#[test]
+fn node_with_a_new_address_refuses_its_default_data_dir() {
+    for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
+        let dir = TempDir::new("new-address");
+        let mut cluster = Cluster::stopped(2, &[mode]);
+        let (listen, peer) = (cluster.address(0), cluster.address(1));
+        let serve = |node: &str| {
+            let mut command = fairlock([mode, "--node", node]);
+            command
+                .args(["--peers", &format!("{node},{peer}")])
+                .args(["--listen", &listen.to_string()])
+                .env_remove("STATE_DIRECTORY")
+                .env("XDG_STATE_HOME", dir.path());
+            command
+        };
+        cluster.start_node_with(0, serve(&listen.to_string()));
+        cluster.start_node(1);
+        cluster.until_synced(0);
+        cluster.kill(0);
+        let refused = outcome(serve(&format!("localhost:{}", listen.port())));
+        assert_ne!(refused.code, 0, "{refused:?}");
+        for text in [&listen.to_string(), "`fairlock recover --help`"] {
+            assert!(refused.err.contains(text), "{refused:?}");
+        }
+    }
 }
 
 #[test]

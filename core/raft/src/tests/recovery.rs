@@ -91,7 +91,8 @@ fn recovers_state() {
     let error = Storage::recover(disk.clone(), "b", 2).err().unwrap();
     assert_eq!(
         error.to_string(),
-        "belongs to node a, not b; check `node` and `data_dir`"
+        "belongs to node a, not b; check `node` and `data_dir`, or see `fairlock recover --help` \
+         if all nodes have new addresses"
     );
     // Recovery rewrites the log, so the second pass reads another file.
     for _ in 0..2 {
