@@ -36,7 +36,8 @@ STOPSIGNAL SIGTERM
 # FAIRLOCK_CA_FILE and FAIRLOCK_SERVER_NAME, and with mutual TLS, FAIRLOCK_CERT_FILE and
 # FAIRLOCK_KEY_FILE. If the server has only a users file, override the check with `fairlock status
 # --secret-file FILE`; that user needs no permissions. The start period outlasts
-# `discovery_timeout`, because the check fails while a node waits for absent peers.
+# `discovery_timeout`, because the check fails while a node waits for absent peers. It must also
+# reach the active node: if the advertised addresses do not work here, set FAIRLOCK_SERVERS.
 HEALTHCHECK --interval=10s --timeout=8s --start-period=40s --retries=3 \
     CMD ["/usr/bin/fairlock", "status"]
 ENTRYPOINT ["/usr/bin/fairlock"]

@@ -36,6 +36,8 @@ x-node: &node
 
 x-environment: &environment
   FAIRLOCK_PEERS: node-1:7420,node-2:7420,node-3:7420
+  # For the health check. The advertised addresses work only on the host.
+  FAIRLOCK_SERVERS: node-1:7420,node-2:7420,node-3:7420
   FAIRLOCK_SECRET_FILE: /run/secrets/fairlock_secret
   # A separate secret prevents clients from joining as peers.
   FAIRLOCK_CLUSTER_SECRET_FILE: /run/secrets/fairlock_cluster_secret

@@ -133,9 +133,9 @@ grant the same lock. With --cluster-mode raft, only a majority grants.";
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
 An unreachable node is shown as `down`, and one that refuses the query as `error`.\n\n\
-Exits with 69 if no node is reachable, and with 1 if there is more than one cluster or active node, \
-a node is misconfigured or waits for absent peers, or a Raft cluster has no quorum. Otherwise it \
-exits with 0, even if some nodes are down.";
+Exits with 69 if no node is reachable, and with 1 if no active node answers, there is more than one \
+cluster or active node, or a node is misconfigured or waits for absent peers. Otherwise it exits \
+with 0, even if some nodes are down.";
 
 const HANDOFF_HELP: &str = "\
 Returns once the new node serves, and prints its address. Locks and queues are kept. \

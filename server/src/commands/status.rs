@@ -68,7 +68,7 @@ pub(crate) fn status(arguments: &StatusArgs) -> Result<u8, Failure> {
         }
         let mut warnings: Vec<_> = responses.iter().filter_map(problem_warning).collect();
         warnings.extend(clusters_warning(&responses).or_else(|| split_brain_warning(&responses)));
-        warnings.extend(quorum_warning(&responses));
+        warnings.extend(quorum_warning(&responses).or_else(|| no_active_warning(&responses)));
         let code = if warnings.is_empty() {
             exit::OK
         } else {
@@ -261,6 +261,20 @@ fn split_brain_warning(responses: &[NodeResponse]) -> Option<String> {
             nodes.join(", ")
         )
     })
+}
+
+/// Standbys keep following an active node over their open connections, even if no new client can
+/// reach it.
+fn no_active_warning(responses: &[NodeResponse]) -> Option<String> {
+    if statuses(responses).any(|status| status.role == Role::Active) {
+        return None;
+    }
+    Some(
+        match statuses(responses).find_map(|status| status.active.as_ref()) {
+            Some(active) => format!("no active node answered; the other nodes follow {active}"),
+            None => "no active node answered".to_owned(),
+        },
+    )
 }
 
 fn quorum(voters: u64) -> u64 {

@@ -39,6 +39,26 @@ fn status_fails_on_two_active_nodes() {
 }
 
 #[test]
+fn status_fails_unless_the_active_node_answers() {
+    for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
+        let mut cluster = Cluster::stopped(3, &[mode]);
+        let mut unreachable = cluster.command(0);
+        unreachable.args(["--advertise", "127.0.0.1:1"]);
+        cluster.start_node_with(0, unreachable);
+        (1..3).for_each(|index| cluster.start_node(index));
+        let status = |servers: &str| outcome(fairlock(["status", "--servers", servers]));
+        eventually("status reports the missing node", || {
+            let status = status(&cluster.servers()[1]);
+            let expected = "no active node answered; the other nodes follow 127.0.0.1:1";
+            status.code == 1 && status.err.contains(expected)
+        });
+        eventually("status succeeds with the node's real address", || {
+            status(&cluster.list()).code == 0
+        });
+    }
+}
+
+#[test]
 fn rejects_invalid_peer_lists() {
     let many: Vec<String> = (1..=17).map(|port| format!("a:{port}")).collect();
     for (args, expected) in [

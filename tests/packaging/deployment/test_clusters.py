@@ -110,7 +110,9 @@ def test_compose_forms_cluster(tmp_path, start, raft):
         assert kind == "CMD" and health[0] == "/usr/bin/fairlock"
         server = hosts[name] + ":7420"
         env = next(env for node, env, _ in known if node == server)
-        succeed(BINARY, *health[1:], env=env | {"FAIRLOCK_SERVERS": server})
+        # The check needs the active node, whose advertised address no container can reach.
+        assert env["FAIRLOCK_SERVERS"] == env["FAIRLOCK_PEERS"]
+        succeed(BINARY, *health[1:], env=env)
 
 
 def test_not_ready_during_discovery(tmp_path, start):
