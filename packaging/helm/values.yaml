@@ -36,7 +36,9 @@ tls:
 
 # Further server settings from docs/configuration.md, such as `max_lease: 1h`. `max_memory` defaults
 # to a quarter of the memory limit, and `max_connections` to one for each 256 KiB of that limit.
-settings: {}
+settings:
+  # The pods are equal, and a new one could take over before every host can route to it.
+  preempt: false
 
 resources:
   requests:
@@ -62,6 +64,10 @@ topologySpreadConstraints: []
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
+# Added to every resource and pod, but not to the volume claims. The chart's own labels prevail.
+commonLabels: {}
+# An existing service account. The pods need no permissions, and do not mount its token.
+serviceAccountName: ""
 # Must exceed twice `drain_timeout`.
 terminationGracePeriodSeconds: 30
 # Listen on [::] instead of 0.0.0.0.

@@ -23,7 +23,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 name: {{ include "fairlock.name" $root }}{{ index . 1 }}
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  {{- merge (include "fairlock.labels" $root | fromYaml) (index . 2 | default dict) | toYaml | nindent 2 }}
+  {{- merge (include "fairlock.labels" $root | fromYaml) (index . 2 | default dict) ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
 {{- end }}
 
 {{- define "fairlock.peerCount" -}}
@@ -69,7 +69,7 @@ automountServiceAccountToken: false
 # Service links would inject unrelated FAIRLOCK_* variables.
 enableServiceLinks: false
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{- toYaml . | nindent 2 }}
 {{- end }}

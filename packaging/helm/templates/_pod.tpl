@@ -3,7 +3,7 @@
 {{- $selector := include "fairlock.selector" . | fromYaml }}
 {{- $host := ternary "[::]" "0.0.0.0" (eq .Values.ipv6 true) -}}
 metadata:
-  labels: {{- merge (dict) $selector (.Values.podLabels | default dict) | toYaml | nindent 4 }}
+  labels: {{- merge (dict) $selector (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 4 }}
   {{- $annotations := deepCopy (.Values.podAnnotations | default dict) }}
   {{- /* A Raft node stores its members, so only priority mode restarts for a new list. */}}
   {{- if eq .Values.mode "priority" }}

@@ -1,11 +1,12 @@
 {{- with .Values.recover.pod -}}
+{{- $common := $.Values.commonLabels | default dict -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job is immutable, so each step has its own name.
   name: {{ . }}-{{ if $.Values.recover.confirm }}recover{{ else }}preview{{ end }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- set (include "fairlock.labels" $ | fromYaml) "app.kubernetes.io/component" "recover" | toYaml | nindent 4 }}
+  labels: {{- set (merge (include "fairlock.labels" $ | fromYaml) $common) "app.kubernetes.io/component" "recover" | toYaml | nindent 4 }}
   {{- if $.Values.recover.confirm }}
   annotations:
     # Unlike an ordinary resource, this hook does not run again in a `helm rollback`.
@@ -21,7 +22,7 @@ spec:
   template:
     metadata:
       # The Services and the disruption budget must not select this pod.
-      labels: {{- set (include "fairlock.selector" $ | fromYaml) "app.kubernetes.io/component" "recover" | toYaml | nindent 8 }}
+      labels: {{- set (merge (include "fairlock.selector" $ | fromYaml) $common) "app.kubernetes.io/component" "recover" | toYaml | nindent 8 }}
     spec:
       {{- include "fairlock.podFields" $ | nindent 6 }}
       restartPolicy: Never

@@ -17,7 +17,6 @@ spec:
   # A Raft node is not ready without a majority, so starting in order would deadlock. In priority
   # mode, starting together lets the nodes compare their journals.
   podManagementPolicy: Parallel
-  # Updates run in reverse order, so the first pod, normally the active node, restarts last.
   updateStrategy:
     type: RollingUpdate
   # Lets clients reconnect to a restarted pod before the next one stops.

@@ -26,6 +26,8 @@ CUSTOM = {
     "priorityClassName": "high",
     "podAnnotations": {"a": "1"},
     "podLabels": {"b": "2"},
+    "commonLabels": {"team": "c", "app.kubernetes.io/component": "ignored"},
+    "serviceAccountName": "locks",
     "podSecurityContext": {"runAsUser": None},
     "networkPolicy": {"clientsFrom": [{"podSelector": {}}], "adminFrom": []},
     "ipv6": True,
@@ -74,13 +76,28 @@ def test_rollback_does_not_recover_again():
     assert not any(kind == "Job" for kind, _ in render(values, "--no-hooks"))
 
 
-def test_documented_values_render():
+def test_documented_yaml_is_valid(tmp_path):
     blocks = re.findall(
         r"^```yaml\n(.*?)^```", (ROOT / "docs/kubernetes.md").read_text(), re.M | re.S
     )
+    (client,) = [block for block in blocks if block.startswith("apiVersion:")]
+    blocks.remove(client)
     assert blocks
     for block in blocks:
         render(yaml.safe_load(block))
+    (tmp_path / "client.yaml").write_text(client)
+    assert "passed" in succeed("kubernetes-validate", "--strict", tmp_path / "client.yaml")
+    assert render({})["ConfigMap", "fairlock"]["data"]["servers"] in client
+
+
+def test_common_labels_and_service_account():
+    resources = render(EVERYTHING | CUSTOM | RECOVER)
+    pods = [pod_of(resources), resources["Job", "fairlock-1-preview"]["spec"]["template"]]
+    assert all(selects({"team": "c"}, item) for item in [*resources.values(), *pods])
+    assert [pod["spec"]["serviceAccountName"] for pod in pods] == ["locks", "locks"]
+    # Kubernetes refuses an upgrade that changes these.
+    spec = resources["StatefulSet", "fairlock"]["spec"]
+    assert "team" not in str([spec["selector"], spec["volumeClaimTemplates"]])
 
 
 def test_rendering_is_repeatable_and_has_no_secrets():
@@ -137,7 +154,8 @@ def test_defaults():
         ({}, "--max-connections=4096"),
         ({"settings": {"max_connections": 50}}, "--max-connections=50"),
         ({"settings": {"max_connections": 2000000}}, "--max-connections=2000000"),
-        ({"settings": {"preempt": False}}, "--preempt=false"),
+        ({"settings": {"max_lease": "1h"}}, "--preempt=false"),
+        ({"settings": {"preempt": True}}, "--preempt=true"),
         ({"settings": {"discovery_timeout": 0.5}}, "--discovery-timeout=0.5"),
         ({"ipv6": True}, "--listen=[::]:7420"),
     ],

@@ -128,6 +128,8 @@ def test_recover(cluster, mode, survivor):
     assert_held = install(cluster, EVERYTHING | {"mode": mode})
     others = [pod for pod in cluster.pods if pod != survivor]
     if mode == "priority":
+        # Without preemption, the pod that remains need not be the active one.
+        cluster.exec("handoff", cluster.address("fairlock-2"))
         assert cluster.apply(EVERYTHING | {"replicas": 1, "peerCount": 3}) == []
     else:
         wait_for(lambda: held(cluster, survivor) == 1, "replication")
