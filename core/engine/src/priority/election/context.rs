@@ -121,8 +121,9 @@ impl ElectionContext {
     pub(super) fn prepare_promotion(&mut self) -> Option<u32> {
         let spare = self.terms.spare(self.wall);
         spare.or_else(|| {
-            self.write_next_term()
-                .inspect(|term| self.await_term(*term))
+            let term = self.write_next_term()?;
+            self.await_term(term);
+            Some(term)
         })
     }
 
