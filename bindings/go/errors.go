@@ -22,7 +22,7 @@ var (
 	// ErrReleaseUnconfirmed means that no server confirmed a release within 5 s. The client sends
 	// it again when it next reaches one.
 	ErrReleaseUnconfirmed = errors.New("fairlock: release was not confirmed")
-	// ErrStaleToken means that the fence table has recorded a higher token.
+	// ErrStaleToken means that the fence table has recorded a higher token, so the lock is lost.
 	ErrStaleToken = errors.New("fairlock: stale fencing token")
 	// ErrInvalidArgument means that an argument or option is invalid. The call had no effect.
 	ErrInvalidArgument = errors.New("fairlock: invalid argument")
@@ -41,7 +41,8 @@ const (
 	LostExpired LostReason = "expired"
 	// LostUnconfirmed means that no server confirmed a renewal in time.
 	LostUnconfirmed LostReason = "unconfirmed"
-	// LostTaken means that the server rejects the token, as after a forced release or a split brain.
+	// LostTaken means that the server or the fence rejects the token, as after a forced release or
+	// a split brain.
 	LostTaken LostReason = "taken"
 	// LostClosed means that a leader's client was closed. The key stays held until it resigns.
 	LostClosed LostReason = "closed"

@@ -17,7 +17,7 @@ export type Key = string | Uint8Array
 /**
  * - `expired`: at most an eighth of the lease is left.
  * - `unconfirmed`: no renewal was confirmed in time.
- * - `taken`: the server no longer accepts the token, as after a forced release or a split brain.
+ * - `taken`: the server or the fence rejects the token, as after a forced release or a split brain.
  * - `closed`: the client of a leadership was closed. The key stays locked until it resigns.
  */
 export type LostReason = 'expired' | 'unconfirmed' | 'taken' | 'closed'
@@ -836,7 +836,7 @@ export class ReleaseUnconfirmed extends FairlockError {
   readonly code: 'ERR_RELEASE_UNCONFIRMED'
 }
 
-/** The table of a fenced transaction has already recorded a higher token. */
+/** The table of a fenced transaction has already recorded a higher token, so the lock is lost. */
 export class StaleToken extends FairlockError {
   readonly code: 'ERR_STALE_TOKEN'
 }

@@ -42,7 +42,8 @@ export interface FencedOptions {
  * the connection and `fenced` rejects with that error. A broken connection does not return to its
  * pool.
  *
- * @throws `StaleToken` if another holder has claimed a key. `body` does not run.
+ * @throws `StaleToken` if another holder has claimed a key. `body` does not run, and the lock is
+ * lost.
  * @throws `RangeError` if the lock is shared, a permit, released or detached, if the client is
  * in a transaction, or if the call is inside the body of another with the same `db` or `lock`.
  * @throws `Error` if the table is missing or invalid, if the claim times out behind another

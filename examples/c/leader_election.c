@@ -27,7 +27,7 @@ static void lead(const char *name, fairlock_lock *lock)
     printf("%s is the leader\n", name);
     /* The wait times out for as long as the lock is held and the token is not cancelled. */
     while (fairlock_lock_wait_lost(lock, 1000, NULL) == FAIRLOCK_WAIT_TIMEOUT) {
-        /* Do one step of the leader's work here. */
+        /* Do one step of the leader's work here. Break if the fence rejects the token. */
     }
     printf("%s steps down\n", name);
     /* With a cancelled token, the call would not wait for the server. */

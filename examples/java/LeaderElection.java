@@ -8,6 +8,7 @@ import io.fairlock.ClientClosedException;
 import io.fairlock.FairlockClient;
 import io.fairlock.LockHandle;
 import io.fairlock.LockOptions;
+import io.fairlock.StaleTokenException;
 import java.time.Duration;
 
 class LeaderElection {
@@ -39,7 +40,11 @@ class LeaderElection {
     System.out.println(name + " is a candidate");
     try {
       while (true) {
-        lead(name, client.election("leader").campaign(name, options));
+        try {
+          lead(name, client.election("leader").campaign(name, options));
+        } catch (StaleTokenException e) {
+          Thread.sleep(1000); // During a partition, the next token can be stale too.
+        }
       }
     } catch (ClientClosedException e) {
       // The process is shutting down.

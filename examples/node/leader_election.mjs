@@ -5,7 +5,7 @@
 // A leader that loses the lock stops working. Its writes still need fencing (docs/fencing.md).
 
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Client, ClientClosed } from 'fairlock'
+import { Client, ClientClosed, StaleToken } from 'fairlock'
 
 const name = process.argv[2]
 if (!name) {
@@ -19,7 +19,9 @@ async function lead(lock) {
     // The leader's work. The signal aborts it if the lock is lost or the client is closed.
     for (;;) await sleep(1_000, undefined, { signal: lock.lostSignal })
   } catch (error) {
-    if (!lock.lostSignal.aborted) throw error
+    // During a partition, the next token can be stale too.
+    if (error instanceof StaleToken) await sleep(1_000)
+    else if (!lock.lostSignal.aborted) throw error
   } finally {
     console.log(`${name} steps down`)
     await lock.resign()

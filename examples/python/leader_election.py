@@ -15,7 +15,7 @@ import fairlock
 
 async def campaign(election: fairlock.AsyncElection, name: str) -> None:
     while True:
-        with contextlib.suppress(fairlock.LockLost):  # Campaign again after a loss.
+        try:
             # If the leader crashes, the next candidate takes over when the lease expires.
             async with election.campaign(name, lease=10) as leadership:
                 print(f"{name} is the leader", flush=True)
@@ -24,6 +24,10 @@ async def campaign(election: fairlock.AsyncElection, name: str) -> None:
                         await asyncio.sleep(1)  # One step of the leader's work.
                 finally:
                     print(f"{name} steps down", flush=True)
+        except fairlock.LockLost:
+            pass  # Campaign again.
+        except fairlock.StaleToken:
+            await asyncio.sleep(1)  # During a partition, the next token can be stale too.
 
 
 async def main(name: str) -> None:

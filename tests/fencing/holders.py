@@ -7,6 +7,8 @@ prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE
 
     lock KEY[,KEY] LEASE_MS [shared]   acquire without renewal, and answer with the token
     release                            succeeds even if the lock was lost
+    lost                               wait for the notification of a loss, which the worker has
+                                       awaited since `lock`, and answer with its reason
     begin [plain]                      enter and stay in a fenced transaction, or an ordinary one
     sql STATEMENT                      run it in that transaction, or else in autocommit mode, and
                                        answer with the first column of the first row

@@ -197,11 +197,12 @@ test('a connection that cannot roll back leaves the pool', async (t) => {
 })
 
 test('StaleToken has the key of a set that was claimed, without the namespace', async () => {
-  await client.withLockAll(['b', 'a'], async (set) => {
+  const scope = client.withLockAll(['b', 'a'], async (set) => {
     await pool.query("INSERT INTO fairlock_fence VALUES ('node/b', $1)", [set.tokenFor('b') + 1n])
     const isStale = (error) => error instanceof StaleToken && error.key === 'b'
     await assert.rejects(fenced(pool, set, unreachable), isStale)
   })
+  await assert.rejects(scope, { code: 'ERR_LOCK_LOST', reason: 'taken', key: 'b' })
 })
 
 test('the error for a missing table has a cause', async (t) => {

@@ -229,6 +229,18 @@ def test_stale_token_of_a_held_lock_suggests_another_server(db, worker, referenc
     worker.release()
 
 
+def test_stale_token_loses_the_lock_but_keeps_the_key(db, worker, client, key):
+    worker.lock(key)
+    worker.load()
+    db.sql("UPDATE fairlock_fence SET token = token + 1")
+    with pytest.raises(Stale):
+        worker.begin()
+    assert worker.call("lost").lower() == "taken"
+    assert client.locked(NAMESPACE + key)
+    worker.release()
+    wait_for(lambda: not client.locked(NAMESPACE + key))
+
+
 @with_idle_limit
 def test_claim_that_times_out_explains_the_wait(db, worker, reference, key, force_release):
     stuck = reference()

@@ -131,7 +131,7 @@ def test_dbapi_owns_the_transaction(db, connection, autocommit, lock):
 def test_dbapi_stale_token_names_the_key(db, connection, server, key):
     binary = key.encode() + b"\xff\0'\\"
     with fairlock.Client(server, namespace=NAMESPACE) as client:
-        with client.lock_all([key, binary]) as lock:
+        with pytest.raises(fairlock.LockLost), client.lock_all([key, binary]) as lock:
             with fairlock.dbapi.fenced(connection, lock):
                 pass
             name = NAMESPACE.encode() + binary
@@ -211,7 +211,7 @@ def test_grant_claims_once_in_each_database(db, client, key):
                 with fairlock.dbapi.fenced(connection, inner):
                     pass
 
-    with client.lock(key) as lock:
+    with pytest.raises(fairlock.LockLost), client.lock(key) as lock:
         for name in db.path, ":memory:", ":memory:":
             enter(name)
         db.clear()
@@ -535,6 +535,7 @@ def test_sqlalchemy_checks_despite_streamed_results(db, engine, lock):
         db.sql("UPDATE fairlock_fence SET token = token + 1")
         with pytest.raises(fairlock.StaleToken), fairlock.sqlalchemy.fenced(session, lock):
             pass
+    assert not lock.release()
 
 
 @only_postgresql

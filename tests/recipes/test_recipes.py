@@ -547,6 +547,34 @@ def test_web_leader_outlives_a_failed_job(sandbox, client):
     assert spawn_python(sandbox, "failing_leader").wait() == 0
 
 
+FENCED_LEADER = """
+import sqlite3, sys, fairlock, web_leader
+from fairlock.dbapi import fenced
+
+db = sqlite3.connect(":memory:", isolation_level=None)
+tokens = set()
+
+def schedule_jobs():
+    lock = fairlock.current_lock()
+    if not tokens:
+        db.execute(lock.fence_sql("sqlite").table)
+        db.execute("INSERT INTO fairlock_fence VALUES (?, ?)", [b"scheduler", lock.token + 1])
+    if lock.token in tokens:
+        sys.exit("still leading with a stale token")
+    tokens.add(lock.token)
+    with fenced(db, lock):
+        sys.exit(0 if len(tokens) == 2 else "the fence accepted the first token")
+
+web_leader.schedule_jobs = schedule_jobs
+web_leader.lead(fairlock.Client().election("scheduler"))
+"""
+
+
+def test_web_leader_campaigns_again_after_a_stale_token(sandbox, client):
+    (sandbox.home / "fenced_leader.py").write_text(FENCED_LEADER)
+    assert spawn_python(sandbox, "fenced_leader").wait() == 0
+
+
 DJANGO_LEADER = """
 import sys, fairlock, web_leader
 from django.db import close_old_connections, connection

@@ -66,13 +66,15 @@ type execer interface {
 // ends a transaction that is idle for the lock's lease.
 //
 // If a later holder has claimed a key, Do fails with [fairlock.ErrStaleToken] without calling fn.
-// It fails with [fairlock.ErrInvalidArgument] for a shared lock, a permit, a released or detached
+// The lock is then lost, which ends its context.
+//
+// Do fails with [fairlock.ErrInvalidArgument] for a shared lock, a permit, a released or detached
 // lock, and the context of an enclosing Do with the same db or lock. See "Fenced transactions" in
 // docs/semantics.md.
 func (d Dialect) Do(
 	ctx context.Context, db *sql.DB, lock *fairlock.Lock, options *sql.TxOptions,
 	fn func(context.Context, *sql.Tx) error,
-) error {
+) (err error) {
 	if db == nil || lock == nil || fn == nil {
 		return fmt.Errorf("%w: the database, lock or function is nil", fairlock.ErrInvalidArgument)
 	}
@@ -85,6 +87,15 @@ func (d Dialect) Do(
 		return err
 	}
 	mark, verify := fencehook.Statements(fence)
+
+	// Explaining a stale token loses the lock, which can end ctx. Before the rollback and the reset,
+	// that would discard the connection.
+	var checkErr error
+	defer func() {
+		if checkErr != nil {
+			err = cmp.Or(err, d.explain(lock, checkErr))
+		}
+	}()
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -119,8 +130,8 @@ func (d Dialect) Do(
 			cancel() // Prevents the reset.
 		}
 	})
-	if err := run(ctx, tx, autocommitOff, fence.Check, mark); err != nil {
-		return cmp.Or(ctx.Err(), d.explain(lock, err))
+	if checkErr = run(ctx, tx, autocommitOff, fence.Check, mark); checkErr != nil {
+		return ctx.Err()
 	}
 	inner := context.WithValue(context.WithValue(ctx, inUse{db}, ctx), inUse{lock}, ctx)
 	if err := fn(inner, tx); err != nil {

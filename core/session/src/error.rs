@@ -102,7 +102,7 @@ pub enum ErrorKind {
     },
     /// No server confirmed a release. The key may stay locked until the lease expires.
     ReleaseUnconfirmed,
-    /// A fenced transaction has found a higher token for the key.
+    /// A fenced transaction has found a higher token for the key, so the lock is lost.
     StaleToken,
     /// The client is closed.
     Closed,

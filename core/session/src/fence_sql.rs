@@ -255,7 +255,7 @@ pub(crate) fn stale_token(message: &str) -> Option<u64> {
 /// A client that still holds its lock has no successor on its own server.
 pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error {
     let cause = if is_held {
-        "the lock is still held here, so either another node has granted the key, or \
+        "the lock was still held here, so either another node has granted the key, or \
          fairlock_fence has tokens from another server, such as a test's"
     } else {
         "a later holder has claimed the key"

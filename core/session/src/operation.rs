@@ -279,6 +279,16 @@ impl OpContext {
 
     /// Reports a held lock, and the rest of its set, as lost. Does nothing in any other state.
     pub(crate) fn lose_lock(&mut self, id: LockId, reason: LostReason) {
+        self.lose_lock_with(id, reason, |lock| lock.describe_loss(reason));
+    }
+
+    /// Like [`Self::lose_lock`], with the error that `describe` returns.
+    pub(crate) fn lose_lock_with(
+        &mut self,
+        id: LockId,
+        reason: LostReason,
+        describe: impl FnOnce(&TrackedLock) -> Error,
+    ) {
         let Some(lock) = self
             .locks
             .get(id)
@@ -286,7 +296,7 @@ impl OpContext {
         else {
             return;
         };
-        let (loss, membership) = (lock.describe_loss(reason), lock.membership.clone());
+        let (loss, membership) = (describe(lock), lock.membership.clone());
         self.log_loss(&loss);
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {

@@ -163,6 +163,9 @@ impl Session {
 
     /// Interprets the failure of a statement of [`fence_sql`](Self::fence_sql), given the database's
     /// SQLSTATE and message. Fails with `StaleToken`, or returns an explanation if there is one.
+    ///
+    /// A stale token also loses the lock, which could otherwise be renewed forever although it
+    /// cannot write (Fenced transactions 7).
     pub fn explain_fence_error(
         &mut self,
         lock: LockId,
@@ -178,6 +181,12 @@ impl Session {
         let mut members = locks.members(lock).filter_map(|id| locks.get(id));
         let member = members.find(|member| member.token.get() == token);
         let mut error = fence_sql::stale_error(token, member.map(|member| &member.key), is_held);
+        if let Some(member) = member {
+            let cause = "a fenced transaction found the token stale";
+            let loss = Error::lost_because(LostReason::Taken, cause, &member.key.decode());
+            self.cx.lose_lock_with(lock, LostReason::Taken, |_| loss);
+            self.settle();
+        }
         self.namespace.strip_all(error.keys_mut());
         Err(error)
     }

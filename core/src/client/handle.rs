@@ -147,9 +147,12 @@ impl Handle {
     ) -> Result<Option<String>, Error> {
         self.shared
             .with(|state, now| {
-                state
+                let result = state
                     .session
-                    .explain_fence_error(lock, dialect, message, now)
+                    .explain_fence_error(lock, dialect, message, now);
+                // No timer is due that would make the driver deliver the loss.
+                state.flush(now);
+                result
             })
             .unwrap_or_else(|| Err(Error::forked()))
     }

@@ -80,6 +80,9 @@ impl Lock {
 
     /// Interprets the failure of a statement of [`fence_sql`](Self::fence_sql), given the database's
     /// SQLSTATE and message. Fails with `StaleToken`, or returns an explanation if there is one.
+    ///
+    /// A stale token also loses the lock, which could otherwise be renewed forever although it
+    /// cannot write (Fenced transactions 7).
     #[doc(hidden)]
     pub fn explain_fence_error(
         &self,

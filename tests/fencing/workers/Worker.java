@@ -32,6 +32,7 @@ class Worker {
   HikariDataSource pool;
   TransactionTemplate plain;
   LockHandle lock;
+  CompletableFuture<String> lockEnd;
   CompletableFuture<Void> cancellation;
 
   static class Rollback extends RuntimeException {}
@@ -94,7 +95,11 @@ class Worker {
         options = words.length > 3 ? options.shared() : options;
         List<String> keys = List.of(words[1].split(","));
         lock = keys.size() > 1 ? client.lockAll(keys, options) : client.lock(words[1], options);
+        lockEnd = lock.waitLostAsync().thenApply(loss -> loss.map(Enum::name).orElse("released"));
         return Long.toString(lock.token());
+      }
+      case "lost" -> {
+        return lockEnd.get();
       }
       case "release" -> lock.release();
       case "begin" -> {

@@ -65,6 +65,7 @@ const stack = await stacks[basename(directory)]()
 const client = await Client.connect()
 const rollbackError = new Error('rollback')
 let lock
+let lockEnd
 /** The runner of fenced transactions, once the lock has needed one. */
 let runFenced
 /** While inside a body: its client, the functions that end it, and the promise of the helper. */
@@ -101,8 +102,10 @@ const commands = {
       ? client.acquireAll(keys, options)
       : client.acquire(list, options))
     runFenced = undefined
+    lockEnd = lock.waitLost()
     return lock.token
   },
+  lost: () => lockEnd,
   async release() {
     await lock.release()
   },

@@ -220,7 +220,7 @@ class Worker:
     def __init__(self, database):
         self.database = database
         self.client = fairlock.AsyncClient()
-        self.held = self.abandoned = None
+        self.held = self.end = self.abandoned = None
 
     async def lock(self, arguments):
         keys, lease_ms, *shared = arguments.split()
@@ -229,7 +229,11 @@ class Worker:
             self.held = await self.client.acquire_all(keys.split(","), lease=lease)
         else:
             self.held = await self.client.acquire(keys, lease=lease, shared=bool(shared))
+        self.end = asyncio.create_task(self.held.wait_lost())
         return self.held.token
+
+    async def lost(self, _):
+        return await self.end
 
     async def release(self, _):
         await self.held.release()

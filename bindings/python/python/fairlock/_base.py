@@ -219,7 +219,7 @@ class BaseLock(Scope):
         """Why the lock was lost, or `None` if it was not. See "Leases" in docs/semantics.md.
 
         - `"expired"`: an eighth of the lease or less is left.
-        - `"taken"`: the server reported that the token no longer holds the key.
+        - `"taken"`: the server or a `fenced` helper rejected the token.
         - `"unconfirmed"`: no renewal was confirmed in time.
         - `"closed"`: the lock is a leadership, and its client was closed.
         """

@@ -87,7 +87,7 @@ class ReleaseUnconfirmed(Error):
 
 
 class StaleToken(Error):
-    """A fenced transaction found a higher token for the key."""
+    """A fenced transaction found a higher token for the key, so the lock is lost."""
 
 
 class ClientClosed(Error):

@@ -38,7 +38,7 @@ def fenced(connection: _C, lock: "Lock | AsyncLock") -> AbstractContextManager[_
     has the table to create.
 
     Raises:
-        StaleToken: A later holder has claimed a key. The block did not run.
+        StaleToken: A later holder has claimed a key. The block did not run, and the lock is lost.
         ValueError: The lock is shared, a permit, released or detached, an enclosing `fenced` block
             has one of its keys, or the connection is in a transaction. An sqlite3 connection with
             `autocommit=False` always is.

@@ -8,6 +8,7 @@ use fairlock::Client;
 use signal_hook::{consts::SIGINT, consts::SIGTERM, iterator::Signals};
 use std::time::Duration;
 
+/// Return if the fence rejects the token, so that the leader resigns and campaigns again.
 async fn work() {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;

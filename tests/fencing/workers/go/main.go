@@ -117,6 +117,12 @@ func (w *worker) execute(command, argument string) (string, error) {
 		return w.acquire(strings.Fields(argument))
 	case "release":
 		return "", w.release()
+	case "lost":
+		<-w.lock.Context().Done()
+		if loss, ok := errors.AsType[*fairlock.Error](w.lock.Err()); ok {
+			return string(loss.Reason), nil
+		}
+		return "", w.lock.Err()
 	case "begin":
 		return "", w.begin(argument == "plain")
 	case "sql":

@@ -177,6 +177,23 @@ func TestCancellationEndsTheWaitForASilentServer(t *testing.T) {
 	}
 }
 
+func TestStaleTokenEndsALeadershipAndKeepsTheConnection(t *testing.T) {
+	f := setUp(t)
+	f.sql("CREATE TEMPORARY TABLE same_connection (id integer)")
+	lead := func(ctx context.Context, lock *fairlock.Lock) error {
+		if err := f.dialect.Do(ctx, f.db, lock, nil, nothing); err != nil {
+			t.Fatal(err)
+		}
+		f.sql(fmt.Sprint("UPDATE fairlock_fence SET token = token + 1 WHERE token = ", lock.Token()))
+		return f.dialect.Do(ctx, f.db, lock, nil, nothing)
+	}
+	err := f.client.Election("leader").Lead(t.Context(), "name", lead)
+	if !errors.Is(err, fairlock.ErrStaleToken) || !errors.Is(err, fairlock.ErrLockLost) {
+		t.Errorf("got %v, want a stale token and a loss", err)
+	}
+	f.sql("SELECT count(*) FROM same_connection")
+}
+
 func TestStaleTokenNamesTheKey(t *testing.T) {
 	f := setUp(t)
 	if err := f.do(nothing); err != nil {

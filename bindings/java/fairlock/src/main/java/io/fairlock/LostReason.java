@@ -6,7 +6,7 @@ public enum LostReason {
   EXPIRED,
   /** No server confirmed a renewal in time. */
   UNCONFIRMED,
-  /** The server rejects the token, for example after a forced release or a split brain. */
+  /** The server or the fence rejects the token, as after a forced release or a split brain. */
   TAKEN,
   /** The client of a leader was closed. The key stays held until the leader resigns. */
   CLOSED

@@ -1,6 +1,6 @@
 package io.fairlock;
 
-/** A {@link FencedTransaction} has found a higher token for the key. */
+/** A {@link FencedTransaction} has found a higher token for the key, so the lock is lost. */
 public final class StaleTokenException extends FairlockException {
   private static final long serialVersionUID = 1;
 
