@@ -10,8 +10,8 @@
 //!    may have lost its link to the own node, and lack this client's grants. The client pings its
 //!    own node, and moves to the rival only if that node misses the ping, fails or becomes suspect.
 //!    A rival is forgotten when its reporter disconnects or names another node.
-//! 3. A new client that has no grant prefers the node that has been active longer, because the
-//!    running clients have stayed there.
+//! 3. Of the hellos that a new client waits for, that of the node that has been active longest
+//!    counts first, because the running clients have stayed there.
 //! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
 //!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
 //!    active, or a failover happens.
@@ -25,6 +25,7 @@ use crate::connection::{Connection, Greeting, Transmission};
 use crate::io::PoolSlot;
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
 use fairlock_protocol::Role;
+use std::cmp::Reverse;
 
 /// How long the own node has at least to answer the ping of rule 2, in addition to two round trips.
 /// This delays the failover from a frozen node.
@@ -140,7 +141,6 @@ impl ActiveNode {
         connections: &mut [Connection],
         slot: PoolSlot,
         hello: &Greeting,
-        is_new_client: bool,
         now: Timestamp,
     ) {
         let has_peers = hello.peers.len() > 1;
@@ -164,10 +164,6 @@ impl ActiveNode {
             return;
         }
         let node = connections[slot].node_address().clone();
-        if is_new_client && self.is_younger_than(connections, slot, now) {
-            self.last_used = None;
-            self.follow(connections, &node, Source::Announcement);
-        }
         let is_other = |c: &Connection| self.is_serving(c) && !c.leads_to(&node);
         let other_serves = connections.iter().any(is_other);
         // A single node can have several addresses, and the client uses them all.
@@ -186,17 +182,6 @@ impl ActiveNode {
         if !other_serves && self.move_to(&node) {
             self.failovers += 1;
         }
-    }
-
-    /// Returns whether the own node is another one than that at `slot`, and became active later.
-    fn is_younger_than(&self, connections: &[Connection], slot: PoolSlot, now: Timestamp) -> bool {
-        let other = &connections[slot];
-        connections.iter().any(|own| {
-            let times = own.active_for(now).zip(other.active_for(now));
-            self.is_reached_by(own)
-                && own.node != other.node
-                && times.is_some_and(|(own, other)| own < other)
-        })
     }
 
     /// Applies rule 2 to the report of the server at `from` that `node` is active. Returns whether
@@ -393,6 +378,14 @@ impl ActiveNode {
         }
         self.last_used.clone()
     }
+}
+
+/// Returns the connection to establish first, of those that have a hello (rule 3).
+pub(crate) fn first_to_establish<'a>(
+    answered: impl Iterator<Item = &'a Connection>,
+) -> Option<PoolSlot> {
+    let active_for = |c: &Connection| c.greeting.as_ref()?.active_for;
+    Some(answered.min_by_key(|c| Reverse(active_for(c)))?.id.slot)
 }
 
 /// Marks all connections to the node at `slot` (rule 4).

@@ -7,7 +7,7 @@ use crate::selector::{ClusterReport, DialProgress, ServerReport};
 use crate::time::{Micros, SECOND, Timestamp};
 use crate::{Address, ConnectionError};
 use bytes::BytesMut;
-use fairlock_protocol::{ErrorCode, Request, Role, Tag};
+use fairlock_protocol::{ErrorCode, Millis, Request, Role, Tag};
 use std::collections::VecDeque;
 
 /// A connection that breaks sooner than this after its handshake is flapping.
@@ -64,8 +64,8 @@ pub(crate) struct Greeting {
     pub(crate) cluster: Option<ClusterReport>,
     /// Whether the node belongs to a priority cluster, in which several nodes can be active.
     pub(crate) is_priority_node: bool,
-    /// How long the node had been active at `received_at`, if it could not reach all its peers.
-    pub(crate) active_for: Option<Micros>,
+    /// How long the node had been active, if it could not reach all its peers.
+    pub(crate) active_for: Option<Millis>,
 }
 
 /// A request line that was written to a connection.
@@ -220,12 +220,6 @@ impl Connection {
             .is_some_and(|hello| hello.is_priority_node)
     }
 
-    /// Returns how long the server has been active, if its hello reported that.
-    pub(crate) fn active_for(&self, now: Timestamp) -> Option<Micros> {
-        let hello = self.greeting.as_ref()?;
-        Some(hello.active_for? + (now - hello.received_at))
-    }
-
     /// Describes the connection to the selector.
     pub(crate) fn server(&self) -> ServerReport<'_> {
         let greeting = self.greeting.as_ref();
@@ -243,7 +237,8 @@ impl Connection {
                 },
             },
             cluster: greeting.and_then(|greeting| greeting.cluster.as_ref()),
-            may_have_rival: greeting.is_some_and(|greeting| greeting.active_for.is_some()),
+            is_undisputed: greeting
+                .is_some_and(|hello| hello.role == Role::Active && hello.active_for.is_none()),
         }
     }
 

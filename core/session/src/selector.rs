@@ -53,8 +53,8 @@ pub(crate) struct ServerReport<'a> {
     pub(crate) contact: DialProgress,
     /// `None` unless the server has answered, and has an ID.
     pub(crate) cluster: Option<&'a ClusterReport>,
-    /// Whether the server is active, and cannot rule out that a peer is active too.
-    pub(crate) may_have_rival: bool,
+    /// Whether the server is active, and has no absent peer that could be active too.
+    pub(crate) is_undisputed: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -95,10 +95,6 @@ impl Selector {
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         self.waiting
-    }
-
-    pub(crate) fn has_granted(&self) -> bool {
-        self.has_granted
     }
 
     pub(crate) fn record_grant(&mut self) {
@@ -152,7 +148,7 @@ impl Selector {
         });
         let deadline = first_answer + BRIEF_WAIT;
         // The first request must not go to the newer of two active nodes (Clients 16).
-        let needs_all = servers.iter().any(|server| server.may_have_rival);
+        let needs_all = favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
         if pending > 0 && (pending >= lead || needs_all) && now < deadline {
             self.waiting = Some(deadline);
         } else {
@@ -309,7 +305,7 @@ mod tests {
                     is_seed: *is_seed,
                     contact: *contact,
                     cluster: cluster.as_ref(),
-                    may_have_rival: false,
+                    is_undisputed: true,
                 });
             let servers: Vec<_> = servers.collect();
             selector.update(&servers, Timestamp(now));

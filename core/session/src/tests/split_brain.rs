@@ -246,6 +246,7 @@ fn first_redirect_is_no_failover() {
     let mut h = Harness::new(&NODES);
     h.greet(1, "a:1", "");
     h.greet(2, "a:1", "");
+    h.advance(SECOND);
     h.acquire("k", Wait::Forever);
     let (slot, _) = h.all_lines().pop().expect("an acquire");
     h.reply(slot, "M A k a:1 #1");
@@ -279,12 +280,15 @@ fn hello_replaces_suspect_node_for_good() {
 }
 
 #[test]
-fn new_client_without_grant_moves_to_older_node() {
-    let mut h = Harness::new(&NODES[..2]);
+fn new_client_waits_beyond_a_majority_of_standbys() {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1", "d:1", "e:1"]);
+    h.acquire("k", Wait::Forever);
+    for slot in 2..5 {
+        h.greet(slot, "b:1", "");
+    }
     h.greet(1, "b:1", "active_for=2");
-    h.advance(SECOND);
     h.greet(0, "a:1", "active_for=86400");
-    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+    assert_eq!(h.all_lines(), [(0, "A k 30 0 #1".into())]);
 }
 
 #[test]
