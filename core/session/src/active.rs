@@ -15,8 +15,9 @@
 //! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
 //!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
 //!    active, or a failover happens.
-//! 5. In priority mode, the client is *patient* with its own node while another node is there to
-//!    announce a failover. A late reply then causes no suspicion, and neither do brief declines.
+//! 5. In priority mode, the client is *patient* with its own node: a late reply causes no suspicion,
+//!    and neither do brief declines. The exception is a client that has only a load balancer and no
+//!    standby to announce a failover. It must search for the active node itself.
 //!
 //! After every change of node, and every reconnect, the client verifies its locks.
 
@@ -336,8 +337,11 @@ impl ActiveNode {
     /// Returns whether the node at `slot` is the own node, and rule 5 applies.
     pub(crate) fn is_patient_with(&self, connections: &[Connection], slot: PoolSlot) -> bool {
         let own = &connections[slot];
-        let would_announce = |c: &Connection| c.is_responsive() && c.node != own.node;
-        own.is_priority_node() && self.is_reached_by(own) && connections.iter().any(would_announce)
+        let would_announce = |c: &Connection| {
+            (c.is_up() && c.node != own.node) || (c.is_seed && c.address != own.address)
+        };
+        let depends_on_balancer = own.is_indirect() && !connections.iter().any(would_announce);
+        own.is_priority_node() && self.is_reached_by(own) && !depends_on_balancer
     }
 
     /// Records the reply `unavailable` to `request`, and returns whether its node stays in use.

@@ -326,3 +326,16 @@ fn node_that_declines_during_merge_keeps_client_for_two_seconds() {
     }
     assert!(h.now - start >= 2 * SECOND);
 }
+
+#[test]
+fn late_reply_during_outage_of_standby_does_not_move_client() {
+    let mut h = Harness::new(&NODES[..2]);
+    h.greet(0, "a:1", "");
+    h.greet(1, "a:1", "");
+    let lock = h.hold("k", 60_000, false).lock;
+    h.advance_answering(&[0], 7 * SECOND);
+    h.submit(Command::ReleaseLock { lock });
+    h.advance(300 * MS);
+    h.reply(1, "N b:1");
+    assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
+}
