@@ -1,8 +1,11 @@
 //! Checks a history of client calls for mutual exclusion, token order, fencing, fairness and
 //! timeouts.
 //!
-//! A crash can lose unreplicated grants, and a partition can cause a split brain. Anomalies that
-//! these explain are tolerated within a [`FaultWindow`], and counted.
+//! Under faults, three rules apply:
+//!
+//! 1. Every lost lock has a witness, which the report names.
+//! 2. Every overlap of incompatible holders ends within [`RECOVERY`] of the repair.
+//! 3. A holder may work until it releases its lock or its lease ends, even after a loss.
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -24,8 +27,8 @@ pub const SECOND: u64 = 1_000_000_000;
 const MILLISECOND: u64 = 1_000_000;
 /// How late a timeout may be on a loaded machine.
 const SLACK: u64 = 8 * SECOND;
-/// How long TCP retransmission may delay a `stale` reply or a notification after a split brain.
-const REPLY_DELAY: u64 = 3 * SECOND;
+/// How long the effects of a fault may outlast its repair (Clustering 20).
+pub const RECOVERY: u64 = 10 * SECOND;
 
 /// An acquire call and, if it succeeded, the release or loss of the lock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,6 +94,8 @@ pub struct Lease {
     pub duration: u64,
     /// Until when the client could rely on the lock, given its last renewal.
     pub valid_until: Timestamp,
+    /// When the client last reported the lock as held.
+    pub last_held: Timestamp,
 }
 
 /// The result of an acquire call.
@@ -120,7 +125,9 @@ impl Attempt {
     fn is_compatible(&self, holders: &[&Attempt]) -> bool {
         let Some((weight, limit)) = self.mode.permits() else {
             let is_reader = |attempt: &Attempt| attempt.mode == Mode::Shared;
-            return (holders.iter()).all(|holder| is_reader(holder) && is_reader(self));
+            return holders
+                .iter()
+                .all(|holder| is_reader(holder) && is_reader(self));
         };
         // Permits that were held before this call were counted against its limit. Overlapping calls
         // can be admitted in any order, and the last one counted all the others.
@@ -165,6 +172,13 @@ impl Attempt {
         self.outcome = outcome;
     }
 
+    /// Records a loss when it is first seen.
+    pub fn record_loss(&mut self, reason: Option<fairlock::LostReason>) {
+        if self.lost.is_none() {
+            self.lost = reason.map(|reason| (now(), reason.as_str().to_owned()));
+        }
+    }
+
     /// Calls `release` and records the result.
     pub fn release_with(&mut self, release: impl FnOnce() -> Result<bool, fairlock::Error>) {
         let invoked = now();
@@ -185,76 +199,108 @@ impl Attempt {
         }
     }
 
-    /// Returns when the client stopped considering itself the holder.
-    fn held_until(&self) -> Timestamp {
+    /// Returns the term of the grant (Fencing tokens 1).
+    fn term(&self) -> Option<u64> {
+        self.token().map(|token| token >> 32)
+    }
+
+    /// Returns the node that made the grant, in priority mode.
+    fn node(&self) -> Option<usize> {
+        self.token().map(|token| (token >> 28 & 0xf) as usize)
+    }
+
+    /// Returns when the application learned that the lock was lost.
+    fn lost_at(&self) -> Option<Timestamp> {
+        match (&self.lost, &self.release, &self.outcome) {
+            (Some((at, _)), _, _) => Some(*at),
+            (_, Some(release), _) if release.outcome == Ok(false) => Some(release.returned),
+            // A set lost one key while it waited for the next.
+            (_, _, Outcome::Failed(text)) if text.contains("Taken") => Some(self.returned),
+            _ => None,
+        }
+    }
+
+    /// Returns when the application stopped working. A reported loss does not stop it.
+    fn works_until(&self) -> Timestamp {
         let released = self.release.as_ref().map(|release| release.invoked);
-        let lost = self.lost.as_ref().map(|(at, _)| *at);
+        let expired = self.lease.map(|lease| lease.valid_until);
         released
             .into_iter()
-            .chain(lost)
-            .chain(self.lease.map(|lease| lease.valid_until))
+            .chain(expired)
             .min()
             .unwrap_or(Timestamp::MAX)
     }
+
+    /// Returns whether the client is known to have considered itself a holder after `time`.
+    fn is_held_after(&self, time: Timestamp) -> bool {
+        match self.lease {
+            Some(lease) => lease.last_held > time,
+            None => self.lost.is_none() && self.works_until() > time,
+        }
+    }
 }
 
-/// A period in which a fault may cause anomalies.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+/// What a fault may have done to a client. Raft mode has only outages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Effect {
+    /// The client had no service.
+    Outage,
+    /// Several nodes were active. That alone only affects the order of tokens.
+    SplitBrain,
+    /// The client had to leave this node, or any if `None`, and the next one lacked its grants.
+    LeftNode(Option<usize>),
+    /// From this time, the client had to change sides in a split brain. The new side lacked its
+    /// grants and its renewals.
+    ChangedSides(Timestamp),
+}
+
+/// The period of an [`Effect`].
+#[derive(Clone, Copy, Debug, Serialize)]
 pub struct FaultWindow {
+    /// The effect.
+    pub effect: Effect,
+    /// The affected client, or `None` for all.
+    pub client: Option<u64>,
     /// The start, inclusive.
     pub from: Timestamp,
     /// The end, inclusive.
     pub to: Timestamp,
-    /// Whether two nodes may have been active.
-    pub split_brain: bool,
-    /// Whether grants and renewals made in this period may have been lost.
-    pub data_loss: bool,
-    /// Whether clients may have been without service, so that calls fail and leases expire.
-    pub outage: bool,
+    /// When all nodes and clients could connect again.
+    pub repaired: Timestamp,
 }
 
 impl FaultWindow {
-    /// The window around a crash or pause, which may lose unreplicated grants.
+    /// A window that affects all clients, and ends with the repair.
     #[must_use]
-    pub fn crash(at: Timestamp) -> FaultWindow {
+    pub fn new(effect: Effect, from: Timestamp, to: Timestamp) -> FaultWindow {
         FaultWindow {
-            from: at - SECOND,
-            to: at + 4 * SECOND,
-            data_loss: true,
-            ..FaultWindow::default()
-        }
-    }
-
-    /// The window of a partition, during which two nodes may be active.
-    #[must_use]
-    pub fn partition(from: Timestamp, to: Timestamp) -> FaultWindow {
-        FaultWindow {
-            from: from - SECOND,
-            to,
-            split_brain: true,
-            ..FaultWindow::default()
-        }
-    }
-
-    /// The window of a fault that affects only availability.
-    #[must_use]
-    pub fn outage(from: Timestamp, to: Timestamp) -> FaultWindow {
-        FaultWindow {
+            effect,
+            client: None,
             from,
             to,
-            outage: true,
-            ..FaultWindow::default()
+            repaired: to,
         }
     }
 
-    /// Returns a window that tolerates no overlapping hold, token regression or lost lock.
+    /// The window around a node's crash or pause, which may lose its unreplicated grants.
     #[must_use]
-    pub fn strict(self) -> FaultWindow {
-        FaultWindow {
-            split_brain: false,
-            data_loss: false,
-            ..self
-        }
+    pub fn crash(node: usize, at: Timestamp) -> FaultWindow {
+        FaultWindow::new(Effect::LeftNode(Some(node)), at - SECOND, at + 4 * SECOND)
+    }
+
+    /// The windows of a partition in which clients may move between active nodes.
+    #[must_use]
+    pub fn partition(from: Timestamp, to: Timestamp) -> [FaultWindow; 2] {
+        [Effect::SplitBrain, Effect::LeftNode(None)]
+            .map(|effect| FaultWindow::new(effect, from - SECOND, to))
+    }
+
+    fn overlaps(&self, from: Timestamp, to: Timestamp) -> bool {
+        self.from <= to && from <= self.to
+    }
+
+    fn moves_client(&self) -> bool {
+        matches!(self.effect, Effect::LeftNode(_) | Effect::ChangedSides(_))
     }
 }
 
@@ -267,7 +313,7 @@ pub struct Report {
     pub grants: usize,
     /// The number that timed out or found the key held.
     pub not_acquired: usize,
-    /// The number of anomalies within fault windows, by kind.
+    /// The number of anomalies that faults explain, by kind, and of losses by witness.
     pub tolerated: BTreeMap<&'static str, usize>,
     /// The anomalies that no fault explains.
     pub violations: Vec<String>,
@@ -309,15 +355,17 @@ impl fmt::Display for Report {
 #[must_use]
 pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     let mut checker = Checker {
+        history,
         windows,
+        divisions: Division::find(history, windows),
         report: Report {
             calls: history.len(),
             ..Report::default()
         },
     };
-    checker.check_calls(history);
-    checker.check_unique_tokens(history);
-    checker.check_token_order(history);
+    checker.check_calls();
+    checker.check_unique_tokens();
+    checker.check_token_order();
     let mut keys: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for attempt in history.iter().filter(|attempt| attempt.token().is_some()) {
         keys.entry(&attempt.key).or_default().push(attempt);
@@ -345,17 +393,40 @@ fn is_unavailable(error: &str) -> bool {
         .any(|kind| error.contains(kind))
 }
 
-/// Returns the time by which both `attempt` and another call had requested its key.
-fn contended_since(attempt: &Attempt, history: &[Attempt]) -> Option<Timestamp> {
-    history
-        .iter()
-        .filter(|other| other.key == attempt.key && other.outcome != attempt.outcome)
-        .map(|other| other.invoked.max(attempt.invoked))
-        .min()
+/// A split brain in which clients had a reason to use different nodes.
+struct Division {
+    window: FaultWindow,
+    /// The term that followed. A merge starts one above those of both sides (Clustering 13).
+    next_term: Option<u64>,
+}
+
+impl Division {
+    fn find(history: &[Attempt], windows: &[FaultWindow]) -> Vec<Division> {
+        let mut divisions = Vec::new();
+        for &window in windows {
+            let divides = |other: &FaultWindow| {
+                other.moves_client() && other.overlaps(window.from, window.to)
+            };
+            if window.effect == Effect::SplitBrain && windows.iter().any(divides) {
+                let later = history.iter().filter(|call| call.invoked > window.to);
+                let next_term = later.filter_map(Attempt::term).min();
+                divisions.push(Division { window, next_term });
+            }
+        }
+        divisions
+    }
+
+    /// Returns whether one side made this grant: it arrived by `time`, or predates the merge.
+    fn made(&self, grant: &Attempt, time: Timestamp) -> bool {
+        self.window.overlaps(grant.invoked, grant.returned)
+            && (grant.returned <= time || grant.term() < self.next_term)
+    }
 }
 
 struct Checker<'a> {
+    history: &'a [Attempt],
     windows: &'a [FaultWindow],
+    divisions: Vec<Division>,
     report: Report,
 }
 
@@ -368,65 +439,133 @@ impl Checker<'_> {
         }
     }
 
-    fn near_fault(&self, times: &[Timestamp]) -> bool {
-        times
-            .iter()
-            .any(|at| self.during(*at, *at).next().is_some())
+    /// Returns the windows that affected a client between two times.
+    fn during(
+        &self,
+        client: u64,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> impl Iterator<Item = &FaultWindow> {
+        self.windows.iter().filter(move |window| {
+            window.client.is_none_or(|id| id == client) && window.overlaps(from, to)
+        })
     }
 
-    fn during(&self, from: Timestamp, to: Timestamp) -> impl Iterator<Item = &FaultWindow> {
-        self.windows
-            .iter()
-            .filter(move |window| window.from <= to && from <= window.to)
+    fn during_call(&self, call: &Attempt) -> impl Iterator<Item = &FaultWindow> {
+        self.during(call.client, call.invoked, call.returned)
     }
 
-    fn split_brain(&self, from: Timestamp, to: Timestamp) -> bool {
-        self.during(from, to).any(|window| window.split_brain)
+    /// Returns how long a client may have been without service between two times.
+    fn outage(&self, client: u64, from: Timestamp, to: Timestamp) -> u64 {
+        self.during(client, from, to)
+            .filter(|window| window.effect == Effect::Outage)
+            .map(|window| window.to.min(to) - window.from.max(from))
+            .sum()
     }
 
-    fn outage(&self, from: Timestamp, to: Timestamp) -> bool {
-        self.during(from, to).any(|window| window.outage)
-    }
-
-    /// Returns whether only a failed node may have known of a grant, or of the renewals without
-    /// which it expired on the other side of a split brain.
-    fn may_be_lost(&self, grant: &Attempt) -> bool {
-        let renewals_lost = grant.lease.is_some_and(|lease| {
-            let (expiry, end) = (grant.invoked + lease.duration, grant.held_until());
-            expiry <= end
-                && self
-                    .during(expiry, end)
-                    .any(|window| window.data_loss && window.split_brain)
+    /// Returns what explains the loss of a lock, which its application noticed at `lost`.
+    fn witness(&self, loser: &Attempt, lost: Timestamp) -> Option<&'static str> {
+        // A renewal is due after a third of the lease, and too late after seven eighths.
+        let starved = loser.lease.is_some_and(|lease| {
+            let renewed = lease.valid_until - lease.duration;
+            lease.valid_until <= lost
+                && self.outage(loser.client, renewed, lost) >= lease.duration / 2
         });
-        renewals_lost
-            || self
-                .during(grant.invoked, grant.returned)
-                .any(|window| window.data_loss)
+        if loser
+            .lost
+            .as_ref()
+            .is_some_and(|(_, reason)| reason != "taken")
+            || starved
+        {
+            starved.then_some("lost without service")
+        } else if self.has_rival(loser, lost) {
+            Some("lost to a rival")
+        } else if self.left_behind(loser) {
+            Some("lost with its node")
+        } else {
+            self.has_orphaned_rival(loser, lost)
+                .then_some("lost to an orphaned grant")
+        }
+    }
+
+    /// Returns whether a client had to leave the only nodes that had a grant or its renewals.
+    fn left_behind(&self, grant: &Attempt) -> bool {
+        let end = grant
+            .release
+            .as_ref()
+            .map_or(grant.returned, |release| release.returned);
+        self.during(grant.client, grant.invoked, end).any(|window| {
+            let is_recent = window.from <= grant.returned;
+            match window.effect {
+                Effect::LeftNode(node) => {
+                    is_recent && node.zip(grant.node()).is_none_or(|(left, own)| left == own)
+                }
+                Effect::ChangedSides(at) => {
+                    let needed_renewal =
+                        |lease: Lease| window.from + lease.duration / 2 <= window.to;
+                    at <= end && (is_recent || grant.lease.is_some_and(needed_renewal))
+                }
+                Effect::Outage | Effect::SplitBrain => false,
+            }
+        })
+    }
+
+    /// Returns the other calls that had requested a lost lock's key, in each division that it met.
+    fn contenders(
+        &self,
+        loser: &Attempt,
+        lost: Timestamp,
+    ) -> impl Iterator<Item = (&Division, &Attempt)> {
+        self.divisions
+            .iter()
+            .filter(move |division| division.window.overlaps(loser.invoked, lost))
+            .flat_map(|division| self.history.iter().map(move |call| (division, call)))
+            .filter(move |(division, call)| {
+                call.key == loser.key
+                    && call.invoked <= lost
+                    && !std::ptr::eq(*call, loser)
+                    && division.window.overlaps(call.invoked, call.returned)
+            })
+    }
+
+    /// Returns whether applications received grants that outrank a lock (Clustering 19).
+    fn has_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
+        let is_earlier =
+            |release: &Release| release.outcome == Ok(true) && release.returned < loser.invoked;
+        let rivals: Vec<&Attempt> = self
+            .contenders(loser, lost)
+            .filter(|(division, call)| call.token() > loser.token() && division.made(call, lost))
+            .map(|(_, call)| call)
+            .filter(|call| !call.release.as_ref().is_some_and(is_earlier))
+            .collect();
+        !loser.is_compatible(&rivals)
+    }
+
+    /// Returns whether another client of the key changed sides. The node that knew that it had
+    /// released or abandoned a grant may then be missing from the merge.
+    fn has_orphaned_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
+        self.contenders(loser, lost)
+            .flat_map(|(_, call)| self.during_call(call))
+            .any(|window| matches!(window.effect, Effect::ChangedSides(at) if at <= lost))
     }
 
     /// Checks the rules that apply to each call in isolation.
-    fn check_calls(&mut self, history: &[Attempt]) {
-        for attempt in history {
+    fn check_calls(&mut self) {
+        for attempt in self.history {
             let took = attempt.returned - attempt.invoked;
             match &attempt.outcome {
                 Outcome::Granted(_) => self.report.grants += 1,
                 Outcome::NotAcquired => self.report.not_acquired += 1,
-                // A short wait can end before the client reaches a new active node (Clients 6).
-                Outcome::Failed(text)
-                    if text.contains("ConnectionFailed")
-                        && matches!(attempt.wait_ms, Some(wait @ 1..=20) if took >= wait * MILLISECOND) =>
-                {
-                    self.report.not_acquired += 1;
-                }
-                // A set lost one key while it waited for the next.
-                Outcome::Failed(text) if text.contains("Taken") => {
-                    self.check_loss("lock lost", attempt, attempt.invoked, attempt.returned);
-                }
+                Outcome::Failed(_) if attempt.lost_at().is_some() => {}
                 Outcome::Failed(text) => {
-                    // A try-acquire does not wait for a failover.
-                    let tolerated = (attempt.wait_ms.is_none()
-                        && self.near_fault(&[attempt.invoked, attempt.returned]))
-                        || (is_unavailable(text) && self.outage(attempt.invoked, attempt.returned));
+                    // These calls can end before the client reaches a new active node (Clients 6).
+                    let gave_up = match attempt.wait_ms {
+                        None => self.during_call(attempt).next().is_some(),
+                        Some(wait) => (1..=20).contains(&wait) && took >= wait * MILLISECOND,
+                    };
+                    let outage = self.outage(attempt.client, attempt.invoked, attempt.returned);
+                    let tolerated = (gave_up && text.contains("ConnectionFailed"))
+                        || (outage > 0 && is_unavailable(text));
                     self.violation("acquire failed", tolerated, || {
                         format!("{text}: {attempt:?}")
                     });
@@ -441,92 +580,76 @@ impl Checker<'_> {
                     self.violation("late timeout", false, || format!("{attempt:?}"));
                 }
             }
-            self.check_release(attempt, history);
-        }
-    }
-
-    fn check_release(&mut self, attempt: &Attempt, history: &[Attempt]) {
-        if let Some((at, _)) = attempt.lost {
-            self.check_loss("lock lost", attempt, at - REPLY_DELAY, at);
-        }
-        let Some(release) = &attempt.release else {
-            return;
-        };
-        let (from, to) = (release.invoked, release.returned);
-        match &release.outcome {
-            Ok(true) => {}
-            Ok(false) if attempt.lost.is_some() => {}
-            Ok(false) => {
-                // The holder may release an outranked grant before the notification arrives
-                // (Clustering 19). A merge can only outrank a grant whose key is contended.
-                let earliest_loss = contended_since(attempt, history)
-                    .map_or(from, |since| since.clamp(from - REPLY_DELAY, from));
-                self.check_loss("stale release", attempt, earliest_loss, to);
-            }
-            Err(text) => {
-                let tolerated = is_unavailable(text) && self.outage(from, to);
-                self.violation("release failed", tolerated, || {
+            if let Some(release) = &attempt.release
+                && let Err(text) = &release.outcome
+            {
+                let outage = self.outage(attempt.client, release.invoked, release.returned);
+                self.violation("release failed", outage > 0 && is_unavailable(text), || {
                     format!("{text}: {attempt:?}")
                 });
             }
+            if let Some(lost) = attempt.lost_at() {
+                // A set has an entry for each key, and is lost with any of them.
+                let witness = self
+                    .history
+                    .iter()
+                    .filter(|key| key.client == attempt.client && key.invoked == attempt.invoked)
+                    .find_map(|key| self.witness(key, lost));
+                let rule = witness.unwrap_or("loss without a witness");
+                self.violation(rule, witness.is_some(), || format!("{attempt:?}"));
+            }
         }
     }
 
-    /// Checks a lock that was found to be gone between `from` and `to`.
-    fn check_loss(
-        &mut self,
-        rule: &'static str,
-        attempt: &Attempt,
-        from: Timestamp,
-        to: Timestamp,
-    ) {
-        let (rule, tolerated) = match attempt.lease {
-            Some(lease) if lease.valid_until <= to => (
-                "lease expired",
-                self.outage(lease.valid_until - lease.duration, to),
-            ),
-            _ => (
-                rule,
-                self.may_be_lost(attempt) || self.split_brain(from, to),
-            ),
-        };
-        self.violation(rule, tolerated, || format!("{attempt:?}"));
-    }
-
-    fn check_unique_tokens(&mut self, history: &[Attempt]) {
+    fn check_unique_tokens(&mut self) {
         let mut seen = HashSet::new();
-        for attempt in history {
+        for attempt in self.history {
             if attempt.token().is_some_and(|token| !seen.insert(token)) {
                 self.violation("duplicate token", false, || format!("{attempt:?}"));
             }
         }
     }
 
-    /// The clients that consider themselves holders at the same time have compatible modes.
+    /// The applications that work at the same time have compatible modes.
     fn check_exclusion(&mut self, grants: &mut [&Attempt]) {
         grants.sort_by_key(|attempt| attempt.returned);
         let mut holders: Vec<&Attempt> = Vec::new();
         // A paused client can receive a grant whose lease has already ended.
         for next in grants
             .iter()
-            .filter(|grant| grant.held_until() > grant.returned)
+            .filter(|grant| grant.works_until() > grant.returned)
         {
-            holders.retain(|holder| holder.held_until() > next.returned);
+            holders.retain(|holder| holder.works_until() > next.returned);
             if !next.is_compatible(&holders) {
                 // Only the loss of the earlier of two grants explains the later one.
                 let mut known = holders.clone();
                 known.retain(|holder| {
-                    let delayed = next.token() < holder.token() && self.may_be_lost(next);
-                    !delayed && !self.may_be_lost(holder)
+                    let delayed = next.token() < holder.token() && self.left_behind(next);
+                    !delayed && !self.left_behind(holder)
                 });
-                let tolerated =
-                    next.is_compatible(&known) || self.split_brain(next.invoked, next.returned);
-                self.violation("overlapping holders", tolerated, || {
-                    format!("{holders:?}\n  and {next:?}")
-                });
+                let made_next = |division: &Division| division.made(next, division.window.to);
+                let tolerated = next.is_compatible(&known) || self.divisions.iter().any(made_next);
+                let text = || format!("{holders:?}\n  and {next:?}");
+                self.violation("overlapping holders", tolerated, text);
+                if tolerated && self.outlasts_recovery(next, &holders) {
+                    self.violation("lasting overlap", false, text);
+                }
             }
             holders.push(next);
         }
+    }
+
+    /// Returns whether the clients of an overlap still held their locks long after the repair.
+    fn outlasts_recovery(&self, next: &Attempt, holders: &[&Attempt]) -> bool {
+        let causes = self
+            .windows
+            .iter()
+            .filter(|window| window.from <= next.returned);
+        let repaired = causes.map(|window| window.repaired).max().unwrap_or(0);
+        let deadline = next.returned.max(repaired + RECOVERY);
+        let mut holders = holders.to_vec();
+        holders.retain(|holder| holder.is_held_after(deadline));
+        next.is_held_after(deadline) && !next.is_compatible(&holders)
     }
 
     /// No two increments of a fenced counter write the same value.
@@ -540,8 +663,9 @@ impl Checker<'_> {
     }
 
     /// A call that starts after a grant of any key has returned gets a greater token.
-    fn check_token_order(&mut self, history: &[Attempt]) {
-        let mut grants: Vec<&Attempt> = history
+    fn check_token_order(&mut self) {
+        let mut grants: Vec<&Attempt> = self
+            .history
             .iter()
             .filter(|attempt| attempt.token().is_some())
             .collect();
@@ -557,7 +681,9 @@ impl Checker<'_> {
                 }
             }
             if let Some(before) = highest.filter(|before| before.token() > attempt.token()) {
-                let tolerated = self.split_brain(attempt.invoked, attempt.returned);
+                let tolerated = self
+                    .during_call(attempt)
+                    .any(|window| window.effect == Effect::SplitBrain);
                 self.violation("token regression", tolerated, || {
                     format!("{before:?}\n  before {attempt:?}")
                 });
@@ -577,8 +703,9 @@ impl Checker<'_> {
                 let (first, second) = (pair[0], pair[1]);
                 let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
                 if follows && first.token() > second.token() {
-                    let tolerated = self.near_fault(&[first.invoked, second.invoked])
-                        || self.outage(first.invoked, second.returned);
+                    let faults = self.during(first.client, first.invoked, second.invoked);
+                    let tolerated = faults.count() > 0
+                        || self.outage(first.client, first.invoked, second.returned) > 0;
                     self.violation("FIFO violation", tolerated, || {
                         format!("{first:?}\n  after {second:?}")
                     });
@@ -593,6 +720,8 @@ mod tests {
     use super::*;
 
     const START: Timestamp = 100 * SECOND;
+    const NO_WITNESS: &str = "loss without a witness";
+    const OVERLAP: &str = "overlapping holders";
 
     fn grant(key: &str, token: u64, invoked: u64, returned: u64, released: u64) -> Attempt {
         Attempt {
@@ -684,13 +813,13 @@ mod tests {
                 })],
             ),
             (
-                "lock lost",
+                NO_WITNESS,
                 vec![with(&|attempt| {
                     attempt.lost = Some((START + 2, "taken".into()))
                 })],
             ),
             (
-                "stale release",
+                NO_WITNESS,
                 vec![with(&|attempt| {
                     attempt.release.as_mut().expect("released").outcome = Ok(false);
                 })],
@@ -710,8 +839,11 @@ mod tests {
     #[test]
     fn tolerates_only_expected_anomalies() {
         let two = [grant("a", 1, 0, 1, 5), grant("a", 2, 0, 3, 6)];
-        assert_eq!(violated_rules(&two, &[FaultWindow::crash(START)]), [""; 0]);
-        let far = FaultWindow::crash(START + 2 * SECOND);
+        assert_eq!(
+            violated_rules(&two, &[FaultWindow::crash(0, START)]),
+            [""; 0]
+        );
+        let far = FaultWindow::crash(0, START + 2 * SECOND);
         assert_eq!(violated_rules(&two, &[far]), ["overlapping holders"]);
         let regression = [grant("a", 2, 0, 1, 2), {
             let mut later = grant("a", 1, 3, 4, 5);
@@ -719,21 +851,69 @@ mod tests {
             later
         }];
         assert_eq!(
-            violated_rules(&regression, &[FaultWindow::crash(START)]),
+            violated_rules(&regression, &[FaultWindow::crash(0, START)]),
             ["token regression"]
         );
         assert_eq!(
-            violated_rules(&regression, &[FaultWindow::partition(START, START + 9)]),
+            violated_rules(&regression, &FaultWindow::partition(START, START + 9)),
             [""; 0]
         );
     }
 
-    fn any_fault(from: u64, to: u64) -> FaultWindow {
-        FaultWindow {
-            split_brain: true,
-            data_loss: true,
-            ..FaultWindow::outage(START + from, START + to)
+    fn window(effect: Effect, from: u64, to: u64) -> FaultWindow {
+        FaultWindow::new(effect, at(from), at(to))
+    }
+
+    fn at(second: u64) -> Timestamp {
+        START + second * SECOND
+    }
+
+    /// A hold with a renewed lease of 15 s. Its times are in seconds.
+    fn hold(client: u64, term: u64, node: u64, [invoked, returned, released]: [u64; 3]) -> Attempt {
+        let token = term << 32 | node << 28 | returned;
+        Attempt {
+            client,
+            lease: Some(Lease {
+                duration: 15 * SECOND,
+                valid_until: at(released + 1),
+                last_held: at(released),
+            }),
+            ..grant(
+                "a",
+                token,
+                invoked * SECOND,
+                returned * SECOND,
+                released * SECOND,
+            )
         }
+    }
+
+    fn lose(mut hold: Attempt, reason: &str, second: u64) -> Attempt {
+        hold.lost = Some((at(second), reason.into()));
+        let lease = hold.lease.as_mut().expect("a lease");
+        lease.last_held = at(second);
+        if reason != "taken" {
+            lease.valid_until = at(second);
+        }
+        hold
+    }
+
+    /// A split brain from second 10 to 20, in which client 2 cannot reach node 0.
+    fn division() -> Vec<FaultWindow> {
+        let mut left = window(Effect::LeftNode(Some(0)), 10, 20);
+        left.client = Some(2);
+        vec![
+            window(Effect::SplitBrain, 10, 20),
+            window(Effect::Outage, 10, 20),
+            left,
+        ]
+    }
+
+    #[track_caller]
+    fn assert_witness(history: &[Attempt], windows: &[FaultWindow], witness: &str) {
+        let report = check(history, windows);
+        report.assert_valid(1);
+        assert!(report.tolerated.contains_key(witness), "{report}");
     }
 
     #[test]
@@ -774,69 +954,148 @@ mod tests {
             ..grant
         });
         assert_eq!(
-            violated_rules(&history, &[any_fault(0, 9)]),
+            violated_rules(&history, &FaultWindow::partition(START, START + 9)),
             ["duplicate token", "lost update"]
         );
     }
 
     #[test]
-    fn strict_window_excuses_no_split_brain() {
-        let mut history = [
-            grant("a", 2, 0, 1, 8),
-            grant("a", 3, 2, 3, 8),
-            grant("b", 1, 4, 5, 6),
+    fn outage_excuses_no_split_brain() {
+        let history = [
+            lose(hold(1, 1, 0, [14, 14, 21]), "taken", 20),
+            hold(2, 2, 1, [12, 12, 25]),
         ];
-        history[0].lost = Some((START + 7, "taken".into()));
-        assert_eq!(violated_rules(&history, &[any_fault(0, 9)]), [""; 0]);
+        assert_witness(&history, &division(), "lost to a rival");
         assert_eq!(
-            violated_rules(&history, &[any_fault(0, 9).strict()]),
-            ["lock lost", "token regression", "overlapping holders"]
+            violated_rules(&history, &[window(Effect::Outage, 10, 20)]),
+            [NO_WITNESS, "token regression", OVERLAP]
         );
     }
 
     #[test]
-    fn grants_survive_merge_and_later_crash() {
-        let mut history = [grant("a", 1, 0, 1, 9), grant("a", 2, 5, 6, 7)];
-        history[0].release.as_mut().expect("released").outcome = Ok(false);
-        let healed = FaultWindow::partition(START, START + 4);
-        let crash = FaultWindow::crash(START + SECOND + 4);
-        for window in [healed, crash] {
-            assert_eq!(
-                violated_rules(&history, &[window]),
-                ["stale release", "overlapping holders"]
-            );
+    fn returning_standby_is_no_witness() {
+        let history = [lose(hold(1, 1, 0, [12, 12, 20]), "taken", 20)];
+        let offline = |node| {
+            [
+                Effect::SplitBrain,
+                Effect::Outage,
+                Effect::LeftNode(Some(node)),
+            ]
+            .map(|effect| window(effect, 10, 20))
+        };
+        assert_eq!(violated_rules(&history, &offline(1)), [NO_WITNESS]);
+        assert_eq!(violated_rules(&history, &division()), [NO_WITNESS]);
+        assert_witness(&history, &offline(0), "lost with its node");
+    }
+
+    #[test]
+    fn cut_between_nodes_excuses_no_overlap() {
+        let history = [hold(1, 1, 0, [11, 11, 15]), hold(2, 2, 1, [12, 12, 15])];
+        assert_eq!(
+            violated_rules(&history, &[window(Effect::SplitBrain, 10, 20)]),
+            [OVERLAP]
+        );
+    }
+
+    #[test]
+    fn grant_that_nobody_received_is_no_witness() {
+        let with = |waiter| {
+            [
+                lose(hold(1, 1, 0, [0, 0, 20]), "taken", 20),
+                waiter,
+                hold(3, 3, 0, [30, 30, 31]),
+            ]
+        };
+        let successor = hold(2, 3, 0, [5, 21, 22]);
+        assert_eq!(violated_rules(&with(successor), &division()), [NO_WITNESS]);
+        let delayed = hold(2, 2, 1, [5, 21, 22]);
+        assert_witness(&with(delayed), &division(), "lost to a rival");
+        let cancelled = Attempt {
+            invoked: at(5),
+            returned: at(15),
+            ..Attempt::start(2, "a", Some(0))
+        };
+        let history = with(cancelled);
+        let mut windows = division();
+        assert_eq!(violated_rules(&history, &windows), [NO_WITNESS]);
+        windows[2].effect = Effect::ChangedSides(at(14));
+        assert_witness(&history, &windows, "lost to an orphaned grant");
+    }
+
+    #[test]
+    fn loser_keeps_key_while_it_works() {
+        let released_at = |second| {
+            [
+                lose(hold(1, 1, 0, [11, 11, second]), "taken", 20),
+                hold(2, 2, 1, [12, 12, 22]),
+                hold(3, 3, 0, [15, 26, 27]),
+            ]
+        };
+        assert_witness(&released_at(25), &division(), "lost to a rival");
+        assert_eq!(violated_rules(&released_at(30), &division()), [OVERLAP]);
+    }
+
+    #[test]
+    fn set_is_lost_with_any_key() {
+        let contested = lose(hold(1, 1, 0, [11, 11, 21]), "taken", 20);
+        let other = Attempt {
+            key: "b".into(),
+            outcome: Outcome::Granted(1),
+            ..contested.clone()
+        };
+        let history = [contested, other, hold(2, 2, 1, [12, 12, 22])];
+        assert_eq!(check(&history, &division()).tolerated["lost to a rival"], 2);
+    }
+
+    #[test]
+    fn overlap_ends_after_repair() {
+        let told_at = |second| {
+            [
+                lose(hold(1, 1, 0, [11, 11, 35]), "taken", second),
+                hold(2, 2, 1, [12, 12, 40]),
+            ]
+        };
+        assert_witness(&told_at(30), &division(), "lost to a rival");
+        assert_eq!(
+            violated_rules(&told_at(31), &division()),
+            ["lasting overlap"]
+        );
+    }
+
+    #[test]
+    fn replicated_grant_is_lost_only_with_its_renewals() {
+        let history = [
+            lose(hold(2, 1, 0, [0, 0, 25]), "taken", 25),
+            hold(1, 3, 0, [22, 22, 23]),
+        ];
+        let changed_sides = |from| vec![window(Effect::ChangedSides(at(19)), from, 20)];
+        for windows in [
+            division(),
+            vec![FaultWindow::crash(0, at(20))],
+            changed_sides(18),
+        ] {
+            assert_eq!(violated_rules(&history, &windows), [NO_WITNESS, OVERLAP]);
         }
+        assert_witness(&history, &changed_sides(5), "lost with its node");
     }
 
     #[test]
-    fn release_may_find_lock_outranked() {
-        let healed = [FaultWindow::partition(START, START + 4)];
-        let stale = |released| {
-            let mut attempt = grant("a", 1, 0, 1, released);
-            attempt.release.as_mut().expect("released").outcome = Ok(false);
-            attempt
+    fn expiry_needs_half_a_lease_without_service() {
+        let expired_at = |second| {
+            [
+                lose(hold(1, 1, 0, [0, 0, 25]), "unconfirmed", second),
+                hold(2, 1, 0, [5, 21, 22]),
+            ]
         };
-        let rival = |key| grant(key, 2, 2, 3, 8);
-        assert_eq!(violated_rules(&[stale(9), rival("a")], &healed), [""; 0]);
-        let (uncontended, late) = ([stale(9), rival("b")], [stale(5 + REPLY_DELAY), rival("a")]);
-        assert_eq!(violated_rules(&uncontended, &healed), ["stale release"]);
-        assert_eq!(violated_rules(&late, &healed), ["stale release"]);
-    }
-
-    #[test]
-    fn hold_ends_with_lease() {
-        let paused = |valid_until| {
-            let mut history = [grant("a", 1, 0, 1, 9), grant("a", 2, 2, 6, 7)];
-            history[0].lease = Some(Lease {
-                duration: 5,
-                valid_until: START + valid_until,
-            });
-            history[0].lost = Some((START + 9, "expired".into()));
-            history
+        let long = window(Effect::Outage, 12, 25);
+        assert_witness(&expired_at(20), &[long], "lost without service");
+        assert_eq!(violated_rules(&expired_at(22), &[long]), [OVERLAP]);
+        let elsewhere = FaultWindow {
+            client: Some(2),
+            ..long
         };
-        let outage = [FaultWindow::outage(START + 2, START + 8)];
-        assert_eq!(violated_rules(&paused(5), &outage), [""; 0]);
-        assert_eq!(violated_rules(&paused(5), &[]), ["lease expired"]);
-        assert_eq!(violated_rules(&paused(7), &outage), ["overlapping holders"]);
+        for outage in [window(Effect::Outage, 13, 25), elsewhere] {
+            assert_eq!(violated_rules(&expired_at(20), &[outage]), [NO_WITNESS]);
+        }
     }
 }

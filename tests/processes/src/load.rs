@@ -251,9 +251,7 @@ impl Worker {
 
 /// Releases a lock, and records the release and any earlier loss.
 pub fn release(lock: &Lock, attempt: &mut Attempt) {
-    attempt.lost = lock
-        .lost_reason()
-        .map(|reason| (now(), reason.as_str().to_owned()));
+    attempt.record_loss(lock.lost_reason());
     attempt.release_with(|| lock.release().block());
 }
 

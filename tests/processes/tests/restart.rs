@@ -145,7 +145,7 @@ fn kill_under_load_loses_nothing() {
     let mut crashes = Vec::new();
     for _ in 0..5 {
         load.recorder().wait_for_grants_per_client(3, 50);
-        crashes.push(FaultWindow::crash(now()));
+        crashes.push(FaultWindow::crash(0, now()));
         node.kill();
         node = setup.start();
     }

@@ -80,7 +80,7 @@ fn check_failover(inject_fault: impl Fn(&Disk), repair: impl Fn(&Disk)) {
     let load = Load::start(&servers, 2, 4);
     load.recorder().wait_for_grants(100);
     inject_fault(&disk);
-    let crash = FaultWindow::crash(now());
+    let crash = FaultWindow::crash(0, now());
     cluster.kill(0);
     cluster.until(2, |status| field(status, "role") == "active");
     cluster.until_logged(1, "cannot persist term");

@@ -27,7 +27,7 @@ fn clients_survive_active_crash(mode: Mode) {
     load.recorder().wait_for_grants(300);
     let mut crashes = Vec::new();
     for index in [0, 1] {
-        crashes.push(FaultWindow::crash(now()));
+        crashes.push(FaultWindow::crash(index, now()));
         cluster.kill(index);
         cluster.until(index + 1, |status| field(status, "role") == "active");
         load.recorder().wait_for_grants(300);
@@ -78,7 +78,7 @@ fn paused_active_is_replaced(mode: Mode) {
     load.recorder().wait_for_grants(100);
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, mode.excuses(&[FaultWindow::crash(paused_at)])).assert_valid(500);
+    check(&history, mode.excuses(&[FaultWindow::crash(0, paused_at)])).assert_valid(500);
 }
 
 fn short_pause_causes_no_failover(mode: Mode) {

@@ -3,7 +3,7 @@
 use crate::Mode;
 use fairlock::blocking::Client;
 use fairlock::{LockEnd, LostReason};
-use fairlock_processes::history::{FaultWindow, check, now};
+use fairlock_processes::history::{Effect, FaultWindow, SECOND, check, now};
 use fairlock_processes::load::{Load, LockQueue};
 use fairlock_processes::network::Host::{Clients, Node};
 use fairlock_processes::network::Network;
@@ -52,11 +52,11 @@ fn isolated_active_is_replaced(mode: Mode) {
     load.recorder().wait_for_grants(200);
     network.heal();
     cluster.until_synced(0);
-    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(200);
     let mut history = queue.finish();
     history.extend(load.finish());
-    check(&history, mode.excuses(&[window])).assert_valid(500);
+    check(&history, mode.excuses(&windows)).assert_valid(500);
 }
 
 #[test]
@@ -83,13 +83,16 @@ fn split_brain_merges_locks() {
     load.recorder().wait_for_grants(200);
     network.heal();
     cluster.until_synced(0);
-    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(200);
     let mut history = on_first.finish();
     history.extend(on_second.finish());
     history.extend(before.finish());
+    // These locks have no rivals, and their clients never had to leave a node.
+    let split = FaultWindow::new(Effect::SplitBrain, from - SECOND, now());
+    check(&history, &[split]).assert_valid(23);
     history.extend(load.finish());
-    check(&history, &[window]).assert_valid(500);
+    check(&history, &windows).assert_valid(500);
 }
 
 #[test]
@@ -105,14 +108,20 @@ fn healed_partition_leaves_one_leader() -> Result<(), fairlock::Error> {
         let election = Client::new(&cluster.servers()[node..=node])?.election("scheduler");
         election.campaign("candidate").map(|lock| (election, lock))
     };
-    let ((election, loser), (_, winner)) = (campaign(0)?, campaign(1)?);
+    let (election, loser) = campaign(0)?;
+    // A new client prefers the node that has been active longer (Clients 16).
+    network.partition(Node(0), Clients);
+    let (_, winner) = campaign(1)?;
     network.heal();
     let end = loser.wait_lost(TIMEOUT)?;
     assert_eq!(end, Some(LockEnd::Lost(LostReason::Taken)));
     let leader = election.leader()?.map(|leader| leader.token);
     assert_eq!(leader, Some(winner.token()));
     assert!(winner.resign()?);
-    // The loser never resigns, so its client has to free the key.
+    // The loser may still be working, so it keeps the key until it resigns.
+    let reply = RawClient::connect(cluster.address(0)).request("A scheduler 1 -");
+    assert!(reply.starts_with("T scheduler"), "{reply}");
+    assert!(!loser.resign()?);
     let started = Instant::now();
     let _successor = election.campaign("successor")?;
     assert!(started.elapsed() < LEASE / 2);
@@ -209,7 +218,7 @@ fn recovers_from_asymmetric_partitions(mode: Mode) {
         load.recorder().wait_for_grants(50);
         network.heal();
         cluster.until_synced(0);
-        windows.push(FaultWindow::partition(from, now() + RETRANSMIT_DELAY));
+        windows.extend(FaultWindow::partition(from, now() + RETRANSMIT_DELAY));
         load.recorder().wait_for_grants(50);
     }
     check(&load.finish(), mode.excuses(&windows)).assert_valid(300);
@@ -248,7 +257,7 @@ fn tolerates_packet_loss(mode: Mode) {
     std::thread::sleep(Duration::from_secs(4));
     network.heal();
     cluster.until_synced(0);
-    let window = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
+    let windows = FaultWindow::partition(from, now() + RETRANSMIT_DELAY);
     load.recorder().wait_for_grants(50);
-    check(&load.finish(), mode.excuses(&[window])).assert_valid(100);
+    check(&load.finish(), mode.excuses(&windows)).assert_valid(100);
 }

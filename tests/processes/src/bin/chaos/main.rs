@@ -7,10 +7,11 @@
 mod clients;
 mod guest;
 mod nemesis;
+mod round;
 mod workload;
 
 use clap::{Parser, ValueEnum};
-use fairlock_processes::history::{Attempt, FaultWindow, check};
+use fairlock_processes::history::{Attempt, Effect, FaultWindow, check};
 use nemesis::{Fault, Nemesis};
 use std::collections::BTreeMap;
 use std::process::exit;
@@ -100,14 +101,14 @@ fn main() {
     let result = nemesis.run(&options.first, Instant::now() + options.duration);
     let mut windows = nemesis.windows();
     if options.strict || options.mode == ClusterMode::Raft {
-        windows = windows.into_iter().map(FaultWindow::strict).collect();
+        windows.retain(|window| window.effect == Effect::Outage);
     }
     let json = serde_json::to_vec_pretty(&windows).expect("encode the windows");
     std::fs::write(std::env::temp_dir().join("windows.json"), json).expect("write the windows");
     println!(
         "faults: {:?}; machine stalls: {}",
         nemesis.injected(),
-        nemesis.stalls()
+        nemesis.stalls().len()
     );
     let is_valid = report(&nemesis.history(), &windows, result.err());
     exit(i32::from(!is_valid));

@@ -1,11 +1,13 @@
 //! Injects faults in rounds, checks recovery, and records which anomalies each round may cause.
 
 use crate::clients::{CLIENTS, Clients};
+use crate::round::{REPLICATION_LAG, Round};
+use crate::workload::guest_ids;
 use crate::{ClusterMode, Options};
 use clap::ValueEnum;
 use fairlock::__internal::Block;
 use fairlock::{Client, Token};
-use fairlock_processes::history::{Attempt, FaultWindow, Outcome, SECOND, Timestamp, now};
+use fairlock_processes::history::{Attempt, Effect, FaultWindow, Outcome, SECOND, Timestamp, now};
 use fairlock_processes::network::Network;
 use fairlock_test_support::{Cluster, field, token};
 use fastrand::Rng;
@@ -22,8 +24,6 @@ use std::time::{Duration, Instant, SystemTime};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The most that a connected standby is assumed to lag, in nanoseconds.
-const REPLICATION_LAG: u64 = SECOND / 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Fault {
@@ -41,6 +41,8 @@ pub(crate) enum Fault {
     OneWay,
     /// Cut random links
     Partial,
+    /// Cut a node off from its peers, and from all clients or none
+    Isolate,
     /// Kill or stop all nodes, and start them in random order
     Restart,
     /// Kill all nodes but one, or all but a majority in Raft mode
@@ -56,8 +58,11 @@ impl Fault {
         matches!(self, Fault::Membership | Fault::LostDisk)
     }
 
-    fn is_partition(self) -> bool {
-        matches!(self, Fault::Partition | Fault::OneWay | Fault::Partial)
+    pub(crate) fn is_partition(self) -> bool {
+        matches!(
+            self,
+            Fault::Partition | Fault::OneWay | Fault::Partial | Fault::Isolate
+        )
     }
 }
 
@@ -76,18 +81,18 @@ pub(crate) struct Nemesis {
     network: Network,
     mode: ClusterMode,
     size: usize,
+    guests: usize,
     faults: Vec<Fault>,
     rng: Rng,
     paused: BTreeSet<usize>,
     /// A node that has to be added to the Raft cluster again.
     removed: Option<usize>,
-    /// When a node last failed in this round.
-    last_failure: Option<Timestamp>,
+    round: Round,
     /// Locks that are held until the end of the round. See [`Nemesis::acquire_canaries`].
     canaries: Vec<Attempt>,
     injected: BTreeMap<Fault, usize>,
     windows: Vec<FaultWindow>,
-    stalls: Arc<Mutex<Vec<FaultWindow>>>,
+    stalls: Arc<Mutex<Vec<(Timestamp, Timestamp)>>>,
     log: File,
 }
 
@@ -103,7 +108,8 @@ impl Nemesis {
         assert!(!faults.is_empty(), "{:?} need Raft mode", options.faults);
 
         let network = Network::create(size + CLIENTS).expect("create the network");
-        let mut arguments = vec!["--insecure"];
+        // `Cluster` would shorten the default timeout.
+        let mut arguments = vec!["--insecure", "--discovery-timeout=30"];
         arguments.extend(is_raft.then_some("--cluster-mode=raft"));
         let cluster = Cluster::at(
             network.addresses()[..size].to_vec(),
@@ -119,11 +125,12 @@ impl Nemesis {
             network,
             mode: options.mode,
             size,
+            guests: options.guests.len(),
             faults,
             rng: Rng::with_seed(options.seed),
             paused: BTreeSet::new(),
             removed: None,
-            last_failure: None,
+            round: Round::default(),
             canaries: Vec::new(),
             injected: BTreeMap::new(),
             windows: Vec::new(),
@@ -136,7 +143,8 @@ impl Nemesis {
     pub(crate) fn run(&mut self, first: &[Fault], end: Instant) -> Result<(), String> {
         (0..self.size).for_each(|index| self.cluster.start_node(index));
         let started = self.converge().and_then(|()| self.wait_for_progress());
-        self.windows.push(FaultWindow::outage(0, now()));
+        self.windows
+            .push(FaultWindow::new(Effect::Outage, 0, now()));
         started?;
 
         // A separate generator keeps the sequence of faults independent of the cluster's behaviour.
@@ -177,17 +185,19 @@ impl Nemesis {
         &self.injected
     }
 
-    pub(crate) fn stalls(&self) -> usize {
-        self.stalls.lock().expect("mutex is not poisoned").len()
+    pub(crate) fn stalls(&self) -> Vec<(Timestamp, Timestamp)> {
+        self.stalls.lock().expect("mutex is not poisoned").clone()
     }
 
     /// Returns the periods in which priority mode allows anomalies.
     pub(crate) fn windows(&self) -> Vec<FaultWindow> {
-        [
-            &self.windows[..],
-            &self.stalls.lock().expect("mutex is not poisoned"),
-        ]
-        .concat()
+        let mut windows = self.windows.clone();
+        for (from, to) in self.stalls() {
+            // A stall counts as a pause of any node, which a failover may follow.
+            let pause = |effect| FaultWindow::new(effect, from - REPLICATION_LAG, to + 4 * SECOND);
+            windows.extend([Effect::Outage, Effect::LeftNode(None)].map(pause));
+        }
+        windows
     }
 
     /// Injects overlapping faults into a healthy cluster, repairs them and waits for recovery.
@@ -195,36 +205,16 @@ impl Nemesis {
         self.acquire_canaries();
         sleep(Duration::from_nanos(REPLICATION_LAG));
         self.sleep_up_to(1000);
-        let start = now();
+        self.round = Round::start(faults, &self.active_nodes());
         let result = self.inject_and_repair(faults, target);
-
-        // Paused nodes can miss each other's terms, like the sides of a partition.
-        let node_faults = faults
-            .iter()
-            .filter(|fault| **fault != Fault::PauseClient)
-            .count();
-        let split_brain = faults.iter().any(|fault| fault.is_partition())
-            || (node_faults > 1 && faults.contains(&Fault::Pause));
-        let is_handoff = node_faults == 1 && faults.contains(&Fault::Stop);
-        let window = FaultWindow {
-            from: start,
-            to: now(),
-            split_brain,
-            ..FaultWindow::default()
-        };
-        if let Some(failed) = self.last_failure.take().filter(|_| !is_handoff) {
-            self.windows.push(FaultWindow {
-                from: start - REPLICATION_LAG,
-                to: if split_brain { window.to } else { failed },
-                data_loss: true,
-                ..window
-            });
-        } else if split_brain {
-            self.windows.push(window);
+        let repaired = now();
+        let result = result.and_then(|()| self.converge());
+        let converged = now();
+        for (from, to) in self.stalls() {
+            self.round.stall(from, to);
         }
-
         let result = result.and_then(|()| self.wait_for_progress());
-        self.windows.push(FaultWindow::outage(start, now()));
+        self.windows.extend(self.round.finish(repaired, converged));
         result?;
         self.release_canaries();
         self.check_release_after_disconnect()
@@ -235,13 +225,18 @@ impl Nemesis {
             self.inject(*fault, target)?;
             self.sleep_up_to(if fault.is_partition() { 5000 } else { 2500 });
             self.acquire_canaries();
+            self.round.next_step();
         }
         // Each host recovers separately, so links heal in one direction first.
         let spread = [0, 400][self.rng.usize(..2)];
+        let mut first_healed = None;
         for host in self.shuffled(0..self.size + CLIENTS) {
             self.log(&format!("repair host {host}"));
             if faults.iter().any(|fault| fault.is_partition()) {
                 self.network.heal_node(host);
+                if host < self.size && *first_healed.get_or_insert_with(now) + SECOND / 2 < now() {
+                    self.round.delay_merge();
+                }
             }
             if self.paused.remove(&host) {
                 self.cluster.node(host).resume();
@@ -250,7 +245,7 @@ impl Nemesis {
             }
             self.sleep_up_to(spread);
         }
-        self.converge()
+        Ok(())
     }
 
     fn inject(&mut self, fault: Fault, target: Target) -> Result<(), String> {
@@ -280,12 +275,13 @@ impl Nemesis {
             Fault::Pause => {
                 self.cluster.node(target).pause();
                 self.paused.insert(target);
-                self.last_failure = Some(now());
+                self.round.crash(target);
             }
             Fault::PauseClient => {
                 let client = clients[0] - self.size;
                 self.log(&format!("pause client {client}"));
                 self.clients.signal(client, Signal::STOP);
+                self.cut_client(client, None);
                 self.sleep_up_to(5000);
                 self.clients.signal(client, Signal::CONT);
             }
@@ -307,6 +303,14 @@ impl Nemesis {
                 others.extend(&clients[..self.rng.usize(..CLIENTS)]);
                 self.block(&[target], &others);
                 self.block(&others, &[target]);
+            }
+            Fault::Isolate => {
+                let mut others = nodes[1..].to_vec();
+                if self.rng.bool() {
+                    others.extend(clients);
+                }
+                self.block(&others, &[target]);
+                self.block(&[target], &others);
             }
             Fault::Restart => self.restart(&nodes),
             Fault::Survivor => {
@@ -336,20 +340,35 @@ impl Nemesis {
         Ok(())
     }
 
-    fn block(&self, from: &[usize], to: &[usize]) {
+    fn block(&mut self, from: &[usize], to: &[usize]) {
         self.log(&format!("block hosts {from:?} to {to:?}"));
         self.network.block_all(from, to);
+        for &source in from {
+            for &destination in to {
+                let (node, client) = (source.min(destination), source.max(destination));
+                if node < self.size && client >= self.size {
+                    self.cut_client(client - self.size, Some(node));
+                }
+            }
+        }
+    }
+
+    fn cut_client(&mut self, client: usize, node: Option<usize>) {
+        for id in guest_ids(client, self.guests).chain([client as u64]) {
+            self.round.cut(Some(id), node);
+        }
     }
 
     fn terminate(&mut self, node: usize, graceful: bool) {
         if !self.paused.remove(&node) && graceful {
             self.log(&format!("stop node {node}"));
             self.cluster.stop(node);
+            self.round.cut(None, Some(node));
         } else {
             self.log(&format!("kill node {node}"));
             self.cluster.kill(node);
+            self.round.crash(node);
         }
-        self.last_failure = Some(now());
     }
 
     fn restart(&mut self, nodes: &[usize]) {
@@ -364,7 +383,7 @@ impl Nemesis {
         for (position, node) in self.shuffled(0..self.size).into_iter().enumerate() {
             self.log(&format!("start node {node}"));
             self.cluster.start_node(node);
-            // The first node may be alone for longer than `discovery_timeout`.
+            // The first node may lack grants, so it has to wait for its peers (Clustering 3).
             self.sleep_up_to(if position == 0 { 5 * spread } else { spread });
         }
     }
@@ -564,8 +583,8 @@ fn retry(mut step: impl FnMut() -> Result<(), String>) -> Result<(), String> {
     }
 }
 
-/// Records the periods in which the machine did not schedule a thread. They count as pauses.
-fn watch_for_stalls() -> Arc<Mutex<Vec<FaultWindow>>> {
+/// Records the periods in which the machine did not schedule a thread.
+fn watch_for_stalls() -> Arc<Mutex<Vec<(Timestamp, Timestamp)>>> {
     let stalls = Arc::new(Mutex::new(Vec::new()));
     let recorded = stalls.clone();
     std::thread::spawn(move || {
@@ -574,12 +593,10 @@ fn watch_for_stalls() -> Arc<Mutex<Vec<FaultWindow>>> {
             sleep(POLL_INTERVAL);
             let from = std::mem::replace(&mut last, now());
             if last - from > REPLICATION_LAG {
-                let window = FaultWindow {
-                    from: from - REPLICATION_LAG,
-                    outage: true,
-                    ..FaultWindow::crash(last)
-                };
-                recorded.lock().expect("mutex is not poisoned").push(window);
+                recorded
+                    .lock()
+                    .expect("mutex is not poisoned")
+                    .push((from, last));
             }
         }
     });

@@ -6,7 +6,7 @@ use crate::clients::{CLIENTS, Message, write_json};
 use crate::guest::Guest;
 use fairlock::__internal::Block;
 use fairlock::LostReason::{Expired, Unconfirmed};
-use fairlock::{Acquire, Client, Lock};
+use fairlock::{Acquire, Client, Lock, LostReason};
 use fairlock_processes::history::{Attempt, Lease, Mode, Outcome, SECOND, now};
 use fairlock_processes::load::{outcome, release};
 use fastrand::Rng;
@@ -33,12 +33,13 @@ enum Workload {
 }
 
 /// The workload of each thread.
-const WORKERS: [Workload; 7] = [
+const WORKERS: [Workload; 8] = [
     Workload::Counter,
     Workload::ReadWrite,
     Workload::Semaphore,
     Workload::Set,
     Workload::Queue,
+    Workload::LongHold,
     Workload::LongHold,
     Workload::LongHold,
 ];
@@ -58,6 +59,14 @@ const COUNTER_KEY: &str = "counter-\u{1f512}";
 pub(crate) fn reporting_workers(guests: usize) -> usize {
     let own = WORKERS.iter().filter(|each| **each != Workload::LongHold);
     CLIENTS * own.count() + guests * GUEST_WORKERS.len()
+}
+
+/// Returns the IDs of a client process's guests. The ID `CLIENTS` belongs to the canaries.
+pub(crate) fn guest_ids(client: usize, guests: usize) -> impl Iterator<Item = u64> {
+    (CLIENTS as u64 + 1..)
+        .take(guests)
+        .skip(client)
+        .step_by(CLIENTS)
 }
 
 /// Runs the workers until the parent process stops them. The clients share out the guests.
@@ -84,9 +93,8 @@ pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
             }
         };
         start(&format!("client {id}"), id, None, &WORKERS);
-        // The ID after those of the clients belongs to the canaries.
-        let guests = (CLIENTS as u64 + 1..).zip(guests);
-        for (id, (name, command)) in guests.skip(id as usize).step_by(CLIENTS) {
+        let own = guests.iter().skip(id as usize).step_by(CLIENTS);
+        for (id, (name, command)) in guest_ids(id as usize, guests.len()).zip(own) {
             start(name, id, Some(Guest::start(name, command)), &GUEST_WORKERS);
         }
     });
@@ -102,6 +110,10 @@ fn call(message: &Message) -> Option<u64> {
     serde_json::from_str(&line).expect("a reply")
 }
 
+fn is_running() -> bool {
+    call(&Message::Continue).is_some()
+}
+
 struct Worker {
     client: Client,
     /// Replaces `client`.
@@ -113,7 +125,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, name: String, workload: Workload) {
-        while call(&Message::Continue).is_some() {
+        while is_running() {
             sleep(self.delay());
             let started = now();
             if self.round(workload).is_some() && workload != Workload::LongHold {
@@ -158,25 +170,37 @@ impl Worker {
                 self.acquire(&keys, Mode::Exclusive)?.hold_for(self.delay());
             }
             Workload::Queue => self.queue()?,
-            Workload::LongHold => {
-                // The keys change over time, because every failover extends an orphaned grant.
-                let key = format!("long-{}", now() / (5 * SECOND) + self.rng.u64(..3));
-                let (mut attempt, request) = self.request(&[&key], Mode::Exclusive);
-                let wait_ms = self.rng.u64(500..1500);
-                attempt.wait_ms = Some(wait_ms);
-                let request = request.wait(Duration::from_millis(wait_ms));
-                let (request, reliable_for) = match self.rng.u8(..3) {
-                    0 => (request, SHORT_LEASE),
-                    1 => (request.lease(LONG_LEASE), LONG_LEASE),
-                    _ => {
-                        let request = request.release_after_disconnect(SHORT_LEASE);
-                        (request.lease(LONG_LEASE), SHORT_LEASE)
-                    }
-                };
-                let mut hold = Hold::new(attempt, request.block())?;
-                hold.attempt.lease.as_mut()?.duration = reliable_for.as_nanos() as u64;
-                hold.hold_for(30 * self.delay());
+            Workload::LongHold => self.long_hold()?,
+        }
+        Some(())
+    }
+
+    /// Holds a lock for long enough that an overlap can outlast the recovery from a fault.
+    fn long_hold(&mut self) -> Option<()> {
+        // The keys change over time, because every failover extends an orphaned grant.
+        let key = format!("long-{}", now() / (3 * SECOND) + self.rng.u64(..3));
+        let (attempt, request) = self.request_with_timeout(&key);
+        let (request, reliable_for) = match self.rng.u8(..4) {
+            0 => (request, SHORT_LEASE),
+            1 => {
+                let request = request.release_after_disconnect(SHORT_LEASE);
+                (request.lease(LONG_LEASE), SHORT_LEASE)
             }
+            _ => (request.lease(LONG_LEASE), LONG_LEASE),
+        };
+        let mut hold = Hold::new(attempt, request.block())?;
+        hold.attempt.lease.as_mut()?.duration = reliable_for.as_nanos() as u64;
+        let end = now() + self.rng.u64(..25 * SECOND);
+        while now() < end && is_running() && hold.record_lease() {
+            sleep(POLL_INTERVAL);
+        }
+        // A loser works until its lease ends. The other workers have moved on to other keys, so it
+        // also plays the waiter that must not get the key meanwhile.
+        while hold.attempt.lost.is_some() && now() < hold.attempt.lease?.valid_until && is_running()
+        {
+            let (attempt, request) = self.request_with_timeout(&key);
+            drop(Hold::new(attempt, request.block()));
+            sleep(POLL_INTERVAL);
         }
         Some(())
     }
@@ -206,7 +230,10 @@ impl Worker {
         let mut granted = true;
         for (mode, result) in results {
             let attempt = match mode {
-                Mode::Exclusive if cancel && result.is_err() => continue,
+                Mode::Exclusive if cancel && result.is_err() => {
+                    Hold::of(writer.clone(), Err(Outcome::NotAcquired));
+                    continue;
+                }
                 Mode::Exclusive => &writer,
                 _ => &reader,
             };
@@ -235,6 +262,13 @@ impl Worker {
         )
     }
 
+    fn request_with_timeout(&mut self, key: &str) -> (Attempt, Acquire) {
+        let (mut attempt, request) = self.request(&[key], Mode::Exclusive);
+        let wait_ms = self.rng.u64(500..1500);
+        attempt.wait_ms = Some(wait_ms);
+        (attempt, request.wait(Duration::from_millis(wait_ms)))
+    }
+
     fn acquire(&self, keys: &[&str], mode: Mode) -> Option<Hold> {
         let (attempt, request) = self.request(keys, mode);
         match &self.guest {
@@ -252,9 +286,9 @@ pub(crate) trait Held {
     /// Releases the lock, and records the result.
     fn release(&self, attempt: &mut Attempt);
 
-    /// Returns whether the lock is known to be lost for lack of a confirmation.
-    fn ran_out(&self) -> bool {
-        false
+    /// Returns why the lock was lost, if that is known before its release.
+    fn lost_reason(&self) -> Option<LostReason> {
+        None
     }
 }
 
@@ -276,8 +310,8 @@ impl Held for Lock {
         release(self, attempt);
     }
 
-    fn ran_out(&self) -> bool {
-        matches!(self.lost_reason(), Some(Expired | Unconfirmed))
+    fn lost_reason(&self) -> Option<LostReason> {
+        self.lost_reason()
     }
 }
 
@@ -307,6 +341,7 @@ impl Hold {
         attempt.lease = Some(Lease {
             duration: lock.lease().as_nanos() as u64,
             valid_until: attempt.returned,
+            last_held: attempt.invoked,
         });
         Some(Hold { lock, attempt })
     }
@@ -317,11 +352,14 @@ impl Hold {
         let (at, remaining) = (now(), self.lock.remaining().as_nanos() as u64);
         if let Some(lease) = self.attempt.lease.as_mut().filter(|_| remaining > 0) {
             lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
+            lease.last_held = at;
         }
+        let reason = self.lock.lost_reason();
         // The last eighth of a long lease begins before that of `release_after_disconnect`.
-        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| self.lock.ran_out()) {
+        if let (Some(lease), Some(Expired | Unconfirmed)) = (&mut self.attempt.lease, reason) {
             lease.valid_until = lease.valid_until.min(now());
         }
+        self.attempt.record_loss(reason);
         remaining > 0
     }
 

@@ -1,0 +1,142 @@
+//! Derives the effects that a round of faults may have had on each client.
+
+use crate::nemesis::Fault;
+use fairlock_processes::history::{Effect, FaultWindow, RECOVERY, SECOND, Timestamp, now};
+
+/// The most that a connected standby is assumed to lag, in nanoseconds.
+pub(crate) const REPLICATION_LAG: u64 = SECOND / 2;
+
+/// A client's loss of contact with a node. `None` stands for all of them.
+struct Cut {
+    client: Option<u64>,
+    node: Option<usize>,
+    /// When the injection of its fault began.
+    from: Timestamp,
+    /// When it had taken effect.
+    to: Timestamp,
+}
+
+#[derive(Default)]
+pub(crate) struct Round {
+    faults: Vec<Fault>,
+    /// Whether a single fault meets an active node 0, which no preemption or merge can replace.
+    has_stable_active: bool,
+    start: Timestamp,
+    /// When the injection of the latest fault, or the repair, began.
+    step: Timestamp,
+    cuts: Vec<Cut>,
+    has_crash: bool,
+}
+
+impl Round {
+    pub(crate) fn start(faults: &[Fault], active: &[usize]) -> Round {
+        let start = now();
+        Round {
+            faults: faults.to_vec(),
+            has_stable_active: faults.len() == 1 && active == [0],
+            start,
+            step: start,
+            ..Round::default()
+        }
+    }
+
+    pub(crate) fn next_step(&mut self) {
+        self.step = now();
+    }
+
+    pub(crate) fn cut(&mut self, client: Option<u64>, node: Option<usize>) {
+        self.cuts.push(Cut {
+            client,
+            node,
+            from: self.step,
+            to: now(),
+        });
+    }
+
+    /// Records that a node was killed or paused.
+    pub(crate) fn crash(&mut self, node: usize) {
+        self.has_crash = true;
+        self.cut(None, Some(node));
+    }
+
+    /// Records that a node may have stepped down long before it could merge its grants, so that its
+    /// clients reached the other side first (Clustering 17).
+    pub(crate) fn delay_merge(&mut self) {
+        if !self.spares_clients() {
+            self.cut(None, None);
+        }
+    }
+
+    /// Records a stall of the machine, after which any client may have given up on its node.
+    pub(crate) fn stall(&mut self, from: Timestamp, to: Timestamp) {
+        if to > self.start {
+            self.cuts.push(Cut {
+                client: None,
+                node: None,
+                from,
+                to,
+            });
+        }
+    }
+
+    /// Returns whether all clients could reach the active node throughout.
+    fn spares_clients(&self) -> bool {
+        let is_from_standby = |cut: &Cut| cut.node.is_some_and(|node| node > 0);
+        self.has_stable_active && self.cuts.iter().all(is_from_standby)
+    }
+
+    /// Returns the windows of a round whose clients have just recovered.
+    pub(crate) fn finish(&self, repaired: Timestamp, converged: Timestamp) -> Vec<FaultWindow> {
+        let mut windows = Vec::new();
+        let mut add = |effect, client, from, to: Timestamp| {
+            // A slow recovery must not widen its own excuse.
+            let to = to.min(repaired + RECOVERY);
+            windows.push(FaultWindow {
+                effect,
+                client,
+                from,
+                to,
+                repaired,
+            });
+        };
+        let mut node_faults = self.faults.clone();
+        node_faults.retain(|fault| *fault != Fault::PauseClient);
+        let is_combined = node_faults.len() > 1;
+        // Paused nodes can miss each other's terms, like the sides of a partition.
+        let is_split = node_faults
+            .iter()
+            .any(|fault| fault.is_partition() || (is_combined && *fault == Fault::Pause));
+
+        if node_faults.is_empty() {
+            for cut in &self.cuts {
+                add(Effect::Outage, cut.client, cut.from, now());
+            }
+        } else if !self.spares_clients() || is_split || node_faults[0].changes_members() {
+            add(Effect::Outage, None, self.start, now());
+        }
+        let replicated = self.start - REPLICATION_LAG;
+        if is_split {
+            add(Effect::SplitBrain, None, replicated, converged);
+        }
+        for cut in self.cuts.iter().filter(|_| !self.spares_clients()) {
+            if is_split && cut.from > self.start {
+                add(
+                    Effect::ChangedSides(cut.from),
+                    cut.client,
+                    replicated,
+                    converged,
+                );
+            } else if is_split {
+                add(
+                    Effect::LeftNode(cut.node),
+                    cut.client,
+                    replicated,
+                    converged,
+                );
+            } else if cut.node.is_some() && (self.has_crash || is_combined) {
+                add(Effect::LeftNode(cut.node), None, replicated, cut.to);
+            }
+        }
+        windows
+    }
+}
