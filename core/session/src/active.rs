@@ -11,7 +11,7 @@
 //!    own node, and moves to the rival only if that node misses the ping, fails or becomes suspect.
 //!    A rival is forgotten when its reporter disconnects or names another node.
 //! 3. Of the hellos that a new client waits for, that of the node that has been active longest
-//!    counts first, because the running clients have stayed there.
+//!    counts first, because the running clients have normally stayed there.
 //! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
 //!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
 //!    active, or a failover happens.
@@ -68,12 +68,12 @@ impl Standing {
     }
 }
 
-/// Whether following a node counts as a failover, which resends requests and restarts their retries.
+/// How the own node was named.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// It does not, as for a redirect (`M`), because those can loop.
+    /// By a redirect (`M`), or in preference to a rival. Redirects can loop, so this is no failover.
     Redirect,
-    /// It does, as for a failover notification (`N`).
+    /// By a failover notification (`N`), which resends requests and restarts their retries.
     Announcement,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct ActiveNode {
 }
 
 impl ActiveNode {
-    /// Returns the own node, unless only its hello makes it so.
+    /// Returns the own node if it was named, as opposed to chosen by its hello.
     pub(crate) fn address(&self) -> Option<&Address> {
         self.named.as_ref().map(|(address, _)| address)
     }
@@ -313,7 +313,8 @@ impl ActiveNode {
         }
     }
 
-    /// Returns whether the client has used another node before.
+    /// Records the own node. If it replaces another, schedules the log record and the verification,
+    /// and returns true.
     fn move_to(&mut self, node: &Address) -> bool {
         let previous = self.last_used.replace(node.clone());
         let has_moved = previous.is_some_and(|previous| previous != *node);

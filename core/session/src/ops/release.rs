@@ -92,7 +92,7 @@ impl ReleaseOp {
         .spawn(None, cx)
     }
 
-    /// Releases a lock for a caller. Completes immediately if it is released or its lease ran out.
+    /// Releases a lock for a caller. See [`TrackedLock::awaits_release`] for when the call completes.
     pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         cx.locks.update(id, |lock| lock.release_called = true);
