@@ -99,6 +99,10 @@ impl Client {
         self.wake(cx);
     }
 
+    pub(crate) fn is_paused(&self, now: Micros) -> bool {
+        now < self.paused_until
+    }
+
     pub(crate) fn beliefs(&self, now: Micros) -> Beliefs {
         self.workload.beliefs(&self.session, now)
     }
@@ -213,9 +217,7 @@ impl Client {
                 ClientEvent::Completed { call, result } => {
                     self.workload.completed(cx, &mut self.session, call, result)
                 }
-                ClientEvent::Lost { lock, reason } => {
-                    self.workload.lost(cx, &mut self.session, lock, reason)
-                }
+                ClientEvent::Lost { lock, reason } => self.workload.lost(cx, lock, reason),
                 ClientEvent::Finished => self.is_finished = true,
                 ClientEvent::Log(_) => {}
             }

@@ -24,11 +24,13 @@ cases! {
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
         PartialHeal ClientClose SilentConnection SlowPath LossyPath
         // Requests
-        Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable LockLost
+        Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
         SetGranted Elected LeaderObserved VacancyObserved
         LockDiscarded LockCollected ReleasedAfterClose ReleaseOverdue Extension NeverReleased
-        ObserverRedirected Attached AttachRetried SecondAttachRefused
+        ObserverRedirected Attached AttachRetried SecondAttachRefused WorkedAfterLoss
+        // Witnesses of losses
+        LostAtLeaseEnd LostAtClose LostWithoutService LostAfterDisconnect
         // Nodes
         WaiterGranted LeaseExpiry GrantRevoked StaleRetryDropped RequestDeferred IdleTimeout
         ReleasedAfterDisconnect Promotion Demotion SnapshotResync Compaction
@@ -38,16 +40,17 @@ cases! {
     }
     [Priority] {
         // Settings
-        OneNode TwoNodes FourNodes Ephemeral JournalWrite JournalSync SyncStandbys
+        OneNode TwoNodes FourNodes Ephemeral JournalWrite JournalSync SyncStandbys DefaultDiscovery
         // Faults
         TornWrite DiskWiped DiskRestored ContradictoryPeers FaultDuringMerge RivalsBridged
         // Nodes
         TermAdvance SplitBrain Merge IncrementalResync LocksRecovered JournalFailure FatalError
-        Outranked
         // Checks that applied
         SurvivedMerge TokenOrderAcrossNodes RedirectAfterMerge FenceRejection
         // Checks that the faults excused
         ExcusedLoss ExcusedOverlap
+        // Witnesses of losses
+        LostToRival LostToUnusedGrant LostWithNode LostCutOff LostBeforeMerge
     }
     [Raft] {
         // A leader serves after its successor has begun, and proposes or learns of a commit.
@@ -63,6 +66,8 @@ cases! {
     [] {
         // A duplicate needs a lost term file, a reused term and a nearly equal first counter.
         ExcusedDuplicate
+        // A rare witness
+        LostBetweenSides
         // Only in ordinary operations
         LateNetwork SlowDisk Overload StopDuringStart FreeKeyGranted
         // Only in ordinary operations of priority mode

@@ -4,7 +4,7 @@ use crate::fault::Crash;
 use crate::network::Socket;
 use crate::time::Micros;
 use fairlock_engine::log::Position;
-use fairlock_protocol::{Key, Mode, Token};
+use fairlock_protocol::{Key, Millis, Mode, Token};
 
 /// A fault or repair, at the moment when it takes effect.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +57,17 @@ pub(crate) enum Traffic<'a> {
 pub(crate) struct Connection {
     pub(crate) node: usize,
     pub(crate) socket: Socket,
+}
+
+/// The ways in which an application has agreed that its lock may end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Terms {
+    pub(crate) lease: Millis,
+    pub(crate) release_after_disconnect: Option<Millis>,
+    /// Whether it is renewed automatically.
+    pub(crate) is_renewed: bool,
+    /// Whether the application has closed the client of this campaign.
+    pub(crate) ends_with_client: bool,
 }
 
 /// A lock that an application has acquired.

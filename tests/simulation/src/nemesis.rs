@@ -429,6 +429,16 @@ impl<'a> Nemesis<'a> {
                 self.world.inject(Fault::Elect(next));
                 Ok(())
             }
+            // A restart in which the clients return before the network between the nodes.
+            5 if self.nodes > 1 && self.world.plan().has_default_discovery() => {
+                for node in self.shuffled_nodes() {
+                    self.crash(node)?;
+                }
+                self.partition();
+                self.start_all()?;
+                self.wait(4 * SECOND..9 * SECOND)?;
+                self.heal(|_| Ok(()))
+            }
             // A crash during a handoff.
             2 => {
                 let handoff = Fault::Handoff(node, self.rng.usize(..self.nodes));

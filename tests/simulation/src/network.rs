@@ -454,7 +454,7 @@ impl Network {
         }
     }
 
-    fn route(&self, socket: Socket) -> (Host, Host) {
+    pub(crate) fn route(&self, socket: Socket) -> (Host, Host) {
         (
             self.endpoints[socket.0].host,
             self.endpoints[socket.peer().0].host,

@@ -171,6 +171,11 @@ impl Plan {
             daemons: one_in(rng, 3),
         };
         match mode {
+            ClusterMode::Priority
+                if matches!(profile, Partitions | Merges | Outages | Chaos) && one_in(rng, 3) =>
+            {
+                plan.with_default_discovery()
+            }
             ClusterMode::Priority => plan,
             ClusterMode::Raft => plan.with_raft(pick(rng, &[3, 5])),
         }
@@ -195,15 +200,24 @@ impl Plan {
 
     /// Replaces the faults, and restores the timeout that a late network needs. These runs are
     /// long, so they have few clients.
-    pub(crate) fn with_ordinary_operations(mut self) -> Self {
-        self.config.cluster.timing.discovery_timeout = Timing::default().discovery_timeout;
+    pub(crate) fn with_ordinary_operations(self) -> Self {
         Self {
             profile: Profile::Ordinary,
-            extra_peer: false,
             latency: self.latency.start..self.latency.end.min(10 * MS),
             clients: self.clients.min(3),
-            ..self
+            ..self.with_default_discovery()
         }
+    }
+
+    fn with_default_discovery(mut self) -> Self {
+        self.config.cluster.timing.discovery_timeout = Timing::default().discovery_timeout;
+        // Every start would wait for the peer that does not exist.
+        self.extra_peer = false;
+        self
+    }
+
+    pub(crate) fn has_default_discovery(&self) -> bool {
+        self.config.cluster.timing.discovery_timeout == Timing::default().discovery_timeout
     }
 
     pub(crate) fn is_ordinary(&self) -> bool {
@@ -224,6 +238,7 @@ impl Plan {
         if self.config.raft {
             return;
         }
+        coverage.add(DefaultDiscovery, self.has_default_discovery());
         coverage.add(SyncStandbys, self.config.cluster.sync_standbys > 0);
         coverage.hit(match self.journal.durability {
             Durability::Ephemeral => Ephemeral,

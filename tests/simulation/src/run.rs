@@ -1,6 +1,7 @@
 //! A seeded run: inject faults, let the nodes converge and the clients agree, drain the queues, and
 //! check for leaks.
 
+use crate::checker::agreement::AGREEMENT_TIME;
 use crate::checker::{Property, Violation};
 use crate::client::Client;
 use crate::coverage::Coverage;
@@ -21,8 +22,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The time limit for each phase after the faults.
 const PHASE_TIMEOUT: Micros = 90 * SECOND;
-/// How long after the last fault the applications may still be wrong (Clustering 20).
-const AGREEMENT_TIME: Micros = 10 * SECOND;
 /// One in this many seeds has slow paths instead of other faults.
 const SLOW_PATHS_EVERY: u64 = 16;
 

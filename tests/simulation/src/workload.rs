@@ -3,13 +3,14 @@
 //! It competes for a few contended keys with short leases, and holds other keys through many
 //! faults. It also campaigns in one election, observes it, and attaches locks that clients have
 //! detached. Its locks end in every possible way, also after it has closed its client, and some are
-//! never released. It reports what it holds to the checker, and checks the session's own deadlines.
+//! never released. It sometimes keeps working after a loss. It reports what it holds to the
+//! checker, and checks the session's own deadlines.
 
 use crate::checker::Property;
 use crate::checker::agreement::Beliefs;
 use crate::context::Context;
 use crate::coverage::Case;
-use crate::history::Hold;
+use crate::history::{Hold, Terms};
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
@@ -36,15 +37,13 @@ pub(crate) const CANDIDATE: &[u8] = b"candidate";
 
 enum Call {
     Acquire {
-        mode: Mode,
-        wait: Wait,
+        options: AcquireRequest,
         deadline: Micros,
-        lease: Millis,
     },
-    Campaign(Millis),
+    Campaign(AcquireRequest),
     /// Acquires the key of [`Workload::hold_free_key`].
-    FreeKey(Key),
-    Attach(Hold),
+    FreeKey(Key, AcquireRequest),
+    Attach(Hold, AcquireRequest),
     Release(LockId),
     /// Looks up the leader or, given the known one, waits for a change.
     Observe(Option<Option<Token>>),
@@ -54,6 +53,7 @@ enum Call {
 struct Lock {
     /// One for each key of a set.
     holds: Vec<Hold>,
+    terms: Terms,
     valid_until: Micros,
     /// `None` detaches the lock, so that it must stay held without any help from the client.
     release_at: Option<Micros>,
@@ -69,7 +69,9 @@ pub(crate) struct Workload {
     calls: BTreeMap<CallId, Call>,
     locks: BTreeMap<LockId, Lock>,
     /// The locks whose handles were garbage collected. They stay held until they are lost.
-    collected: BTreeMap<LockId, Vec<Hold>>,
+    collected: BTreeMap<LockId, Lock>,
+    /// The lost locks under which it is still working.
+    lost: BTreeMap<LockId, Lock>,
     /// The key of [`Self::hold_free_key`], while no call for it is pending, and then its lock.
     free_key: Option<Key>,
     free_key_lock: Option<LockId>,
@@ -94,6 +96,7 @@ impl Workload {
             calls: BTreeMap::new(),
             locks: BTreeMap::new(),
             collected: BTreeMap::new(),
+            lost: BTreeMap::new(),
             free_key: None,
             free_key_lock: None,
             leader: None,
@@ -113,12 +116,11 @@ impl Workload {
     /// Returns what this application has learned from its session.
     pub(crate) fn beliefs(&self, session: &Session, time: Micros) -> Beliefs {
         let now = Timestamp(self.clock.read(time));
-        let locks = self.locks.iter().map(|(id, lock)| (id, &lock.holds));
         let mut holds = Vec::new();
-        for (&id, members) in locks.chain(&self.collected) {
+        for (&id, lock) in self.locks.iter().chain(&self.collected) {
             if session.is_held(id, now) {
                 let remaining = self.clock.time_of(session.valid_until(id, now).0) - time;
-                holds.extend(members.iter().map(|hold| (hold.clone(), remaining)));
+                holds.extend(lock.holds.iter().map(|hold| (hold.clone(), remaining)));
             }
         }
         // The replacement of a closed client is not idle, and observes only now and then.
@@ -173,7 +175,8 @@ impl Workload {
     pub(crate) fn next_step(&self) -> Micros {
         // With `release_after_disconnect`, the validity advances without any other event.
         let validity = self.locks.values().map(|lock| lock.valid_until);
-        validity.fold(self.next_step, Micros::min)
+        let work = self.lost.values().filter_map(|lock| lock.release_at);
+        validity.chain(work).fold(self.next_step, Micros::min)
     }
 
     pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
@@ -184,12 +187,12 @@ impl Workload {
             self.calls.insert(call, Call::Other);
         }
         if let Some(key) = self.free_key.take() {
-            let call = Call::FreeKey(key.clone());
             let options = AcquireRequest {
                 lease: Millis::at_least(DEFAULT_LEASE),
                 renewal: Renewal::Default,
                 ..random_options(cx, false)
             };
+            let call = Call::FreeKey(key.clone(), options.clone());
             let command = Command::Acquire { key, options };
             self.calls.insert(session.submit(command, now), call);
         }
@@ -206,6 +209,9 @@ impl Workload {
             }
             let is_due = lock.release_at.is_none_or(|at| at <= cx.now && !self.idle);
             done.extend((self.finishing || is_due).then_some(*id));
+        }
+        for (id, lock) in &self.lost {
+            done.extend((self.finishing || lock.release_at <= Some(cx.now)).then_some(*id));
         }
         for lock in done {
             self.release(cx, session, lock);
@@ -229,7 +235,7 @@ impl Workload {
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
             // The replies to other calls would keep a connection from ever appearing stalled.
-            let is_quiet = (self.calls.values()).any(|call| matches!(call, Call::FreeKey(_)));
+            let is_quiet = (self.calls.values()).any(|call| matches!(call, Call::FreeKey(..)));
             if is_quiet || (cx.light_load && !one_in(&mut cx.rng, 6)) {
                 return;
             }
@@ -302,10 +308,8 @@ impl Workload {
                     ..random_options(cx, long)
                 };
                 let call = Call::Acquire {
-                    mode,
-                    wait,
+                    options: options.clone(),
                     deadline,
-                    lease: options.lease,
                 };
                 let command = if !long && second != key && one_in(&mut cx.rng, 4) {
                     let mut keys = vec![key, second];
@@ -339,7 +343,7 @@ impl Workload {
         &mut self,
         cx: &mut Context,
         session: &mut Session,
-        mode: Mode,
+        options: &AcquireRequest,
         result: &Result<CallOutcome, Error>,
     ) {
         let Ok(CallOutcome::Acquired {
@@ -368,7 +372,7 @@ impl Workload {
         let holds = grants.map(|(key, token)| Hold {
             key,
             token,
-            mode,
+            mode: options.mode,
             client,
         });
         let detach = one_in(&mut cx.rng, if long { 4 } else { 32 });
@@ -381,6 +385,7 @@ impl Workload {
         cx.coverage.add(Case::NeverReleased, release_at == NEVER);
         let held = Lock {
             holds: holds.collect(),
+            terms: terms(options),
             valid_until: cx.now,
             release_at: (!detach).then_some(release_at),
         };
@@ -389,23 +394,23 @@ impl Workload {
 
     fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
         let now = Timestamp(self.clock.read(cx.now));
-        let Lock {
-            holds, release_at, ..
-        } = self.locks.remove(&lock).expect("a held lock");
-        if release_at.is_none() {
+        let held = self.locks.remove(&lock).or(self.lost.remove(&lock));
+        let mut held = held.expect("a lock in use");
+        if held.release_at.is_none() {
             // A collected lock keeps its session, so it must expire before the run ends.
-            let key = &holds[0].key;
+            let key = &held.holds[0].key;
             if !is_long(key) && key.bytes() != ELECTION && cx.rng.bool() {
                 cx.coverage.hit(Case::LockCollected);
                 session.handle_collected(lock, now);
-                self.collected.insert(lock, holds);
+                held.terms.is_renewed = false;
+                self.collected.insert(lock, held);
                 return;
             }
-            cx.detached.extend(holds);
+            cx.detached.extend(held.holds);
             return session.detach_lock(lock, now);
         }
         cx.coverage.add(Case::ReleasedAfterClose, self.is_closed);
-        for hold in &holds {
+        for hold in &held.holds {
             cx.checker.release(cx.now, hold);
             cx.checker.expect_release(hold);
         }
@@ -434,16 +439,11 @@ impl Workload {
             .remove(&call)
             .expect("a call completes only once")
         {
-            Call::Acquire {
-                mode,
-                wait,
-                deadline,
-                lease,
-            } => {
+            Call::Acquire { options, deadline } => {
                 let timed_out = matches!(&result, Err(e) if *e.kind() == ErrorKind::WaitTimeout);
-                cx.checker.completed(cx.now, lease, timed_out);
+                cx.checker.completed(cx.now, options.lease, timed_out);
                 may_fail |= cx.now >= deadline;
-                may_fail &= !(wait == Wait::Forever && self.is_only_slow(cx));
+                may_fail &= !(options.wait == Wait::Forever && self.is_only_slow(cx));
                 if cx.now.saturating_sub(WAIT_SLACK) > deadline.max(self.paused_until) {
                     self.fail(
                         cx,
@@ -451,18 +451,17 @@ impl Workload {
                         format!("an acquire exceeded its wait: {result:?}"),
                     );
                 }
-                self.acquired(cx, session, mode, &result);
+                self.acquired(cx, session, &options, &result);
             }
-            Call::Campaign(lease) => {
-                cx.checker.completed(cx.now, lease, false);
+            Call::Campaign(options) => {
+                cx.checker.completed(cx.now, options.lease, false);
                 // A campaign outlasts any outage.
                 may_fail = false;
                 cx.coverage.add(Case::Elected, result.is_ok());
-                self.acquired(cx, session, Mode::Exclusive, &result);
+                self.acquired(cx, session, &options, &result);
             }
-            Call::FreeKey(key) => {
-                let lease = Millis::at_least(DEFAULT_LEASE);
-                cx.checker.completed(cx.now, lease, false);
+            Call::FreeKey(key, options) => {
+                cx.checker.completed(cx.now, options.lease, false);
                 // The client may not have found the active node yet.
                 let Ok(CallOutcome::Acquired { lock, token, .. }) = result else {
                     self.free_key = Some(key);
@@ -476,20 +475,21 @@ impl Workload {
                 };
                 let held = Lock {
                     holds: vec![hold],
+                    terms: terms(&options),
                     valid_until: cx.now,
                     release_at: Some(NEVER),
                 };
                 self.locks.insert(lock, held);
                 self.free_key_lock = Some(lock);
             }
-            Call::Attach(detached) => {
+            Call::Attach(detached, options) => {
                 if result
                     .as_ref()
                     .is_err_and(|error| matches!(error.kind(), ErrorKind::LockLost { .. }))
                 {
                     return cx.checker.attach_refused(cx.now, detached.token);
                 }
-                self.acquired(cx, session, detached.mode, &result);
+                self.acquired(cx, session, &options, &result);
             }
             Call::Release(lock) => {
                 let kind = result.as_ref().err().map(Error::kind);
@@ -521,38 +521,26 @@ impl Workload {
         }
     }
 
-    pub(crate) fn lost(
-        &mut self,
-        cx: &mut Context,
-        session: &mut Session,
-        lock: LockId,
-        reason: LostReason,
-    ) {
-        for hold in self.collected.remove(&lock).unwrap_or_default() {
-            cx.checker.release(cx.now, &hold);
+    pub(crate) fn lost(&mut self, cx: &mut Context, id: LockId, reason: LostReason) {
+        if let Some(lock) = self.collected.remove(&id) {
+            cx.checker.lost(cx.now, &lock.holds, lock.terms, reason);
+            for hold in &lock.holds {
+                cx.checker.release(cx.now, hold);
+            }
         }
-        let Some(Lock {
-            holds, valid_until, ..
-        }) = self.locks.remove(&lock)
-        else {
+        let Some(mut lock) = self.locks.remove(&id) else {
             return;
         };
-        cx.coverage.hit(Case::LockLost);
-        for hold in &holds {
-            cx.checker.release(cx.now, hold);
-            cx.checker.expect_release(hold);
+        lock.terms.ends_with_client = self.is_closed && lock.holds[0].key.bytes() == ELECTION;
+        cx.checker.lost(cx.now, &lock.holds, lock.terms, reason);
+        if cx.now > lock.valid_until.max(self.paused_until) + MS {
+            let message = format!("the loss of {:?} was reported late: {reason}", lock.holds);
+            self.fail(cx, Property::Deadlines, message);
         }
-        session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
-        if reason == LostReason::Unconfirmed && self.is_only_slow(cx) {
-            self.fail(cx, Property::Availability, format!("lost {holds:?}"));
-        }
-        if cx.now > valid_until.max(self.paused_until) + MS {
-            self.fail(
-                cx,
-                Property::Deadlines,
-                format!("the loss of {holds:?} was reported late: {reason}"),
-            );
-        }
+        let longest_work = pick(&mut cx.rng, &[0, 0, 15 * SECOND]);
+        cx.coverage.add(Case::WorkedAfterLoss, longest_work > 0);
+        lock.release_at = Some(cx.now + cx.rng.u64(..=longest_work));
+        self.lost.insert(id, lock);
     }
 
     /// Returns whether the client is connected, and its path stays within the limit of Clients 4.
@@ -574,6 +562,15 @@ pub(crate) fn is_long(key: &Key) -> bool {
     key.bytes().starts_with(LONG_PREFIX.as_bytes())
 }
 
+fn terms(options: &AcquireRequest) -> Terms {
+    Terms {
+        lease: options.lease,
+        release_after_disconnect: options.release_after_disconnect,
+        is_renewed: options.renewal != Renewal::Off,
+        ends_with_client: false,
+    }
+}
+
 fn campaign(cx: &mut Context) -> (Command, Call) {
     let key = Key::encode(ELECTION).expect("a valid key");
     let options = AcquireRequest {
@@ -582,7 +579,7 @@ fn campaign(cx: &mut Context) -> (Command, Call) {
         release_after_disconnect: disconnect_delay(cx),
         ..random_options(cx, false)
     };
-    let call = Call::Campaign(options.lease);
+    let call = Call::Campaign(options.clone());
     (Command::Campaign { key, options }, call)
 }
 
@@ -595,13 +592,17 @@ fn attach(cx: &mut Context) -> (Command, Call) {
     let (key, token) = (hold.key.clone(), hold.token);
     let options = random_options(cx, is_long(&key));
     cx.checker.attaching(cx.now, &hold, options.lease);
+    let granted = AcquireRequest {
+        mode: hold.mode,
+        ..options.clone()
+    };
     (
         Command::Attach {
             key,
             token,
             options,
         },
-        Call::Attach(hold),
+        Call::Attach(hold, granted),
     )
 }
 

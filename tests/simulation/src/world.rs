@@ -1,7 +1,7 @@
 //! The event loop, which always runs the process or packet that is due first.
 
-use crate::checker::agreement::{self, Beliefs};
-use crate::checker::{Checker, Violation};
+use crate::checker::agreement::{self, AGREEMENT_TIME, Beliefs};
+use crate::checker::{Checker, Property, Violation};
 use crate::client::Client;
 use crate::context::Context;
 use crate::coverage::{Case, Coverage};
@@ -14,6 +14,7 @@ use crate::time::{MS, Micros, NEVER, SECOND};
 use crate::trace;
 use crate::workload::Workload;
 use fairlock_engine::Node;
+use fairlock_engine::cluster::ServingState;
 use fairlock_engine::locks::LockTable;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,10 @@ pub struct World {
     last_fault: Micros,
     /// When the last fault ends, provided that the links are healed and the nodes are started.
     connected_at: Micros,
+    /// When all hosts last became able to reach each other and a serving node.
+    reconnected_at: Micros,
+    /// The routes of the connections that were reset, stalled or silenced, and when that ends.
+    broken_routes: Vec<((Host, Host), Micros)>,
     /// The unread replies on the operator's connections.
     replies: BTreeMap<Socket, String>,
     /// The connections of unanswered handoff requests.
@@ -58,6 +63,8 @@ impl World {
             next_audit: 0,
             last_fault: NEVER,
             connected_at: 0,
+            reconnected_at: 0,
+            broken_routes: Vec::new(),
             replies: BTreeMap::new(),
             handoffs: BTreeSet::new(),
         };
@@ -121,6 +128,13 @@ impl World {
             _ => 0,
         };
         self.connected_at = self.connected_at.max(cx.now + duration);
+        if duration > 0 {
+            self.reconnected_at = self.reconnected_at.max(cx.now + duration);
+        }
+        if let Fault::Reset(socket) | Fault::Stall(socket, _) | Fault::Silence(socket) = fault {
+            self.broken_routes
+                .push((cx.network.route(socket), cx.now + duration));
+        }
         match fault {
             Fault::Start(node) => servers[node].start(cx, 0),
             Fault::Boot(node, delay) => servers[node].boot(cx, delay),
@@ -180,6 +194,7 @@ impl World {
                 }
             }
         }
+        self.record_service();
     }
 
     /// Opens a connection for hand-written requests.
@@ -320,7 +335,8 @@ impl World {
         };
         let table = self.node(active)?.engine().table();
         let clock = self.servers[active].read_clocks(&self.cx).time;
-        agreement::wrong_holder(&self.beliefs(), table, clock)
+        let beliefs = self.beliefs();
+        agreement::overlap(&beliefs).or(agreement::wrong_holder(&beliefs, table, clock))
     }
 
     pub(crate) fn wrong_leader(&self) -> Option<String> {
@@ -374,7 +390,11 @@ impl World {
             Host::Node(node) => {
                 let was_serving = self.servers[node].is_serving();
                 self.servers[node].step(&mut self.cx);
+                if was_serving != self.servers[node].is_serving() {
+                    self.record_service();
+                }
                 if !was_serving && self.servers[node].is_serving() {
+                    self.cx.checker.promoted(now, node);
                     let serving = self.serving();
                     let rivalry = match self.cx.plan.config.raft {
                         true => Case::StaleLeader,
@@ -400,6 +420,7 @@ impl World {
             Host::Operator => {
                 self.next_check = now + CHECK_INTERVAL;
                 self.cx.checker.tick(now);
+                self.record_service();
                 self.cx.checker.serving(now, &self.serving());
                 if !self.cx.plan.config.raft {
                     let rivals = self.connected_rivals();
@@ -410,6 +431,11 @@ impl World {
                 }
                 if now.is_multiple_of(SECOND) {
                     self.cx.network.probe_connections(now);
+                    if now > self.reconnected_at + AGREEMENT_TIME
+                        && let Some(overlap) = agreement::overlap(&self.beliefs())
+                    {
+                        self.cx.checker.fail(now, Property::Agreement, overlap);
+                    }
                 }
                 if self.cx.rng.u8(..100) == 0 {
                     let nodes = self.servers.iter().filter_map(Server::node);
@@ -417,6 +443,45 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Reports to the checker which nodes each client can use.
+    fn record_service(&mut self) {
+        let serving = self.serving();
+        let Context {
+            now,
+            ref plan,
+            ref network,
+            ref mut checker,
+            ..
+        } = self.cx;
+        if serving.is_empty() || !network.impaired_links().is_empty() {
+            self.reconnected_at = self.reconnected_at.max(now);
+        }
+        self.broken_routes.retain(|(_, until)| now <= *until);
+        let delivers = |from, to| {
+            network.impairment(from, to) == 0
+                && network.is_online(now, to)
+                && self
+                    .broken_routes
+                    .iter()
+                    .all(|(route, _)| *route != (from, to))
+        };
+        let states = Vec::from_iter(self.servers.iter().map(Server::state));
+        let linked = |a, b| a == b || (delivers(a, b) && delivers(b, a));
+        // A Raft leader serves for a while after it has lost its majority, but confirms nothing.
+        let has_quorum = Vec::from_iter((0..states.len()).map(|node| {
+            let running = (0..states.len()).filter(|peer| states[*peer].is_some());
+            let voters = running.filter(|peer| linked(Host::Node(node), Host::Node(*peer)));
+            !plan.config.raft
+                || states[node] != Some(ServingState::Serving)
+                || voters.count() >= plan.quorum()
+        }));
+        checker.connectivity(now, &states, self.clients.len(), |client, node| {
+            has_quorum[node]
+                && !self.clients[client].is_paused(now)
+                && linked(Host::Client(client), Host::Node(node))
+        });
     }
 
     /// Returns the pairs of serving nodes with intact links to each other or to a running node.

@@ -4,11 +4,14 @@
 use super::holders::conflicts;
 use crate::coverage::Coverage;
 use crate::history::Hold;
-use crate::time::{MS, Micros};
+use crate::time::{MS, Micros, SECOND};
 use crate::workload::ELECTION;
 use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
 use fairlock_protocol::Token;
+
+/// How long after reconnection the applications may still be wrong.
+pub(crate) const AGREEMENT_TIME: Micros = 10 * SECOND;
 
 /// What one application has learned from its session.
 pub(crate) struct Beliefs {
@@ -18,24 +21,35 @@ pub(crate) struct Beliefs {
     pub(crate) leader: Option<Option<Token>>,
 }
 
-/// Describes a holder that is incompatible with another, or whose lock the active node lacks.
+/// Describes holders that are incompatible with each other.
+pub(crate) fn overlap(beliefs: &[Beliefs]) -> Option<String> {
+    let holds = || {
+        beliefs
+            .iter()
+            .flat_map(|beliefs| &beliefs.holds)
+            .map(|(hold, _)| hold)
+    };
+    holds().find_map(|hold| {
+        let others =
+            Vec::from_iter(holds().filter(|other| other.key == hold.key && *other != hold));
+        let conflict = conflicts(hold, &others, &mut Coverage::default()).pop()?;
+        Some(format!("{conflict:?} still overlap"))
+    })
+}
+
+/// Describes a holder whose lock the active node lacks.
 pub(crate) fn wrong_holder(beliefs: &[Beliefs], table: &LockTable, clock: Time) -> Option<String> {
-    let holds = || beliefs.iter().flat_map(|beliefs| &beliefs.holds);
-    holds().find_map(|(hold, remaining)| {
-        let others = holds().map(|(other, _)| other);
-        let others = Vec::from_iter(others.filter(|other| other.key == hold.key && *other != hold));
-        if let Some(conflict) = conflicts(hold, &others, &mut Coverage::default()).first() {
-            return Some(format!("{conflict:?} still overlap"));
-        }
-        match table.grant(clock, hold.key.as_ref(), hold.token) {
+    let mut holds = beliefs.iter().flat_map(|beliefs| &beliefs.holds);
+    holds.find_map(
+        |(hold, remaining)| match table.grant(clock, hold.key.as_ref(), hold.token) {
             Some(grant) if grant.outranked || grant.retained.is_some() => {
                 Some(format!("{hold:?} does not know that its token is stale"))
             }
             Some(grant) if grant.remaining.0 * MS >= *remaining => None,
             Some(_) => Some(format!("{hold:?} relies on a longer lease than it has")),
             None => Some(format!("{hold:?} does not know that it lost its lock")),
-        }
-    })
+        },
+    )
 }
 
 /// Describes how the observers disagree with each other, or with an application that leads.

@@ -66,9 +66,7 @@ impl Attaches {
     ) -> Result<(), String> {
         let detached = &self.0[&token];
         coverage.add(Case::SecondAttachRefused, detached.winner.is_some());
-        // A merge can leave the grant beside an incompatible one.
-        let guaranteed = detached.is_guaranteed(model) && !model.may_have_merged();
-        match guaranteed && now < detached.attachable_until {
+        match detached.is_guaranteed(model) && now < detached.attachable_until {
             true => Err(format!("the only attach of {token} was refused")),
             false => Ok(()),
         }

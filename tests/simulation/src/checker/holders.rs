@@ -6,11 +6,15 @@ use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
 use crate::time::{Micros, seconds};
 use fairlock_protocol::Mode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Each hold, with the time until which its client considers it valid.
 #[derive(Default)]
-pub(super) struct Holders(BTreeMap<Hold, Micros>);
+pub(super) struct Holders {
+    /// Each hold, with the time until which its client considers it valid.
+    held: BTreeMap<Hold, Micros>,
+    /// The holds whose applications know of the loss, and have not stopped working.
+    lost: BTreeSet<Hold>,
+}
 
 impl Holders {
     /// Adds or extends a hold, and checks mutual exclusion.
@@ -22,7 +26,7 @@ impl Holders {
         grants: &Durability,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        if self.0.insert(hold.clone(), until).is_some() {
+        if self.held.insert(hold.clone(), until).is_some() {
             return Ok(());
         }
         tracing::debug!("acquired {hold:?}");
@@ -45,7 +49,18 @@ impl Holders {
 
     pub(super) fn release(&mut self, hold: &Hold) {
         tracing::debug!("dropped {hold:?}");
-        self.0.remove(hold);
+        self.held.remove(hold);
+        self.lost.remove(hold);
+    }
+
+    pub(super) fn lose(&mut self, hold: &Hold) {
+        tracing::debug!("lost {hold:?}");
+        self.held.remove(hold);
+        self.lost.insert(hold.clone());
+    }
+
+    pub(super) fn working(&self, now: Micros) -> impl Iterator<Item = &Hold> {
+        self.valid(now).chain(&self.lost)
     }
 
     /// Checks a reply that says that the `denied` holds do not exist.
@@ -73,11 +88,11 @@ impl Holders {
     }
 
     pub(super) fn valid_until(&self, hold: &Hold) -> Option<Micros> {
-        self.0.get(hold).copied()
+        self.held.get(hold).copied()
     }
 
     pub(super) fn valid(&self, now: Micros) -> impl Iterator<Item = &Hold> {
-        self.0
+        self.held
             .iter()
             .filter(move |(_, until)| now < **until)
             .map(|(hold, _)| hold)

@@ -1,7 +1,7 @@
 //! Checks the history against `docs/semantics.md` while it is being produced.
 //!
-//! Only the fault schedule can excuse an anomaly. The checkers read the nodes' tables and log
-//! positions only to find more anomalies.
+//! Only the faults and the history of grants can excuse an anomaly. A node's own verdict, such as
+//! that a grant is outranked, never does.
 
 pub(crate) mod agreement;
 mod attaches;
@@ -11,13 +11,15 @@ mod durability;
 mod endings;
 mod fifo;
 mod holders;
+mod losses;
 mod model;
 mod replies;
+mod service;
 mod survivors;
 mod tokens;
 
 use crate::coverage::{Case, Coverage};
-use crate::history::{Connection, FaultEvent, Hold, Traffic};
+use crate::history::{Connection, FaultEvent, Hold, Terms, Traffic};
 use crate::plan::{LONG_LEASE, Plan};
 use crate::time::{MS, Micros, NEVER, SECOND, seconds};
 use crate::workload::{CANDIDATE, ELECTION, is_long};
@@ -32,10 +34,13 @@ use fairlock_engine::log::Position;
 use fairlock_engine::time::Time;
 use fairlock_engine::{Node, journal};
 use fairlock_protocol::{KeyRef, LeaderRef, Millis, Mode, Opcode, Reply, Token, ValueRef};
+use fairlock_session::LostReason;
 use fifo::{FAILOVER_GRACE, Fifo, RECONNECT_GRACE};
 use holders::Holders;
+use losses::Losses;
 use model::Model;
 use replies::{Blocker, Pending, Replies};
+use service::Service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use survivors::Survivors;
@@ -60,8 +65,8 @@ pub enum Property {
     MergeKeepsGrants,
     /// After healing, no grant is held whose release a surviving node knew.
     MergeKeepsReleases,
-    /// Only a grant that can have a rival loses a conflict.
-    LosersHaveRivals,
+    /// Every loss of a lock has a specific cause.
+    LossHasWitness,
     /// Soon after the faults, the applications hold what they believe they hold, the holders of
     /// each key are compatible, and all observers name the same leader.
     Agreement,
@@ -73,7 +78,8 @@ pub enum Property {
     FencedCounter,
     /// After the faults, every waiter is served and every key becomes free.
     NoStuckKeys,
-    /// A lock is released only if its holder asks, and then a node receives the release.
+    /// A lock is released only if its holder asks, even after a loss, and then a node receives the
+    /// release.
     Releases,
     /// Waiters are served in order.
     Fifo,
@@ -136,10 +142,12 @@ pub(crate) struct Checker {
     fifo: Fifo,
     grants: Durability,
     holders: Holders,
+    losses: Losses,
+    service: Service,
     /// The locks whose release no node has read yet.
     unsent_releases: BTreeSet<Hold>,
-    /// The grants that have lost a conflict. They keep their keys, but may be denied.
-    outranked: BTreeSet<Token>,
+    /// The grants that have lost a conflict, each with its witness. A node may deny them.
+    outranked: BTreeMap<Token, Case>,
     survivors: Survivors,
     endings: Endings,
     attaches: Attaches,
@@ -163,8 +171,10 @@ impl Checker {
             fifo: Fifo::new(plan),
             grants: Durability::new(plan),
             holders: Holders::default(),
+            losses: Losses::default(),
+            service: Service::new(plan),
             unsent_releases: BTreeSet::new(),
-            outranked: BTreeSet::new(),
+            outranked: BTreeMap::new(),
             survivors: Survivors::new(ephemeral, plan.is_ordinary() && !ephemeral),
             endings: Endings::default(),
             attaches: Attaches::default(),
@@ -220,7 +230,7 @@ impl Checker {
         let replaced = self.holders.valid(now).any(|hold| {
             hold.key.bytes() == ELECTION
                 && Some(hold.token) > known
-                && !self.outranked.contains(&hold.token)
+                && !self.outranked.contains_key(&hold.token)
                 && self.grants.sent_at(hold.token) < time
                 && self.grants.is_guaranteed_since(hold.token, time)
         });
@@ -244,6 +254,7 @@ impl Checker {
             self.fifo.detach_all(now, FAILOVER_GRACE, |_| true);
         }
         if let Stopped(node) | Crashed(node, _) = event {
+            self.record_pending_renewals(now);
             self.replies.node_exited(node);
         }
     }
@@ -280,6 +291,29 @@ impl Checker {
         }
     }
 
+    /// Records that a node has begun to serve.
+    pub(crate) fn promoted(&mut self, now: Micros, node: usize) {
+        self.model.promoted(now, node);
+    }
+
+    /// Records the states of the nodes that run, and whether each client `reaches` each node.
+    pub(crate) fn connectivity(
+        &mut self,
+        now: Micros,
+        states: &[Option<ServingState>],
+        clients: usize,
+        reaches: impl Fn(usize, usize) -> bool,
+    ) {
+        self.service.update_nodes(now, states, &self.model);
+        for client in 0..clients {
+            let is_usable = |node| {
+                node < states.len() && reaches(client, node) && !self.model.may_refuse(now, node)
+            };
+            self.service
+                .update_client(now, client, std::array::from_fn(is_usable));
+        }
+    }
+
     /// Checks the pairs of serving nodes that are connected directly or through a third node. No
     /// partition excuses those for long.
     pub(crate) fn connected_rivals(&mut self, now: Micros, mut pairs: Vec<[usize; 2]>) {
@@ -295,34 +329,39 @@ impl Checker {
         }
     }
 
-    /// Records the end of a node's log.
-    pub(crate) fn reached(&mut self, node: usize, position: Position) {
-        self.survivors.reached(node, position);
-    }
-
-    /// Records the holders that have lost a conflict on `node` (Clustering 19).
-    fn check_outranked(&mut self, now: Micros, node: &Node) {
-        let is_outranked = |hold: &&Hold| {
-            let grant = (node.engine().table()).grant(Time(0), hold.key.as_ref(), hold.token);
-            grant.is_some_and(|grant| grant.outranked)
-        };
-        for hold in Vec::from_iter(self.holders.valid(now).filter(is_outranked).cloned()) {
-            let is_new = self.outranked.insert(hold.token);
-            self.coverage.add(Case::Outranked, is_new);
-            // No node grants a lock's rival while it has the lock. Permits can add up all the same.
-            let is_safe = hold.mode.limit().is_none()
-                && self.grants.is_guaranteed_since(hold.token, 0)
-                && !self.tokens.may_repeat(hold.token);
-            if is_safe || !self.model.may_have_merged() {
-                let message = format!("{hold:?} was outranked");
-                self.fail(now, Property::LosersHaveRivals, message);
+    /// Records what a step has done to a node, whose log ended at `previous`.
+    pub(crate) fn stepped(&mut self, now: Micros, index: usize, node: &Node, previous: Position) {
+        self.survivors.reached(index, node.log().last());
+        if node.engine().is_active() && node.log().last() != previous {
+            self.losses.scan(now, index, node.engine().table());
+            if !self.model.is_settled() && !self.model.is_raft() {
+                self.check_outranked(now, index, node);
             }
         }
     }
 
+    /// Requires a rival for each holder that has lost a conflict on `node` (Clustering 19).
+    fn check_outranked(&mut self, now: Micros, index: usize, node: &Node) {
+        let table = node.engine().table();
+        let mut result = Ok(());
+        for hold in self.holders.valid(now) {
+            let Some(grant) = table.grant(Time(0), hold.key.as_ref(), hold.token) else {
+                continue;
+            };
+            self.losses.kept(index, hold.token);
+            if grant.outranked && !self.outranked.contains_key(&hold.token) {
+                match self.losses.rival(hold.token, &self.model) {
+                    Some(witness) => _ = self.outranked.insert(hold.token, witness),
+                    None => result = Err(format!("{hold:?} was outranked without a rival")),
+                }
+            }
+        }
+        self.check(now, Property::LossHasWitness, result);
+    }
+
     /// Checks the table of the only rightful active node, whose clock shows `clock`.
     pub(crate) fn audit(&mut self, now: Micros, index: usize, node: &Node, clock: Time) {
-        self.check_outranked(now, node);
+        self.check_outranked(now, index, node);
         let table = node.engine().table();
         let holds = self
             .holders
@@ -348,7 +387,10 @@ impl Checker {
                 let message = format!("{problem} {hold:?}, which node {survivor} knew");
                 self.fail(now, Property::MergeKeepsGrants, message);
             } else if let Some(issuer) = self.survivors.journal_with(token)
-                && (expiry.is_none() || !self.model.may_stop_waiting_early(now, index))
+                && (expiry.is_none()
+                    || !self
+                        .model
+                        .was_skipped_since(issuer.into(), self.grants.sent_at(token)))
             {
                 let message = format!("{problem} {hold:?}, although node {issuer} shut down");
                 self.fail(now, Property::Durability, message);
@@ -404,6 +446,7 @@ impl Checker {
         if hold.mode == Mode::Exclusive && self.holders.valid_until(hold).is_none() {
             self.counters.read(hold);
         }
+        self.losses.received(hold);
         // With `release_after_disconnect`, the time advances without a renewal. A table that has
         // lost an extension can therefore cover it at first.
         self.survivors.unconfirm(hold.token);
@@ -413,6 +456,36 @@ impl Checker {
         self.check(now, Property::MutualExclusion, result);
     }
 
+    /// Requires a witness for the reported loss of a lock or set. Its application may keep working.
+    pub(crate) fn lost(&mut self, now: Micros, holds: &[Hold], terms: Terms, reason: LostReason) {
+        self.record_pending_renewals(now);
+        let witness = holds.iter().find_map(|hold| match reason {
+            LostReason::Taken => self
+                .outranked
+                .get(&hold.token)
+                .copied()
+                .or_else(|| self.losses.denial(hold, &self.model, &self.service)),
+            LostReason::Closed => terms.ends_with_client.then_some(Case::LostAtClose),
+            _ => self.losses.timeout(now, hold, terms, &self.service),
+        });
+        match witness {
+            Some(witness) => self.coverage.hit(witness),
+            None => self.fail(
+                now,
+                Property::LossHasWitness,
+                format!("{holds:?} was lost as {reason}, with {terms:?}"),
+            ),
+        }
+        holds.iter().for_each(|hold| self.holders.lose(hold));
+    }
+
+    fn record_pending_renewals(&mut self, now: Micros) {
+        for request in self.replies.pending_renewals() {
+            self.losses.waited(now, request);
+        }
+    }
+
+    /// Records that an application has stopped working under a lock.
     pub(crate) fn release(&mut self, now: Micros, hold: &Hold) {
         if hold.mode == Mode::Exclusive {
             let result = self.counters.write(hold, &mut self.coverage);
@@ -440,7 +513,9 @@ impl Checker {
         let result = self
             .attaches
             .refused(now, token, &self.model, &mut self.coverage);
-        self.check(now, Property::Attach, result);
+        if self.losses.rival(token, &self.model).is_none() {
+            self.check(now, Property::Attach, result);
+        }
     }
 
     /// Records that the holder of a lock has asked its session to release it.
@@ -460,7 +535,7 @@ impl Checker {
 
     fn release_read(&mut self, now: Micros, token: Token) {
         self.unsent_releases.retain(|hold| hold.token != token);
-        let hold = self.holders.valid(now).find(|hold| hold.token == token);
+        let hold = self.holders.working(now).find(|hold| hold.token == token);
         if let Some(hold) = hold.filter(|_| !self.tokens.may_repeat(token)) {
             let message = format!("{hold:?} was released although its holder did not ask");
             self.fail(now, Property::Releases, message);
@@ -496,7 +571,7 @@ impl Checker {
                 let blocker = |key: KeyRef<'_>, mode, id| {
                     let holds = self
                         .holders
-                        .valid(now)
+                        .working(now)
                         .filter(|hold| hold.key.as_ref() == key && has(node, hold))
                         .filter(|hold| [mode, hold.mode].contains(&Mode::Exclusive));
                     holds
@@ -509,6 +584,10 @@ impl Checker {
                 };
                 let deferred = node.serving_state() != ServingState::Serving;
                 for request in self.replies.read(now, connection, data, deferred, blocker) {
+                    self.losses.requested(request);
+                    if deferred && node.serving_state() != ServingState::Redirecting {
+                        self.service.interrupted(now, request.node);
+                    }
                     if let (Opcode::Release, Some(token)) = (request.opcode, request.token) {
                         self.release_read(now, token);
                     }
@@ -541,7 +620,9 @@ impl Checker {
             }
             Traffic::WriteBlocked | Traffic::Closed => {
                 tracing::debug!("{:?} {traffic:?}", connection.socket);
-                self.replies.mark_backpressured(connection);
+                self.record_pending_renewals(now);
+                self.replies
+                    .mark_backpressured(connection, matches!(traffic, Traffic::Closed));
                 self.fifo
                     .detach_all(now, RECONNECT_GRACE, |other| other == connection);
             }
@@ -550,14 +631,18 @@ impl Checker {
 
     fn reply(&mut self, now: Micros, request: Pending, reply: Reply<'_>, node: &Node) {
         let position = node.log().last();
+        self.losses.scan(now, request.node, node.engine().table());
+        if request.opcode == Opcode::Renew {
+            self.losses.waited(now, request);
+        }
         match reply {
             Reply::Granted { key, token, .. } => self.granted(now, request, key, token, node),
             Reply::Attached {
                 token: Some(token), ..
             } => self.attached(now, request, token, position),
-            Reply::Released { .. } => self.ended(now, request.token.expect("a release"), position),
+            Reply::Released { .. } => self.ended(now, request, position),
             Reply::Observed { key, leader, .. } => {
-                self.check_outranked(now, node);
+                self.check_outranked(now, request.node, node);
                 self.observed(now, request, key, leader)
             }
             Reply::Free { key, .. } => self.denied(now, request, |hold| hold.key.as_ref() == key),
@@ -566,7 +651,8 @@ impl Checker {
                 let token = request.token.expect("a renewal");
                 self.endings.record(now, token);
                 self.calls.found_stale(token);
-                self.check_outranked(now, node);
+                self.check_outranked(now, request.node, node);
+                self.losses.denied(request.node, token);
                 self.denied(now, request, |hold| {
                     hold.key.as_ref() == key && Some(hold.token) == request.token
                 });
@@ -576,6 +662,7 @@ impl Checker {
                 let token = request.token.expect("a renewal");
                 self.check_not_ended(now, token, request.read_at);
                 let duration = request.renewal.expect("a renewal");
+                self.losses.confirmed(now, request, token, duration);
                 // Every copy of a long lease outlasts the run, whether or not it has this renewal.
                 if duration > SHORTEST_RENEWAL && duration.0 < LONG_LEASE.0 / 2 {
                     let until = request.read_at + duration.0 * MS;
@@ -612,7 +699,12 @@ impl Checker {
             Reply::Error {
                 code: "unavailable",
                 ..
-            } => self.coverage.hit(Case::Unavailable),
+            } => {
+                self.coverage.hit(Case::Unavailable);
+                if node.serving_state() != ServingState::Serving {
+                    self.service.interrupted(now, request.node);
+                }
+            }
             Reply::Members { .. } => self.coverage.hit(Case::HandoffConfirmed),
             Reply::Error { .. } if request.opcode == Opcode::Members => {
                 self.coverage.hit(Case::HandoffRefused)
@@ -641,7 +733,7 @@ impl Checker {
         self.calls.granted(now, acquire.lease, token);
         let holder = |token| {
             self.holders
-                .valid(now)
+                .working(now)
                 .find(|hold| hold.token == token && hold.key.as_ref() == key)
         };
         // The blocker may have expired here, and returned in a merge while the reply was delayed.
@@ -680,7 +772,7 @@ impl Checker {
         } else {
             Case::AttachRetried
         });
-        self.ended(now, old, position);
+        self.ended(now, request, position);
         let result = self
             .attaches
             .succeeded(acquire.id, (old, token), &self.model);
@@ -702,11 +794,14 @@ impl Checker {
         self.check(now, Property::TokenOrder, ordered);
         self.check_not_ended(now, token, request.read_at);
         self.survivors.extended(token, request.read_at, position);
+        self.losses.confirmed(now, request, token, acquire.lease);
         self.grants
             .granted(now, request.node, token, acquire, &self.model)
     }
 
-    fn ended(&mut self, now: Micros, token: Token, position: Position) {
+    fn ended(&mut self, now: Micros, request: Pending, position: Position) {
+        let token = request.token.expect("a release or attach");
+        self.losses.released(now, request.node, token);
         self.survivors.released(token, position);
         self.endings.record(now, token);
     }
@@ -757,7 +852,7 @@ impl Checker {
         let result = self.holders.check_denial(
             now,
             request.read_at,
-            |hold| denied(hold) && !self.outranked.contains(&hold.token),
+            |hold| denied(hold) && !self.outranked.contains_key(&hold.token),
             &self.grants,
             &mut self.coverage,
         );

@@ -48,6 +48,10 @@ pub(super) struct NodeModel {
     pub(super) synced: bool,
     pub(super) started_at: Micros,
     online_at: Micros,
+    /// When it last exited, or was paused or resumed.
+    failed_at: Micros,
+    /// When a peer last stopped waiting for it.
+    skipped_at: Micros,
     pub(super) recovered: Position,
     pub(super) journal_healthy_at: Micros,
 }
@@ -62,7 +66,7 @@ pub(super) struct Model {
     durability: Durability,
     replication_lag: Micros,
     partitioned: bool,
-    may_have_merged: bool,
+
     allowed: Allowed,
     settles_at: Micros,
     settled_since: Micros,
@@ -86,7 +90,7 @@ impl Model {
             durability: plan.journal.durability,
             replication_lag: 200 * MS + 20 * (plan.latency.end + plan.disk_latency.end),
             partitioned: false,
-            may_have_merged: false,
+
             allowed: Allowed::default(),
             settles_at: 0,
             settled_since: NEVER,
@@ -113,9 +117,15 @@ impl Model {
         self.allowed
     }
 
-    /// Returns whether two active nodes may have merged their tables at any time in the run.
-    pub(super) fn may_have_merged(&self) -> bool {
-        self.may_have_merged
+    /// Returns whether `node` has been down, stopping, paused or without a disk since `time`.
+    pub(super) fn has_failed_since(&self, node: usize, time: Micros) -> bool {
+        let node = &self.nodes[node];
+        node.stopping || node.failed_at.max(node.journal_healthy_at) >= time
+    }
+
+    /// Returns whether a failed disk may keep a serving node from confirming renewals.
+    pub(super) fn may_refuse(&self, now: Micros, node: usize) -> bool {
+        self.durability == Durability::Fsync && now < self.nodes[node].journal_healthy_at
     }
 
     pub(super) fn last_exit(&self) -> Micros {
@@ -154,10 +164,27 @@ impl Model {
         now - since > self.discovery_timeout * 97 / 100
     }
 
-    /// Returns whether a returning client may have ended `node`'s wait for its peers. Tokens do not
-    /// reveal a peer's newer renewals, so the holders must restore those (Clustering 3 and 8).
-    pub(super) fn may_stop_waiting_early(&self, now: Micros, node: usize) -> bool {
-        now - self.nodes[node].started_at > RETURNING_CLIENT_WAIT * 97 / 100
+    /// Records the absent peers for which a returning client may have ended `node`'s wait.
+    pub(super) fn promoted(&mut self, now: Micros, node: usize) {
+        let node = self.nodes[node];
+        if node.synced || now - node.started_at < RETURNING_CLIENT_WAIT * 97 / 100 {
+            return;
+        }
+        // The node writes its term between the election and its first reply.
+        let elected_at = now.saturating_sub(self.fsync_lag());
+        for peer in &mut self.nodes {
+            let connected_at =
+                peer.started_at.max(peer.online_at).max(node.online_at) + CONNECT_TIME;
+            if !peer.running || peer.stopping || elected_at < connected_at {
+                peer.skipped_at = now;
+            }
+        }
+    }
+
+    /// Returns whether a peer has started to serve without `node`'s journal since `time`. Tokens do
+    /// not reveal newer renewals, so the holders must restore those (Clustering 3 and 8).
+    pub(super) fn was_skipped_since(&self, node: usize, time: Micros) -> bool {
+        self.nodes[node].skipped_at > time
     }
 
     /// Returns how long the nodes that are `up` may wait for the others (Clustering 3).
@@ -209,12 +236,14 @@ impl Model {
             return;
         }
         self.last_fault = now;
+        if let Stopped(node) | Crashed(node, _) | Paused(node) | Resumed(node) = event {
+            self.nodes[node].failed_at = now;
+        }
         if self.raft {
             self.allowed.split_brain = !self.ordinary;
         } else {
             self.allowed.split_brain |= self.may_split(event);
             self.allowed.divergence |= self.allowed.split_brain || self.may_diverge(event);
-            self.may_have_merged |= self.allowed.divergence || matches!(event, Paused(_));
             self.allowed.lost_terms |= matches!(event, Stopped(_) | Crashed(..));
             if self.allowed.divergence || self.breaks_continuity(now, event) {
                 self.continuous_since = NEVER;
@@ -268,8 +297,7 @@ impl Model {
         let faulty =
             |node: &NodeModel| node.paused || node.stopping || now < node.journal_healthy_at;
         let mut delay = self.replication_lag + SETTLE_FSYNCS * self.slowest_fsync;
-        // The other profiles have a `discovery_timeout` that fits into `SETTLE_TIME`.
-        if self.ordinary {
+        if self.discovery_timeout > SETTLE_TIME {
             delay += self.discovery_time(self.nodes.iter().filter(|node| node.running));
         }
         now >= self.settles_at + delay && !self.nodes.iter().any(faulty)

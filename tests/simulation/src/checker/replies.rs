@@ -18,7 +18,7 @@ pub(super) type AcquireId = (ClientId, u64);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pending {
     pub(super) opcode: Opcode,
-    tag: Option<Tag>,
+    pub(super) tag: Option<Tag>,
     pub(super) node: usize,
     pub(super) read_at: Micros,
     /// Whether backpressure may have delayed its execution.
@@ -71,6 +71,7 @@ struct Stream {
     pending: Vec<Pending>,
     /// Set once the node may be unable to send.
     backpressured: bool,
+    closed: bool,
 }
 
 #[derive(Default)]
@@ -247,8 +248,18 @@ impl Replies {
     }
 
     /// Stops expecting timely replies on a connection.
-    pub(super) fn mark_backpressured(&mut self, connection: Connection) {
-        self.streams.entry(connection).or_default().backpressured = true;
+    pub(super) fn mark_backpressured(&mut self, connection: Connection, closed: bool) {
+        let stream = self.streams.entry(connection).or_default();
+        stream.backpressured = true;
+        stream.closed |= closed;
+    }
+
+    pub(super) fn pending_renewals(&self) -> impl Iterator<Item = Pending> {
+        let streams = self.streams.values().filter(|stream| !stream.closed);
+        let pending = streams.flat_map(|stream| &stream.pending);
+        pending
+            .filter(|request| request.opcode == Opcode::Renew)
+            .copied()
     }
 
     pub(super) fn node_exited(&mut self, node: usize) {

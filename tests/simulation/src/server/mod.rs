@@ -61,11 +61,15 @@ impl Server {
         self.process.as_ref().map(Process::node)
     }
 
+    /// Returns how the node treats requests, unless it is down or paused.
+    pub(crate) fn state(&self) -> Option<ServingState> {
+        self.node()
+            .filter(|_| !self.paused)
+            .map(Node::serving_state)
+    }
+
     pub(crate) fn is_serving(&self) -> bool {
-        !self.paused
-            && self
-                .node()
-                .is_some_and(|node| node.serving_state() == ServingState::Serving)
+        self.state() == Some(ServingState::Serving)
     }
 
     /// Returns the time of the last demotion and the first redirect target after it, once.
@@ -242,7 +246,8 @@ impl Server {
                 );
             }
         }
-        cx.checker.reached(self.index, process.node().log().last());
+        cx.checker
+            .stepped(cx.now, self.index, process.node(), before.1);
         let timeout = process
             .node()
             .poll_timeout()

@@ -1,0 +1,246 @@
+//! Every loss of a lock has a witness: an event that concerns this lock, its client or its node.
+//!
+//! Each witness is a [`Case`], so a search reports how often it occurs. The README lists them.
+
+use super::holders::conflicts;
+use super::model::{Model, PerNode};
+use super::replies::{AcquireId, Pending};
+use super::service::{DETECTION_TIME, Service};
+use crate::coverage::{Case, Coverage};
+use crate::history::{Hold, Terms};
+use crate::time::{MS, Micros};
+use fairlock_engine::locks::LockTable;
+use fairlock_engine::time::Time;
+use fairlock_protocol::{Millis, Token};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The history of a grant, whether or not it was sent.
+#[derive(Debug)]
+struct Grant {
+    /// Its `client` is unknown.
+    hold: Hold,
+    /// The request, and the attempt that was granted.
+    request: Option<(AcquireId, u32)>,
+    is_received: bool,
+    granted_at: Micros,
+    /// The end of the leases that its client asked for. A failover does not extend it.
+    expires_at: Micros,
+    /// When a node first confirmed its release, and which.
+    release: Option<(Micros, usize)>,
+    /// When a node read the request with which it last confirmed the grant.
+    confirmed_at: Micros,
+    /// That node, and those that have been active with the grant since.
+    keepers: PerNode<bool>,
+    /// How long serving nodes took to answer its renewals.
+    commits: Vec<Range<Micros>>,
+    /// The last node that has called it stale.
+    denied_by: Option<usize>,
+}
+
+#[derive(Default)]
+pub(super) struct Losses {
+    grants: BTreeMap<Token, Grant>,
+    highest_tokens: PerNode<Option<Token>>,
+    /// The latest attempt of a request that each node has read while it served, and when.
+    attempts: BTreeMap<(AcquireId, usize), (u32, Micros)>,
+}
+
+impl Losses {
+    /// Records the new grants of an active node.
+    pub(super) fn scan(&mut self, now: Micros, node: usize, table: &LockTable) {
+        let highest = table.highest_token();
+        if std::mem::replace(&mut self.highest_tokens[node], highest) == highest {
+            return;
+        }
+        for grant in table.grants(Time(0)) {
+            let request = grant.owner.client.zip(grant.tag);
+            self.grants.entry(grant.token).or_insert_with(|| Grant {
+                hold: Hold {
+                    key: grant.key,
+                    token: grant.token,
+                    mode: grant.mode,
+                    client: 0,
+                },
+                request: request.map(|(client, tag)| ((client, tag.number), tag.attempt)),
+                is_received: false,
+                granted_at: now,
+                expires_at: lease_end(now, grant.lease),
+                release: None,
+                confirmed_at: now,
+                keepers: PerNode::default(),
+                commits: Vec::new(),
+                denied_by: None,
+            });
+        }
+    }
+
+    /// Records a request that a node has read.
+    pub(super) fn requested(&mut self, request: Pending) {
+        if let Some((acquire, tag)) = request
+            .acquire
+            .zip(request.tag)
+            .filter(|_| !request.deferred)
+        {
+            let latest = self.attempts.entry((acquire.id, request.node)).or_default();
+            *latest = (tag.attempt, request.read_at).max(*latest);
+        }
+    }
+
+    /// Records a reply that grants or renews a lock for `lease`.
+    pub(super) fn confirmed(&mut self, now: Micros, request: Pending, token: Token, lease: Millis) {
+        self.update(token, |grant| {
+            grant.expires_at = grant.expires_at.max(lease_end(now, lease));
+            grant.confirmed_at = request.read_at.max(grant.granted_at);
+            grant.keepers = std::array::from_fn(|node| node == request.node);
+            if let Some((acquire, tag)) = request.acquire.zip(request.tag) {
+                grant.request = grant.request.max(Some((acquire.id, tag.attempt)));
+            }
+        });
+    }
+
+    /// Records that a node has answered a renewal, or has failed to until now.
+    pub(super) fn waited(&mut self, now: Micros, request: Pending) {
+        if let Some(token) = request
+            .token
+            .filter(|_| !request.deferred && request.read_at < now)
+        {
+            self.update(token, |grant| grant.commits.push(request.read_at..now));
+        }
+    }
+
+    pub(super) fn received(&mut self, hold: &Hold) {
+        self.update(hold.token, |grant| grant.is_received = true);
+    }
+
+    pub(super) fn released(&mut self, now: Micros, node: usize, token: Token) {
+        self.update(token, |grant| _ = grant.release.get_or_insert((now, node)));
+    }
+
+    /// Records that an active node has the grant.
+    pub(super) fn kept(&mut self, node: usize, token: Token) {
+        self.update(token, |grant| grant.keepers[node] = true);
+    }
+
+    pub(super) fn denied(&mut self, node: usize, token: Token) {
+        self.update(token, |grant| grant.denied_by = Some(node));
+    }
+
+    /// Returns why a client may have been told that its token is stale.
+    pub(super) fn denial(&self, hold: &Hold, model: &Model, service: &Service) -> Option<Case> {
+        let grant = &self.grants[&hold.token];
+        let keepers = || (0..model.nodes().len()).filter(|node| grant.keepers[*node]);
+        let denier = grant.denied_by.filter(|_| !model.is_raft())?;
+        // The client may have left a node while the confirmation was under way.
+        let earlier = grant.confirmed_at.saturating_sub(DETECTION_TIME);
+        let is_split = model.allowed().divergence;
+        let has_failed = |node| model.has_failed_since(node, grant.confirmed_at);
+        let is_cut_off = |node| service.was_cut_off(hold.client, node, earlier);
+        let has_refused = |node| service.was_interrupted(node, grant.confirmed_at);
+        let was_avoided =
+            |node| model.has_failed_since(node, earlier) || service.was_interrupted(node, earlier);
+        if keepers().any(has_failed) {
+            Some(Case::LostWithNode)
+        } else if keepers().any(is_cut_off) {
+            Some(Case::LostCutOff)
+        } else if is_split && keepers().any(has_refused) {
+            Some(Case::LostBeforeMerge)
+        } else if is_split && keepers().chain([denier]).any(was_avoided) {
+            Some(Case::LostBetweenSides)
+        } else {
+            // A key of a set can be outranked before the application receives it.
+            self.rival(hold.token, model)
+        }
+    }
+
+    /// Returns why a client may have run out of time to confirm its grant.
+    pub(super) fn timeout(
+        &self,
+        now: Micros,
+        hold: &Hold,
+        terms: Terms,
+        service: &Service,
+    ) -> Option<Case> {
+        let grant = &self.grants[&hold.token];
+        let downtime = |time: Millis| {
+            let period = now.saturating_sub(time.0 * MS * 7 / 8)..now;
+            service.downtime(hold.client, period, grant.commits.iter().cloned())
+        };
+        tracing::debug!("{} µs without service", downtime(terms.lease));
+        // A lease is renewed after a third and lost after seven eighths, and the retries are a
+        // twelfth apart (Leases 5 and 7).
+        let lacked_service = |time: Millis| downtime(time) >= time.0 * MS * 2 / 5;
+        // A client counts from its request (Leases 4 and 8), and its clock may run fast.
+        let fixed_end = grant.granted_at + terms.lease.0 * MS * 3 / 4 * 97 / 100;
+        match terms.is_renewed {
+            false if now + downtime(terms.lease) >= fixed_end => Some(Case::LostAtLeaseEnd),
+            true if lacked_service(terms.lease) => Some(Case::LostWithoutService),
+            _ => terms
+                .release_after_disconnect
+                .is_some_and(lacked_service)
+                .then_some(Case::LostAfterDisconnect),
+        }
+    }
+
+    /// Looks for grants with higher tokens that were incompatible with this one at some moment.
+    pub(super) fn rival(&self, token: Token, model: &Model) -> Option<Case> {
+        let own = self.grants.get(&token).filter(|_| !model.is_raft())?;
+        let higher = self.grants.range(token..).skip(1).map(|(_, grant)| grant);
+        let higher = Vec::from_iter(higher.filter(|grant| grant.hold.key == own.hold.key));
+        tracing::debug!("looking for a rival of {own:?} in {higher:?}");
+        let conflicts_until = |end: &dyn Fn(&Grant) -> Micros| {
+            higher
+                .iter()
+                .map(|grant| grant.granted_at.max(own.granted_at))
+                .any(|time| {
+                    let live = higher
+                        .iter()
+                        .filter(|grant| grant.granted_at <= time && time < end(grant));
+                    let live = Vec::from_iter(live.map(|grant| &grant.hold));
+                    !conflicts(&own.hold, &live, &mut Coverage::default()).is_empty()
+                })
+        };
+        let used_until = |grant: &Grant| match grant.release {
+            _ if !grant.is_received => 0,
+            Some((at, _)) => grant.expires_at.min(at),
+            None => grant.expires_at,
+        };
+        // Only the nodes of the two grants must have taken part in the merge.
+        let presumed_used_until = |grant: &Grant| match grant.release {
+            _ if self.is_abandoned(grant, own, model) => 0,
+            Some((at, node))
+                if (own.keepers[node] || grant.keepers[node])
+                    && !model.has_failed_since(node, at) =>
+            {
+                grant.expires_at.min(at)
+            }
+            _ => grant.expires_at,
+        };
+        if conflicts_until(&used_until) {
+            Some(Case::LostToRival)
+        } else {
+            conflicts_until(&presumed_used_until).then_some(Case::LostToUnusedGrant)
+        }
+    }
+
+    /// Returns whether a node of `own` knows that the client of `grant` has made a later attempt.
+    fn is_abandoned(&self, grant: &Grant, own: &Grant, model: &Model) -> bool {
+        let Some((id, granted)) = grant.request.filter(|_| !grant.is_received) else {
+            return false;
+        };
+        self.attempts
+            .range((id, 0)..(id, usize::MAX))
+            .any(|(&(_, node), &(attempt, at))| {
+                attempt > granted && own.keepers[node] && !model.has_failed_since(node, at)
+            })
+    }
+
+    fn update(&mut self, token: Token, change: impl FnOnce(&mut Grant)) {
+        self.grants.get_mut(&token).map(change);
+    }
+}
+
+/// Allows for a slow clock.
+fn lease_end(start: Micros, lease: Millis) -> Micros {
+    start + lease.0 * MS * 103 / 100
+}

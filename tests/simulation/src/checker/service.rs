@@ -1,0 +1,142 @@
+//! When each client was without service, and when each node last failed to serve it.
+
+use super::model::{Model, PerNode};
+use crate::plan::{Plan, Profile};
+use crate::time::{MS, Micros, SECOND};
+use fairlock_engine::cluster::ServingState;
+use std::ops::Range;
+
+/// How long a client may take to notice that a node is silent or has returned: a stalled request
+/// or an unanswered dial, and a retransmission (Clients 3 and 4).
+pub(super) const DETECTION_TIME: Micros = 3500 * MS;
+
+#[derive(Clone, Default)]
+struct Client {
+    /// The start of the current outage.
+    unserved_since: Option<Micros>,
+    outages: Vec<Range<Micros>>,
+    reaches: PerNode<bool>,
+    cut_off_at: PerNode<Option<Micros>>,
+}
+
+pub(super) struct Service {
+    clients: Vec<Client>,
+    serving: Vec<usize>,
+    /// Whether clients that reach the serving nodes can be expected to use them.
+    is_available: bool,
+    /// When each node last served, unless it has redirected its clients since.
+    served_at: PerNode<Option<Micros>>,
+    /// Whether another node served at that time.
+    had_rival: PerNode<bool>,
+    /// When each node was last found to refuse or defer requests.
+    interrupted_at: PerNode<Micros>,
+    /// The time to connect, follow a redirect and renew.
+    round_trips: Micros,
+    /// Slow paths count as service (Clients 4).
+    has_outages: bool,
+}
+
+impl Service {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let client = Client {
+            reaches: std::array::from_fn(|_| true),
+            ..Client::default()
+        };
+        Self {
+            clients: vec![client; plan.clients],
+            serving: Vec::new(),
+            is_available: false,
+            served_at: PerNode::default(),
+            had_rival: PerNode::default(),
+            interrupted_at: PerNode::default(),
+            round_trips: 10 * (plan.latency.end + plan.disk_latency.end),
+            has_outages: plan.profile != Profile::SlowPaths,
+        }
+    }
+
+    /// Records the states of the nodes. One that is down or paused has none.
+    pub(super) fn update_nodes(
+        &mut self,
+        now: Micros,
+        states: &[Option<ServingState>],
+        model: &Model,
+    ) {
+        let is_serving = |node: &usize| states[*node] == Some(ServingState::Serving);
+        self.serving = (0..states.len()).filter(is_serving).collect();
+        self.is_available = !self.serving.is_empty();
+        let is_recent = |time| time > 0 && now < time + DETECTION_TIME;
+        for (node, state) in states.iter().enumerate() {
+            match state {
+                Some(ServingState::Serving) => {
+                    self.served_at[node] = Some(now);
+                    self.had_rival[node] = self.serving.len() > 1;
+                    // The clients may not have dialed a restarted node yet.
+                    self.is_available &= !is_recent(model.nodes()[node].started_at);
+                }
+                Some(ServingState::Redirecting) => self.served_at[node] = None,
+                // Its successor announces the failover.
+                None if !self.had_rival[node] => self.served_at[node] = None,
+                // Its clients stay until it has refused or ignored them for a while (Clients 16).
+                _ => self.is_available &= !self.served_at[node].is_some_and(is_recent),
+            }
+        }
+    }
+
+    /// A client has service if the cluster is available, and it reaches every node that serves.
+    pub(super) fn update_client(&mut self, now: Micros, client: usize, reaches: PerNode<bool>) {
+        let client = &mut self.clients[client];
+        for (node, reached) in std::mem::replace(&mut client.reaches, reaches)
+            .into_iter()
+            .enumerate()
+        {
+            if !reached || !reaches[node] {
+                client.cut_off_at[node] = Some(now);
+            }
+        }
+        // Retransmissions end a moment after the link is repaired.
+        let is_cut_off =
+            |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + SECOND / 2);
+        if !self.is_available || self.serving.iter().any(is_cut_off) {
+            client.unserved_since.get_or_insert(now);
+        } else if let Some(start) = client.unserved_since.take() {
+            // A client backs off, so it notices the end of a longer outage later.
+            client
+                .outages
+                .push(start..now + DETECTION_TIME.min(now - start));
+        }
+    }
+
+    pub(super) fn interrupted(&mut self, now: Micros, node: usize) {
+        self.interrupted_at[node] = now;
+    }
+
+    pub(super) fn was_interrupted(&self, node: usize, since: Micros) -> bool {
+        self.interrupted_at[node] >= since
+    }
+
+    pub(super) fn was_cut_off(&self, client: usize, node: usize, since: Micros) -> bool {
+        self.clients[client].cut_off_at[node].is_some_and(|at| at >= since)
+    }
+
+    /// Returns how much of `period` the client was without service, or else waited for `commits`.
+    pub(super) fn downtime(
+        &self,
+        client: usize,
+        period: Range<Micros>,
+        commits: impl Iterator<Item = Range<Micros>>,
+    ) -> Micros {
+        let client = &self.clients[client];
+        let current = client.unserved_since.map(|start| start..period.end);
+        let mut outages = Vec::from_iter(commits.chain(client.outages.clone()).chain(current));
+        outages.retain(|_| self.has_outages);
+        outages.sort_by_key(|outage| outage.start);
+        let mut total = self.round_trips;
+        let mut counted_until = period.start;
+        for outage in outages {
+            let end = outage.end.clamp(counted_until, period.end);
+            total += end.saturating_sub(outage.start.max(counted_until));
+            counted_until = end;
+        }
+        total
+    }
+}
