@@ -22,7 +22,7 @@ cases! {
         // Faults
         Fault GracefulStop Kill PowerLoss NodePause WallClockStep DiskError DiskStall
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-        PartialHeal ClientClose SilentConnection SlowPath LossyPath
+        PartialHeal SideAbandoned ClientClose SilentConnection SlowPath LossyPath
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
@@ -46,7 +46,8 @@ cases! {
         // Nodes
         TermAdvance SplitBrain Merge IncrementalResync LocksRecovered JournalFailure FatalError
         // Checks that applied
-        SurvivedMerge TokenOrderAcrossNodes RedirectAfterMerge FenceRejection
+        SurvivedMerge TokenOrderAcrossNodes RedirectAfterMerge FenceRejection FencedHolderGaveUp
+        TokenBelowFence
         // Checks that the faults excused
         ExcusedLoss ExcusedOverlap
         // Witnesses of losses

@@ -5,6 +5,7 @@ use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
 use crate::network::{Host, Path};
 use crate::plan::{Profile, one_in, pick};
+use crate::run::check_fenced_work;
 use crate::time::{MS, Micros, SECOND};
 use crate::world::World;
 use fairlock_engine::journal::Durability;
@@ -66,6 +67,9 @@ impl<'a> Nemesis<'a> {
                 Profile::Chaos => self.wait(0..max_gap)?,
                 _ => self.settle()?,
             }
+        }
+        if profile == Profile::Partitions && self.world.plan().has_synchronized_clocks() {
+            self.abandon_one_side()?;
         }
         self.world.inject(Fault::Heal);
         for node in 0..self.nodes {
@@ -286,6 +290,25 @@ impl<'a> Nemesis<'a> {
             self.crash(node)?;
         }
         self.heal(|_| Ok(()))
+    }
+
+    /// Ends a partition by powering off one side, and checks that the other can work without it.
+    fn abandon_one_side(&mut self) -> Result {
+        self.partition();
+        self.wait(3 * SECOND..8 * SECOND)?;
+        let survivor = Host::Node(self.rng.choice(self.world.serving()).unwrap_or(0));
+        let links = self.world.network().impaired_links();
+        let is_cut_off =
+            |host| links.contains(&(survivor, host)) || links.contains(&(host, survivor));
+        let side = (0..self.nodes).filter(|node| is_cut_off(Host::Node(*node)));
+        for node in side.take(self.nodes - self.world.plan().quorum()) {
+            self.world.inject(Fault::Crash(node, Crash::PowerLoss));
+        }
+        self.world.hit(Case::SideAbandoned);
+        self.world.inject(Fault::Heal);
+        self.settle()?;
+        self.world.set_light_load(true);
+        check_fenced_work(self.world)
     }
 
     /// Heals all links at once, one direction first, one at a time, or those between the active

@@ -224,6 +224,11 @@ impl Plan {
         self.profile == Profile::Ordinary
     }
 
+    /// Returns whether the wall clocks can order the terms of nodes that never meet.
+    pub(crate) fn has_synchronized_clocks(&self) -> bool {
+        self.wall_skew_seconds <= 1 && self.profile != Profile::Chaos
+    }
+
     /// Returns how many nodes must run for the cluster to serve.
     pub(crate) fn quorum(&self) -> usize {
         match self.config.raft {

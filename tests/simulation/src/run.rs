@@ -4,24 +4,28 @@
 use crate::checker::agreement::AGREEMENT_TIME;
 use crate::checker::{Property, Violation};
 use crate::client::Client;
-use crate::coverage::Coverage;
+use crate::coverage::{Case, Coverage};
 use crate::fault::Fault;
 use crate::nemesis::Nemesis;
 use crate::network::node_address;
-use crate::plan::{ClusterMode, Faults, Plan, one_in};
+use crate::plan::{ClusterMode, Faults, Plan, Profile, one_in};
 use crate::time::{MS, Micros, SECOND};
 use crate::workload::is_long;
 use crate::world::World;
 use fairlock_engine::Node;
 use fairlock_engine::cluster::ServingState;
+use fairlock_engine::journal::Durability;
 use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
+use fairlock_protocol::Reply;
 use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The time limit for each phase after the faults.
 const PHASE_TIMEOUT: Micros = 90 * SECOND;
+/// How long after the last fault the fence may still reject a holder or a new token.
+const FENCE_TIME: Micros = 60 * SECOND;
 /// One in this many seeds has slow paths instead of other faults.
 const SLOW_PATHS_EVERY: u64 = 16;
 
@@ -86,6 +90,13 @@ fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
     world.audit();
     compare_replicas(world)?;
     check_agreement(world)?;
+    // A term that was lost with its disk leaves only the clocks (Fencing tokens 5).
+    let plan = world.plan();
+    let keeps_terms =
+        plan.journal.durability != Durability::Ephemeral && plan.profile != Profile::Chaos;
+    if plan.config.raft || keeps_terms || plan.has_synchronized_clocks() {
+        check_fenced_work(world)?;
+    }
 
     let active = world.serving()[0];
     world.finish_clients();
@@ -122,6 +133,41 @@ fn check_agreement(world: &mut World) -> Result<(), Violation> {
     within(SECOND, world, Property::Agreement, |world| {
         world.wrong_leader()
     })
+}
+
+/// Runs until the fence of every key accepts both its holder and any new grant.
+pub(crate) fn check_fenced_work(world: &mut World) -> Result<(), Violation> {
+    let deadline = world.connected_at() + FENCE_TIME;
+    while let Some(message) = stale_grant(world)?.or(world.fenced_out_holder()) {
+        let now = world.now();
+        if now >= deadline {
+            world
+                .checker()
+                .fail(now, Property::FencedWorkResumes, message);
+        }
+        world.run_for(SECOND)?;
+    }
+    Ok(())
+}
+
+/// Acquires a free key, and describes the reply unless every fence would accept its token.
+fn stale_grant(world: &mut World) -> Result<Option<String>, Violation> {
+    let [active] = world.serving()[..] else {
+        return Ok(Some(format!("nodes {:?} are serving", world.serving())));
+    };
+    let fence = world.checker().highest_fence();
+    let socket = world.connect(active);
+    world.send(socket, "A probe 0.9 -");
+    let reply = world.receive(socket, 10 * SECOND)?.unwrap_or_default();
+    world.close(socket);
+    match Reply::parse(reply.as_bytes()) {
+        Some(Reply::Granted { token, .. }) if Some(token) > fence => return Ok(None),
+        Some(Reply::Granted { .. }) => world.hit(Case::TokenBelowFence),
+        _ => {}
+    }
+    Ok(Some(format!(
+        "node {active} replies {reply:?}, but a fence is at {fence:?}"
+    )))
 }
 
 fn eventually(

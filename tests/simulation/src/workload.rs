@@ -30,6 +30,9 @@ const WAIT_SLACK: Micros = 1060 * MS;
 /// The durations of renewals that extend a lock once. The longer ones outlast the faults.
 const EXTENSION_MS: [Range<u64>; 2] = [1000..15_000, 40_000..50_000];
 
+/// The time between a holder's fenced writes. Frequent ones would end most overlaps before a merge.
+const WRITE_INTERVAL: Micros = 20 * SECOND;
+
 const LONG_PREFIX: &str = "long";
 pub(crate) const ELECTION: &[u8] = b"election";
 /// The value that every campaign publishes.
@@ -54,6 +57,7 @@ struct Lock {
     /// One for each key of a set.
     holds: Vec<Hold>,
     terms: Terms,
+    next_write: Micros,
     valid_until: Micros,
     /// `None` detaches the lock, so that it must stay held without any help from the client.
     release_at: Option<Micros>,
@@ -174,7 +178,10 @@ impl Workload {
 
     pub(crate) fn next_step(&self) -> Micros {
         // With `release_after_disconnect`, the validity advances without any other event.
-        let validity = self.locks.values().map(|lock| lock.valid_until);
+        let validity = self
+            .locks
+            .values()
+            .map(|lock| lock.valid_until.min(lock.next_write));
         let work = self.lost.values().filter_map(|lock| lock.release_at);
         validity.chain(work).fold(self.next_step, Micros::min)
     }
@@ -207,7 +214,13 @@ impl Workload {
                     cx.checker.hold(cx.now, hold, valid_until);
                 }
             }
-            let is_due = lock.release_at.is_none_or(|at| at <= cx.now && !self.idle);
+            let mut is_due = lock.release_at.is_none_or(|at| at <= cx.now && !self.idle);
+            if lock.next_write <= cx.now {
+                lock.next_write = cx.now + WRITE_INTERVAL;
+                let is_fenced_out = lock.holds.iter().any(|hold| cx.checker.is_fenced_out(hold));
+                cx.coverage.add(Case::FencedHolderGaveUp, is_fenced_out);
+                is_due |= is_fenced_out;
+            }
             done.extend((self.finishing || is_due).then_some(*id));
         }
         for (id, lock) in &self.lost {
@@ -386,6 +399,7 @@ impl Workload {
         let held = Lock {
             holds: holds.collect(),
             terms: terms(options),
+            next_write: cx.now + WRITE_INTERVAL,
             valid_until: cx.now,
             release_at: (!detach).then_some(release_at),
         };
@@ -476,6 +490,7 @@ impl Workload {
                 let held = Lock {
                     holds: vec![hold],
                     terms: terms(&options),
+                    next_write: cx.now + WRITE_INTERVAL,
                     valid_until: cx.now,
                     release_at: Some(NEVER),
                 };

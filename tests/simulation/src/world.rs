@@ -343,6 +343,12 @@ impl World {
         agreement::wrong_leader(&self.beliefs())
     }
 
+    pub(crate) fn fenced_out_holder(&self) -> Option<String> {
+        let mut holds = self.beliefs().into_iter().flat_map(|beliefs| beliefs.holds);
+        let (hold, _) = holds.find(|(hold, _)| self.cx.checker.is_fenced_out(hold))?;
+        Some(format!("the fence still rejects {hold:?}"))
+    }
+
     fn beliefs(&self) -> Vec<Beliefs> {
         Vec::from_iter(
             self.clients

@@ -2,7 +2,7 @@
 
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
-use fairlock_protocol::{Key, Token};
+use fairlock_protocol::{Key, Mode, Token};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -33,6 +33,14 @@ impl Counters {
             }
             _ => Ok(()),
         }
+    }
+
+    pub(super) fn rejects(&self, hold: &Hold) -> bool {
+        hold.mode == Mode::Exclusive && self.highest_tokens.get(&hold.key) > Some(&hold.token)
+    }
+
+    pub(super) fn highest_token(&self) -> Option<Token> {
+        self.highest_tokens.values().copied().max()
     }
 
     /// Records the token, unless it is stale.

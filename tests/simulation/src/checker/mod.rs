@@ -76,6 +76,8 @@ pub enum Property {
     GrantsOnlyFreeKeys,
     /// A counter with two-step fencing loses no update.
     FencedCounter,
+    /// Within a minute of the last fault, the fence accepts every holder and every new token.
+    FencedWorkResumes,
     /// After the faults, every waiter is served and every key becomes free.
     NoStuckKeys,
     /// A lock is released only if its holder asks, even after a loss, and then a node receives the
@@ -495,6 +497,16 @@ impl Checker {
         }
         self.holders.release(hold);
         self.grants.forget(hold.token);
+    }
+
+    /// Returns whether the fence would reject a write under this lock.
+    pub(crate) fn is_fenced_out(&self, hold: &Hold) -> bool {
+        self.counters.rejects(hold)
+    }
+
+    /// Returns the highest token that the fence of any key has recorded.
+    pub(crate) fn highest_fence(&self) -> Option<Token> {
+        self.counters.highest_token()
     }
 
     /// Records that an application asks to replace a detached lock with one that has `lease`.
