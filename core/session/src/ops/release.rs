@@ -119,13 +119,15 @@ impl ReleaseOp {
         cx.check_expiry(id);
         let lock = cx.locks.update(id, |lock| {
             let was_called = mem::replace(&mut lock.release_called, true);
-            (was_called, lock.loss.clone())
+            (was_called, lock.state, lock.loss.clone())
         });
         match lock {
-            Some((false, _)) if ReleaseOp::awaits_reply(id, cx) => {
+            Some((false, LockState::Held | LockState::Lost { .. }, _))
+                if ReleaseOp::awaits_reply(id, cx) =>
+            {
                 ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
             }
-            Some((false, Some(loss))) => {
+            Some((false, _, Some(loss))) => {
                 ReleaseOp::implicit(id, cx);
                 cx.complete(call, Err(loss));
             }

@@ -54,3 +54,13 @@ fn forced_release_retries_same_token() {
     h.reply(lines[1].0, &format!("R k ok {}", tag(&lines[1].1)));
     assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
+
+#[test]
+fn scope_does_not_repeat_release_of_dropped_lock() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold("k", 30_000, false).lock;
+    h.session.drop_lock(lock, h.now);
+    let call = h.submit(Command::FinishLock { lock });
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Done)));
+    assert_eq!(h.all_lines().len(), 1);
+}
