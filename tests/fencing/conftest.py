@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import itertools
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -78,9 +79,19 @@ def nodes(cleanup):
         with node[1].lock("probe") as lock:
             return lock.token
 
+    def advance(node, hours):
+        seen = token(node) + (hours * 3600 << 32)
+        with socket.create_connection(tuple(node[0].split(":"))) as connection:
+            connection.sendall(f"H 1 seen={seen}\n".encode())
+            wait_for(lambda: token(node) > seen)
+
     addresses = start_nodes(cleanup, 3)
     clients = [cleanup.enter_context(fairlock.Client(a, retry_for=60)) for a in addresses]
-    return sorted(zip(addresses, clients, strict=True), key=token)
+    nodes = list(zip(addresses, clients, strict=True))
+    # Terms near the wall clock would overtake each other when they are renewed (Fencing tokens 3).
+    advance(nodes[1], hours=24)
+    advance(nodes[2], hours=48)
+    return nodes
 
 
 @pytest.fixture(scope="session")
