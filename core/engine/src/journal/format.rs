@@ -16,7 +16,8 @@
 //! The state is the newest complete snapshot (or an empty table), followed by its segment and by
 //! each later segment that starts at the position reached so far. A complete `.tmp` file counts, so
 //! surviving SIGKILL never depends on an fsync. A start that recovers such a file and finds older
-//! ones fsyncs it and removes them, so that interrupted starts do not accumulate snapshots.
+//! ones fsyncs it and removes them before it writes its own, so that interrupted starts do not
+//! accumulate snapshots.
 //!
 //! # Segments and snapshots
 //!

@@ -97,8 +97,7 @@ pub enum FileOperation {
 /// Where a job runs. Queues must not block each other. Each has at most one job in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DiskQueue {
-    /// Segment writes, and pruning at startup. The driver completes these before it calls the node
-    /// again.
+    /// Segment writes. The driver completes these before it calls the node again.
     Inline,
     /// Writes of the term file.
     Term,

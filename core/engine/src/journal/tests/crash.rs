@@ -222,35 +222,51 @@ fn interrupted_starts_leave_few_snapshots() {
     for durability in [Durability::Write, Durability::Fsync] {
         let mut node = Harness::with_keys(durability, 5);
         let mut synced = node.position;
-        for start in 0..12 {
+        for start in 0..35 {
             assert_eq!(node.restart(), node.position);
-            let job = node.poll_job().unwrap();
-            for seed in 0..50 {
-                let mut disk = node.disk.clone();
-                disk.kill_during(job.clone(), seed);
-                assert_eq!(node.recover(&disk.files()), Ok(node.position));
-                disk.power_loss(seed);
-                assert!(node.recover(&disk.files()).unwrap() >= synced);
-            }
-            node.submit(job);
             node.promote();
             node.toggle(100 + start);
-            // This makes a grant depend on the temporary snapshot of the previous start.
-            if start % 3 == 1 && durability == Durability::Fsync {
-                node.run(&[DiskQueue::Sync]);
-                assert_eq!(node.journal.synced_index(), node.position.index);
-                synced = node.position;
-            }
-            node.run(&[DiskQueue::Snapshot]);
-            let is_standby = start % 3 == 0;
+            node.run(&[]);
+            let is_standby = start % 5 == 4;
             if is_standby {
                 node.replace(4);
-                node.run(&[DiskQueue::Snapshot]);
             }
+            // Each start is killed at another point, and always before its snapshot's rename.
+            for _ in 0..if is_standby { 10 } else { start % 7 * 2 } {
+                node.run(&[]);
+                if let Some(completion) = node.disk.step(DiskQueue::Sync) {
+                    node.journal.complete(node.now, completion);
+                }
+                // Such a grant depends on the temporary snapshot of an earlier start.
+                if durability == Durability::Fsync
+                    && node.journal.synced_index() == node.position.index
+                {
+                    synced = node.position;
+                }
+                assert!((0..20).all(|seed| node.after_power_loss(seed) >= synced));
+            }
+            node.run(&[DiskQueue::Snapshot]);
             let files = node.disk.files().into_keys();
             let snapshots = files.filter(|file| !matches!(file, FileId::Segment(_)));
-            assert!(snapshots.count() <= 3 + usize::from(is_standby));
+            assert!(snapshots.count() <= 3);
         }
+    }
+}
+
+#[test]
+fn pruning_snapshots_delays_no_reply() {
+    let mut node = Harness::with_keys(Durability::Write, 5);
+    for start in 0..4 {
+        node.restart();
+        node.promote();
+        node.toggle(100 + start);
+        while let Some(job) = node.poll_job() {
+            let is_fsync = |operation: &_| matches!(operation, FileOperation::Sync(_));
+            assert!(job.queue != DiskQueue::Inline || !job.operations.iter().any(is_fsync));
+            node.submit(job);
+        }
+        assert_eq!(node.journal.written_index(), node.position.index);
+        node.run(&[DiskQueue::Snapshot]);
     }
 }
 
