@@ -74,8 +74,9 @@ fn waits_for_newer_journal_of_leaving_peer() {
     assert_eq!(s.promotions()[1..], [(0, PromotionReason::Restart)]);
 }
 
+/// A node that stops during a renewal has persisted a term that it never used.
 #[test]
-fn returning_client_does_not_end_wait_if_the_term_file_is_ahead() {
+fn returning_client_ends_wait_after_an_interrupted_renewal() {
     let mut s = Scenario::converged(2);
     s.world.journals = true;
     s.node(Crash, 1);
@@ -86,7 +87,7 @@ fn returning_client_does_not_end_wait_if_the_term_file_is_ahead() {
     let (now, term) = (s.world.now, s.election(0).replica().position.term);
     let node = s.world.node_mut(0);
     node.election.record_returning_client(now, term);
-    assert_eq!(s.until_serving(0), 30_000);
+    assert_eq!(s.until_serving(0), 5000);
 }
 
 #[test]
