@@ -55,6 +55,8 @@ pub struct EngineStats {
     pub granted: u64,
     /// Total grants to waiters.
     pub waiter_grants: u64,
+    /// Total renewals of leases.
+    pub renewed: u64,
     /// Total grants that were released or cancelled.
     pub released: u64,
     /// Total leases that expired.

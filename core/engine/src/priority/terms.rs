@@ -3,7 +3,7 @@
 
 use crate::log_rate_limited;
 use crate::time::{Now, Time};
-use fairlock_protocol::{Millis, Token};
+use fairlock_protocol::Millis;
 
 /// How far a client's term may be ahead of the wall clock: one year.
 const MAX_CLIENT_LEAD: u32 = 31_536_000;
@@ -79,14 +79,14 @@ impl ClientTerms {
 /// An absent peer may have used a later term. It may never report that, even if it returns, because
 /// it can lose its disk. Fenced resources would then reject this node's tokens forever.
 ///
-/// Only a grant after the delay makes the renewal due. An isolated node without clients thus keeps
-/// its old term, and its journal does not outrank that of the side that serves them.
+/// The renewal is due only once the node grants or renews a lease after the delay. The side that
+/// still serves clients thus has the later term, and its journal wins after a full outage.
 #[derive(Default)]
 pub(super) struct TermRenewal {
     term: Option<u32>,
     delayed_until: Option<Time>,
-    /// The highest token before the end of the delay.
-    last_token: Option<Token>,
+    /// The number of leases that had started by the end of the delay.
+    leases_started: u64,
 }
 
 impl TermRenewal {
@@ -96,7 +96,7 @@ impl TermRenewal {
         now: Time,
         term: Option<u32>,
         is_peer_absent: bool,
-        highest_token: Option<Token>,
+        leases_started: u64,
     ) -> bool {
         if self.term != term {
             self.term = term;
@@ -106,8 +106,8 @@ impl TermRenewal {
             self.delayed_until.get_or_insert(now.after(RENEWAL_DELAY));
         }
         if self.delayed_until.is_none_or(|end| now < end) {
-            self.last_token = highest_token;
+            self.leases_started = leases_started;
         }
-        highest_token != self.last_token
+        leases_started != self.leases_started
     }
 }

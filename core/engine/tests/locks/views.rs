@@ -216,6 +216,7 @@ fn counters_and_histograms() {
         max_memory: 4 << 30,
         granted: 3,
         waiter_grants: 1,
+        renewed: 1,
         released: 1,
         expired: 1,
         ..EngineStats::default()

@@ -41,6 +41,26 @@ fn tokens_overtake_those_of_an_absent_peer() {
     assert_eq!(old.counters().promotions, 1);
 }
 
+/// After a full outage, the journal with the higher term wins (Durability 7).
+#[test]
+fn side_with_live_holders_outranks_one_that_clients_have_left() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let [left, used] = &mut pair.nodes;
+    used.advance(2000);
+    let holder = used.connect();
+    let token = used.acquire(holder, "A leader 600 -");
+    left.advance(2000);
+    left.advance(31_000);
+    left.now.wall = 1000;
+    grant(left);
+
+    used.advance(31_000);
+    used.now.wall = 1001;
+    used.request(holder, &format!("K leader {token} 600"));
+    assert_eq!([left, used].map(|it| it.node.status().term), [1000, 1001]);
+}
+
 /// The peer may have lost its disk, and with it the term that it used.
 #[test]
 fn term_is_renewed_once_after_a_peer_returns_even_on_a_slow_disk() {
