@@ -4,14 +4,14 @@
 //! abandoned attach is not cancelled: releasing the key could start the next holder's work while
 //! the task that the grant protects is still to be done.
 
+use crate::delivery::errors;
+use crate::delivery::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::retry::{Retry, RetryConfig};
 use crate::error::{Error, LostReason};
-use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{AcquireRequest, CallId, CallOutcome};
-use crate::lease::Lease;
 use crate::locks::TrackedLock;
-use crate::messages;
-use crate::operation::{OpContext, OpInput, Operation};
-use crate::retry::{Retry, RetryConfig};
+use crate::locks::lease::Lease;
+use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 
@@ -79,7 +79,7 @@ impl AttachOp {
                 .retry
                 .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
             if matches!(action, Delivery::Fail(_)) {
-                return cx.finish(exchange, Err(messages::lease_too_short(&self.key, length)));
+                return cx.finish(exchange, Err(errors::lease_too_short(&self.key, length)));
             }
             return self.apply(action, exchange, cx);
         }

@@ -1,11 +1,11 @@
 //! Cancels an abandoned acquire or observation on the server. Always runs in the background.
 
-use crate::connection::Transmission;
-use crate::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::retransmit::Retransmit;
 use crate::io::{CallOutcome, OperationId};
-use crate::operation::{OpContext, OpInput, Operation};
-use crate::replay::Replay;
-use crate::retransmit::Retransmit;
+use crate::locks::replay_log::Replay;
+use crate::ops::operation::{OpContext, OpInput, Operation};
+use crate::pool::connection::Transmission;
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
 

@@ -4,9 +4,9 @@
 //! The warning is optional, so the request is sent once and every failure is ignored.
 
 use super::query::held_lock;
-use crate::exchange::{Exchange, Trigger};
+use crate::delivery::exchange::{Exchange, Trigger};
 use crate::io::{CallOutcome, OperationId, PoolSlot};
-use crate::operation::{OpContext, OpInput, Operation};
+use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{GrantState, Key, Opcode, Reply, Request};
 

@@ -2,16 +2,16 @@
 //! for a later attempt if it times out.
 
 use super::cancel::CancelOp;
-use crate::connection::Transmission;
+use crate::delivery::errors;
+use crate::delivery::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
 use crate::error::{Error, LostReason};
-use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
+use crate::locks::replay_log::{REPLAY_WINDOW, Replay};
 use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
-use crate::messages;
-use crate::operation::{OpContext, OpInput, Operation};
-use crate::replay::{REPLAY_WINDOW, Replay};
-use crate::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
+use crate::ops::operation::{OpContext, OpInput, Operation};
+use crate::pool::connection::Transmission;
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 use std::mem;
@@ -308,7 +308,7 @@ impl ReleaseOp {
             self.retransmit.connection_failed(pool)
         } else {
             let since = self.retransmit.started_at();
-            messages::release_unconfirmed(&self.key, pool, since, RETRANSMIT_TIMEOUT)
+            errors::release_unconfirmed(&self.key, pool, since, RETRANSMIT_TIMEOUT)
         };
         self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
     }

@@ -7,14 +7,14 @@
 //! the shortest lease, which changes nothing. It also enables `release_after_disconnect` on a new
 //! active node, and shows that its timer is not running.
 
+use crate::delivery::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::retransmit::Retransmit;
 use crate::error::{Error, ErrorKind, LostReason};
-use crate::exchange::{Delivery, Exchange, Trigger};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
-use crate::lease::Lease;
+use crate::locks::lease::Lease;
 use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
-use crate::operation::{OpContext, OpInput, Operation};
-use crate::retransmit::Retransmit;
+use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, micros};
 use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
 

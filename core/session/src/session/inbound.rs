@@ -1,16 +1,18 @@
 //! Decodes replies and delivers each to the pool or to the operation that it answers.
 
-use crate::connection::{AttemptError, ConnectionState, Transmission};
-use crate::exchange::{Exchange, Trigger};
-use crate::identity::HelloIdentity;
+use crate::Address;
+use crate::delivery::errors;
+use crate::delivery::exchange::{Exchange, Trigger};
 use crate::io::{PoolConnectionId, PoolSlot};
-use crate::operation::{OpContext, OpInput};
+use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::option_name::option;
 use crate::pool::Pool;
+use crate::pool::connection::{AttemptError, ConnectionState, Transmission};
+use crate::pool::hello::HelloIdentity;
+use crate::session::transitions;
 use crate::time::Timestamp;
-use crate::{Address, messages, recovery};
 use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
 /// Handles received bytes. After an error the caller must close the connection.
@@ -39,7 +41,7 @@ pub(crate) fn receive(
         };
         if let Reply::Hello(hello) = &inbound.reply {
             cx.router.pool.handle_hello(id.slot, hello, cx.now);
-            recovery::select_cluster(cx);
+            transitions::select_cluster(cx);
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
             // Only the active node's reply is final. This node may have been replaced.
             if let Some(lock) = cx.locks.find(key, token) {
@@ -70,7 +72,7 @@ impl InboundReply<'_> {
             Reply::ActiveChanged { .. }
                 if cx.router.pool[self.slot].state == ConnectionState::Answered => {}
             Reply::ActiveChanged { address } => {
-                recovery::handle_announcement(self.slot, address, cx)
+                transitions::handle_announcement(self.slot, address, cx)
             }
             // The hello is well formed, so the server expected a TLS handshake instead.
             Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
@@ -125,9 +127,9 @@ impl InboundReply<'_> {
     /// Handles everything except the results of requests for a single key.
     fn handle_other(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match self.reply {
-            Reply::Pong { tag } => recovery::handle_pong(self.slot, tag, cx),
+            Reply::Pong { tag } => transitions::handle_pong(self.slot, tag, cx),
             Reply::ActiveChanged { address } => {
-                recovery::handle_announcement(self.slot, address, cx)
+                transitions::handle_announcement(self.slot, address, cx)
             }
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
             Reply::HolderRow { tag, .. } => self.deliver_row(Opcode::Holders, tag, cx),
@@ -259,7 +261,7 @@ impl InboundReply<'_> {
             Reply::Redirect { address, .. } => exchange
                 .handle_redirect(slot, address, pool, now)
                 .map(OpInput::Trigger),
-            Reply::Error { code, text, .. } => Some(OpInput::Refused(messages::refused(
+            Reply::Error { code, text, .. } => Some(OpInput::Refused(errors::refused(
                 exchange.key(),
                 code,
                 text,
@@ -278,7 +280,7 @@ fn find_exchange(tag: Tag, cx: &OpContext) -> Option<&Exchange> {
 }
 
 fn unexpected(line: &[u8]) -> AttemptError {
-    AttemptError::Protocol(format!("unexpected reply {}", messages::quote(line)))
+    AttemptError::Protocol(format!("unexpected reply {}", errors::quote(line)))
 }
 
 fn rejected(code: &str, text: &str) -> AttemptError {

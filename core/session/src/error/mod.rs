@@ -1,6 +1,10 @@
 //! The error type of the client.
 
-use crate::messages::quote;
+mod connection;
+
+pub use connection::ConnectionError;
+
+use crate::delivery::errors::quote;
 use crate::text::escape_line;
 use crate::types::HeldLock;
 use fairlock_protocol::{ErrorCode, Key};

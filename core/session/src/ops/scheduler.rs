@@ -1,6 +1,6 @@
 //! Stores unfinished operations and tracks what each is waiting for.
 
-use crate::exchange::{Exchange, RouteState};
+use crate::delivery::exchange::{Exchange, RouteState};
 use crate::io::{OperationId, PoolConnectionId};
 use crate::maps;
 use crate::time::{Timers, Timestamp};

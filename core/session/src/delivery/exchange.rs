@@ -1,10 +1,10 @@
 //! The state that all operations share: where the request is and which replies are outstanding.
 
-use crate::connection::{AttemptError, Transmission};
+use crate::delivery::router::{Route, Router};
 use crate::error::Error;
 use crate::io::{CallId, KeyHash, OperationId, PoolConnectionId, PoolSlot};
+use crate::pool::connection::{AttemptError, Transmission};
 use crate::pool::{Pool, Reachability, Transition};
-use crate::router::{Route, Router};
 use crate::time::{MILLISECOND, Micros, Timestamp};
 use fairlock_protocol::{Key, Opcode, Request, Tag};
 

@@ -1,9 +1,9 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
-use crate::active::Standing;
 use crate::io::{PoolConnectionId, PoolSlot};
-use crate::liveness::Liveness;
-use crate::selector::{ClusterReport, DialProgress, ServerReport};
+use crate::pool::active_node::Standing;
+use crate::pool::cluster_selector::{ClusterReport, DialProgress, ServerReport};
+use crate::pool::liveness::Liveness;
 use crate::time::{Micros, SECOND, Timestamp};
 use crate::{Address, ConnectionError};
 use bytes::BytesMut;

@@ -1,13 +1,13 @@
 //! Resumes, resends and replays requests when a connection or the active node changes.
 
-use crate::exchange::Exchange;
+use crate::delivery::exchange::Exchange;
 use crate::io::{OperationId, PoolSlot};
-use crate::operation::{OpContext, OpInput};
+use crate::locks::replay_log::Replay;
 use crate::ops::cancel::CancelOp;
+use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::pool::{Reachability, Transition};
-use crate::replay::Replay;
 use crate::time::Timestamp;
 use fairlock_protocol::Tag;
 

@@ -1,15 +1,22 @@
 //! The locks that the session has acquired, with their renewal and expiry timers.
+//!
+//! [`lease`] computes those timers, [`join`] combines the results for the keys of a lock set, and
+//! [`replay_log`] keeps the releases that may have to be sent again.
+
+pub(crate) mod join;
+pub(crate) mod lease;
+pub(crate) mod replay_log;
 
 use crate::error::{Error, LostReason};
 use crate::io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
     Renewal,
 };
-use crate::lease::{Lease, LockLease};
 use crate::maps;
 use crate::option_name::option;
 use crate::time::{MILLISECOND, Timers, Timestamp, micros};
 use fairlock_protocol::{Key, KeyRef, Millis, Mode, Tag, Token};
+use lease::{Lease, LockLease};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Routes requests to connections and replies to operations.
 
-use crate::connection::Connection;
 use crate::io::{KeyHash, OperationId, PoolSlot};
 use crate::maps;
 use crate::pool::Pool;
+use crate::pool::connection::Connection;
 use fairlock_protocol::Tag;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;

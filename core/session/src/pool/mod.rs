@@ -4,23 +4,28 @@
 //! connections go to addresses learned from servers and are closed when no longer needed.
 //! A *spare* connection goes to the address of a stalled one, and is closed in the same way.
 //! [`redial`] decides when to dial again in search of a node that answers.
-//! [`active`] decides which node the requests go to.
+//! [`active_node`] decides which node the requests go to.
+
+pub(crate) mod active_node;
+pub(crate) mod cluster_selector;
+pub(crate) mod connection;
+pub(crate) mod hello;
+pub(crate) mod liveness;
+pub(crate) mod redial;
 
 use crate::Address;
-use crate::active::{self, ActiveNode, Source};
-use crate::connection::{
-    AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission,
-};
 use crate::error::Error;
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
-use crate::liveness::Verdict;
 use crate::log::{LogLevel, LogRecord};
-use crate::redial::{self, ReopenSchedule, SILENT_DIAL};
-use crate::selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use crate::text::escape_line;
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
+use active_node::{ActiveNode, Source};
+use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
+use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
 use fairlock_protocol::{HelloReply, Opcode, Tag};
+use liveness::Verdict;
+use redial::{ReopenSchedule, SILENT_DIAL};
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
@@ -359,7 +364,7 @@ impl Pool {
         let accepted = self.iter().filter(|c| {
             c.state == ConnectionState::Answered && verdicts[c.id.slot] == ClusterVerdict::Use
         });
-        let slot = active::first_to_establish(accepted)?;
+        let slot = active_node::first_to_establish(accepted)?;
         Some(self.establish(slot, now))
     }
 
@@ -487,7 +492,7 @@ impl Pool {
     /// until it serves a request or is reported to be active.
     fn suspect(&mut self, slot: PoolSlot, now: Timestamp) {
         if self.can_fail_over() {
-            active::set_suspect(&mut self.connections, slot, true);
+            active_node::set_suspect(&mut self.connections, slot, true);
             self.connect_to_peers(now);
             redial::start_reopening(self, now);
         }

@@ -1,17 +1,17 @@
 //! The interface of an operation's state machine, and the context that it runs in.
 
-use crate::connection::Transmission;
+use crate::delivery::errors::quote_key;
+use crate::delivery::exchange::{Exchange, RouteState, Trigger};
+use crate::delivery::router::Router;
 use crate::error::{Error, ErrorKind, LostReason};
-use crate::exchange::{Exchange, RouteState, Trigger};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
-use crate::join::Joins;
-use crate::lease::Lease;
+use crate::locks::join::Joins;
+use crate::locks::lease::Lease;
+use crate::locks::replay_log::ReplayLog;
 use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
-use crate::messages::quote_key;
-use crate::replay::ReplayLog;
-use crate::router::Router;
-use crate::scheduler::{OpTask, Scheduler};
+use crate::ops::scheduler::{OpTask, Scheduler};
+use crate::pool::connection::Transmission;
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;

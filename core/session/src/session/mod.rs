@@ -1,27 +1,34 @@
 //! The inputs of a session, and its lifecycle.
+//!
+//! [`inbound`] handles replies, and [`transitions`] changes of a connection or of the active node.
 
-use crate::connection::{AttemptError, ConnectionState};
+mod inbound;
+mod transitions;
+
+use crate::ConnectionError;
+use crate::delivery::errors;
+use crate::delivery::exchange::Trigger;
+use crate::delivery::retry::RetryConfig;
+use crate::delivery::router::Router;
 use crate::error::{Error, LostReason};
-use crate::exchange::Trigger;
 use crate::fence_sql::{self, FenceRow, FenceSql, SqlDialect};
-use crate::identity::HelloIdentity;
 use crate::io::{
     CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,
 };
 use crate::locks::{LockState, TrackedLock};
 use crate::log::{LogLevel, LogRecord};
 use crate::namespace::Namespace;
-use crate::operation::{OpContext, OpInput};
 use crate::ops::acquire::{AcquireOp, Purpose};
 use crate::ops::attach::AttachOp;
+use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::query::{QueryKind, QueryOp};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::pool::Pool;
-use crate::retry::RetryConfig;
-use crate::router::Router;
+use crate::pool::connection::{AttemptError, ConnectionState};
+use crate::pool::hello::HelloIdentity;
+use crate::pool::redial;
 use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
-use crate::{ConnectionError, inbound, messages, recovery, redial};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;
@@ -115,7 +122,7 @@ impl Session {
     pub fn outage(&self) -> Option<Error> {
         let pool = &self.cx.router.pool;
         (pool.has_outage(self.cx.now))
-            .then(|| messages::connection_failed(pool, self.cx.now - self.retry.retry_for))
+            .then(|| errors::connection_failed(pool, self.cx.now - self.retry.retry_for))
     }
 
     /// Returns the state of a lock. If its lease has expired, this also reports the loss.
@@ -274,7 +281,7 @@ impl Session {
         {
             self.fail_connection(connection, failure, now);
         }
-        recovery::review_active_node(&mut self.cx);
+        transitions::review_active_node(&mut self.cx);
         self.settle();
     }
 
@@ -286,7 +293,7 @@ impl Session {
         now: Timestamp,
     ) {
         self.fail_connection(connection, AttemptError::Transport(error), now);
-        recovery::review_active_node(&mut self.cx);
+        transitions::review_active_node(&mut self.cx);
         self.settle();
     }
 
@@ -297,7 +304,7 @@ impl Session {
             && deadline <= now
         {
             if let Some(transition) = cx.router.pool.handle_timeout(slot, now) {
-                recovery::handle_transition(transition, cx);
+                transitions::handle_transition(transition, cx);
             }
         }
         if cx
@@ -307,15 +314,15 @@ impl Session {
             .deadline()
             .is_some_and(|at| at <= now)
         {
-            recovery::select_cluster(cx);
+            transitions::select_cluster(cx);
         }
         if let Some(transition) = redial::reopen_seed(&mut cx.router.pool, now) {
-            recovery::handle_transition(transition, cx);
+            transitions::handle_transition(transition, cx);
         }
         while let Some(id) = cx.scheduler.pop_due(now) {
             cx.dispatch(id, OpInput::Trigger(Trigger::Timeout));
         }
-        recovery::review_active_node(cx);
+        transitions::review_active_node(cx);
         while let Some(lock) = cx.locks.pop_due(now) {
             // This reports the loss instead if the lease has expired.
             RenewOp::for_lock(lock, None, None, cx);
@@ -507,7 +514,7 @@ impl Session {
         let cx = self.context(now);
         if cx.router.pool.is_open(connection) {
             let transition = cx.router.pool.fail(connection.slot, failure, now);
-            recovery::handle_transition(transition, cx);
+            transitions::handle_transition(transition, cx);
         }
     }
 
@@ -555,7 +562,7 @@ impl Session {
     /// completes `Close` calls and ends the session.
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
-        recovery::resend_overdue(is_needed, &mut self.cx);
+        transitions::resend_overdue(is_needed, &mut self.cx);
         redial::probe(&mut self.cx.router.pool, self.cx.now);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
@@ -613,7 +620,7 @@ impl Session {
         let held = locks.filter(|lock| lock.is_held(cx.now));
         let keys: Vec<_> = held.map(|lock| &lock.key).collect();
         if !keys.is_empty() {
-            let message = messages::still_held(&keys);
+            let message = errors::still_held(&keys);
             let record = LogRecord::new(LogLevel::Warn, "locks_held", &message);
             cx.events.push_back(ClientEvent::Log(record));
         }

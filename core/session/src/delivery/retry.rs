@@ -11,15 +11,15 @@
 //!   until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
 //! - The time that a silent dial takes to fail does not count towards `retry_for`.
 
-use crate::connection::Connection;
+use crate::delivery::errors;
+use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::delivery::router::{Route, Router};
 use crate::error::{Error, ErrorKind};
-use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
-use crate::liveness::{BUSY_PING_INTERVAL, STALL_DELAY};
-use crate::messages;
 use crate::option_name::option;
+use crate::pool::connection::Connection;
+use crate::pool::liveness::{BUSY_PING_INTERVAL, STALL_DELAY};
+use crate::pool::redial::{self, SILENT_DIAL};
 use crate::pool::{MIN_RECONNECT_DELAY, Pool};
-use crate::redial::{self, SILENT_DIAL};
-use crate::router::{Route, Router};
 use crate::time::{Micros, Timestamp, seconds};
 
 #[derive(Clone, Copy)]
@@ -182,7 +182,7 @@ impl Retry {
     }
 
     pub(crate) fn connection_failed(&self, pool: &Pool, now: Timestamp) -> Error {
-        messages::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
+        errors::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
     }
 
     /// Names the option that ended a call, for a caller who expected it to wait longer.
@@ -245,7 +245,7 @@ impl Retry {
         });
         let limit = stalled_at.unwrap_or(now) + self.stall_limit();
         if now >= limit {
-            return Delivery::Fail(messages::connection_failed(pool, sent.sent_at));
+            return Delivery::Fail(errors::connection_failed(pool, sent.sent_at));
         }
         self.stall_check_at = Some(limit);
         Delivery::Wait
@@ -256,7 +256,7 @@ impl Retry {
         let since = self.outage(now).since;
         if pool.all_failed_since(since) {
             if pool.seeds().iter().all(Connection::is_rejected)
-                && let Some(error) = messages::rejected_by_all(pool)
+                && let Some(error) = errors::rejected_by_all(pool)
             {
                 return Delivery::Fail(error);
             }
@@ -278,7 +278,7 @@ impl Retry {
     fn give_up(&mut self, pool: &mut Pool, now: Timestamp) -> Option<Error> {
         let error = self.connection_failed(pool, now);
         if !self.config.forever {
-            return Some(messages::rejected_by_all(pool).unwrap_or(error));
+            return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
         if !std::mem::replace(&mut self.outage(now).logged, true) {
             pool.log_outage(&error);

@@ -22,8 +22,8 @@
 //! After every change of node, and every reconnect, the client verifies its locks.
 
 use crate::Address;
-use crate::connection::{Connection, Greeting, Transmission};
 use crate::io::PoolSlot;
+use crate::pool::connection::{Connection, Greeting, Transmission};
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
 use fairlock_protocol::Role;
 use std::cmp::Reverse;

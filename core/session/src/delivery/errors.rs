@@ -1,9 +1,9 @@
 //! Builds the errors that calls fail with.
 
 use crate::ConnectionError;
-use crate::connection::{AttemptError, Connection};
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::pool::Pool;
+use crate::pool::connection::{AttemptError, Connection};
 use crate::time::{Micros, Timestamp, micros, seconds};
 use crate::types::HeldLock;
 use fairlock_protocol::{Key, Millis};

@@ -1,12 +1,12 @@
 //! The delivery policy for releases, cancels and renewals: resend periodically until any
 //! transmission is answered. These requests are idempotent.
 
+use crate::delivery::errors;
+use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
+use crate::delivery::router::{Route, Router};
 use crate::error::Error;
-use crate::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::io::PoolSlot;
-use crate::messages;
 use crate::pool::Pool;
-use crate::router::{Route, Router};
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, earliest};
 
 const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
@@ -72,7 +72,7 @@ impl Retransmit {
     }
 
     pub(crate) fn connection_failed(&self, pool: &Pool) -> Error {
-        messages::connection_failed(pool, self.started_at)
+        errors::connection_failed(pool, self.started_at)
     }
 
     /// The operation must check [`is_expired`](Self::is_expired) before passing on a timeout.
@@ -157,7 +157,7 @@ impl Retransmit {
             && exchange.call.is_some()
             && self.send_count == 0
             && pool.all_failed_since(self.started_at)
-            && let Some(error) = messages::rejected_by_all(pool)
+            && let Some(error) = errors::rejected_by_all(pool)
         {
             return Delivery::Fail(error);
         }

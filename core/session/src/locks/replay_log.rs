@@ -5,9 +5,9 @@
 //! the *overdue* ones, which no node confirmed in time, until the outage ends.
 
 use crate::Address;
-use crate::connection::Connection;
+use crate::delivery::router::{Route, Router};
 use crate::io::{OperationId, PoolSlot};
-use crate::router::{Route, Router};
+use crate::pool::connection::Connection;
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Tag, Token};
 use std::collections::VecDeque;

@@ -9,7 +9,7 @@
 //!
 //! Reconnecting after a failure and connecting to peers are routine, and belong to the [`Pool`].
 
-use crate::connection::{AttemptError, Connection};
+use crate::pool::connection::{AttemptError, Connection};
 use crate::pool::{MIN_RECONNECT_DELAY, Pool, Transition};
 use crate::time::{Micros, SECOND, Timestamp, seconds};
 use fairlock_protocol::Request;
