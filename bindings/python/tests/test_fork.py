@@ -229,6 +229,7 @@ assert client.locks().locks == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="uses Linux's scheduling policies")
+@pytest.mark.timeout(300)  # On a busy CPU, a thread at the lowest priority rarely runs.
 def test_fork_during_first_calls(address: str) -> None:
     """Forks whenever the thread that makes the process's first calls releases the GIL."""
     check(
@@ -256,17 +257,20 @@ def work():
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 sleep_with_gil = ctypes.PyDLL(None).usleep
 gate, opener = os.pipe()
-threading.Thread(target=use_at_lowest_priority, daemon=True).start()
+thread = threading.Thread(target=use_at_lowest_priority, daemon=True)
+thread.start()
 children = []
 while len(children) < 60:
     sleep_with_gil(5000)
     children.append(fork(work))
     time.sleep(0)
+# An exit would warn about the thread's locks. Join it before the children can starve it.
+thread.join()
 os.close(opener)
-for pid in children: join(pid, 20)
+for pid in children: join(pid, 60)
 """,
         address,
-        timeout=50,
+        timeout=240,
     )
 
 
