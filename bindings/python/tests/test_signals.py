@@ -44,8 +44,8 @@ def test_sigint_while_connecting() -> None:
         """
         import fairlock
         client = fairlock.Client("127.0.0.1:1", retry_for=60)
-        print("ready", flush=True)
         try:
+            print("ready", flush=True)  # The signal can arrive before this call returns.
             client.acquire("key", wait=60)
         except KeyboardInterrupt:
             print("interrupted", flush=True)
