@@ -310,11 +310,13 @@ test('list, renew and release by token', async (t) => {
 
 test('renew extends the lease', async (t) => {
   const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: 1_000 })
+  const lock = await client.acquire(newKey(), { leaseMs: 20_000 })
   await sleep(100)
-  assert.ok(lock.remainingMs <= 900)
+  assert.ok(lock.remainingMs <= 19_900)
+  const start = performance.now()
   await lock.renew()
-  assert.ok(lock.remainingMs > 900)
+  // The new lease counts from the request, however late the reply is.
+  assert.ok(lock.remainingMs + (performance.now() - start) > 19_950)
   await lock.renew({ leaseMs: 50_000 })
   assert.ok(lock.remainingMs > 45_000)
   for (const leaseMs of [0, -1, NaN])
@@ -452,10 +454,12 @@ test('close tells a leader to resign', async (t) => {
 test('a released lock is never lost', async (t) => {
   const client = newClient(t, server)
   const events = []
-  const lock = await client.acquire(newKey(), { leaseMs: 150, onLost: () => events.push('lost') })
+  const lock = await client.acquire(newKey(), { leaseMs: 1_000, onLost: () => events.push('lost') })
   const { lostSignal } = lock
   await lock.release()
-  await sleep(250)
+  // This lease ends after the first one would have.
+  const later = await client.acquire(newKey(), { leaseMs: 1_000 })
+  await later.waitLost()
   assert.equal(lostSignal.aborted, false)
   assert.deepEqual(events, [])
 })

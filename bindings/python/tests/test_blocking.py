@@ -297,10 +297,12 @@ def test_close_releases_no_lock(client: fairlock.Client, other: fairlock.Client)
 
 def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=0.2, on_lost=reasons.append):
+    with client.lock("key", lease=1, on_lost=reasons.append):
         pass
-    time.sleep(0.3)
-    assert reasons == []
+    # Callbacks run in order, and this lease ends later.
+    client.acquire("later", lease=1, on_lost=lambda _: reasons.append("later"))
+    until(lambda: "later" in reasons)
+    assert reasons == ["later"]
 
 
 def test_on_lost_exception_is_reported(
