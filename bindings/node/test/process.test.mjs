@@ -173,8 +173,8 @@ test('an uncaught error is reported normally', async () => {
 test('a lost lock causes a warning, but no unhandled rejection', async () => {
   const result = await runScript(`${prelude}
     const lock = await client.acquire('${newKey()}', { leaseMs: 50 })
-    lock.lostSignal
-    await new Promise((resolve) => setTimeout(resolve, 100))
+    const { lostSignal } = lock
+    while (!lostSignal.aborted) await new Promise((resolve) => setTimeout(resolve, 5))
     await client.close()`)
   assert.equal(result.code, 0)
   assert.match(result.errors, /FairlockWarning: lock lost: the lease expired/)
