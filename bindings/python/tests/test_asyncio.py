@@ -458,7 +458,7 @@ def test_wait_lost_on_several_loops(address: str, lost: bool) -> None:
             on(loop, noop()).result(20)
         if lost:
             assert operator.release("key", lock.token)
-            # The client detects a forced release at its next renewal.
+            # The renewal fails whether or not the server's notification has arrived.
             with pytest.raises(fairlock.LockLost):
                 on(loops[2], lock.renew()).result(20)
         else:

@@ -229,8 +229,8 @@ static void on_lost_runs_once(void)
     CHECK(fairlock_last_lost_reason() == FAIRLOCK_LOST_EXPIRED);
     CHECK(event_count(&expired.event) == 1 && event_count(&late.event) == 1);
 
-    /* The next renewal detects a forced release. */
-    options.lease_ms = 1000;
+    /* A release by token is reported at once. No renewal is due before the test times out. */
+    options.lease_ms = 600000;
     options.keep_alive = 1;
     options.on_lost_data = &taken;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
