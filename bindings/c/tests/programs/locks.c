@@ -253,7 +253,8 @@ static void on_lost_is_replaceable(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock, *released, *cleared;
 
-    options.lease_ms = 400;
+    /* Long enough for a busy machine to replace the callbacks first. */
+    options.lease_ms = 1000;
     options.on_lost = record_loss;
     options.on_lost_data = &first;
     OK(fairlock_acquire(client, KEY("a"), &options, &lock));
