@@ -111,7 +111,9 @@ fn backpressure_loses_no_replies() {
 
 #[test]
 fn idle_timeout_requires_client_id() {
-    let server = server_with(|settings| settings.idle_timeout = Duration::from_millis(200));
+    // Long enough that a busy machine does not delay a ping past it.
+    let idle_timeout = Duration::from_secs(1);
+    let server = server_with(|settings| settings.idle_timeout = idle_timeout);
     let mut anonymous = RawClient::connect(server.address());
     anonymous.expect_no_reply();
     // Start before the hello, so that the measured time is never too short.
@@ -121,12 +123,12 @@ fn idle_timeout_requires_client_id() {
     let mut writer = alive.socket().try_clone().expect("clone socket");
     let pings = std::thread::spawn(move || {
         for _ in 0..30 {
+            std::thread::sleep(idle_timeout / 15);
             std::io::Write::write_all(&mut writer, b"P\n").expect("write");
-            std::thread::sleep(Duration::from_millis(20));
         }
     });
     silent.expect_eof();
-    assert!(started.elapsed() >= Duration::from_millis(200));
+    assert!(started.elapsed() >= idle_timeout);
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::IdleTimeout), 1);
     pings.join().expect("sender thread");
