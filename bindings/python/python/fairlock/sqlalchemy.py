@@ -12,11 +12,12 @@ from contextlib import (
     contextmanager,
     suppress,
 )
+from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from sqlalchemy import Connection, event
-from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy import Connection, RootTransaction, event
+from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from . import _sql
 
@@ -75,10 +76,14 @@ def _fenced(given: Any, lock: Lock | AsyncLock) -> Iterator[Any]:
             "commit or roll back first, also after reading an attribute that a commit has expired"
         )
     statements.once(bind.engine.pool, partial(_claim, db, statements))
-    with _transaction(db, statements):
-        if isinstance(db, Session):
-            statements.once(db, db.expire_all)
-        yield given
+    # SQLAlchemy commits as `outer` exits, so the listeners in `cleanup` must outlive it.
+    with ExitStack() as cleanup, db.begin() as outer:
+        transaction = _Transaction(db, statements)
+        transaction.begin(cleanup)
+        with transaction.checked(outer):
+            if isinstance(db, Session):
+                statements.once(db, db.expire_all)
+            yield given
 
 
 @asynccontextmanager
@@ -113,60 +118,80 @@ def _claim(db: Session | Connection, statements: _sql.Statements) -> None:
         statements.claim(execute)
 
 
-@contextmanager
-def _transaction(db: Session | Connection, statements: _sql.Statements) -> Iterator[None]:
-    is_committed = False
+class _State(Enum):
+    """The progress of a fenced transaction. It only moves forward."""
 
-    def hide_errors_after_commit(_: object, error: BaseException | None, __: object) -> bool:
-        """An error would make the caller repeat the write."""
-        return is_committed and isinstance(error, Exception)
+    UNVERIFIED = auto()  # The block is running or has failed. A commit rolls back and raises.
+    VERIFIED = auto()  # The block has ended inside the transaction that checked the token.
+    COMMITTED = auto()  # `_Transaction` has sent COMMIT itself, and only cleanup remains.
 
-    with ExitStack() as listeners, db.begin() as transaction:
-        listeners.push(hide_errors_after_commit)
-        connection = db.connection() if isinstance(db, Session) else db
-        execute = partial(_execute, connection)
-        is_manual = _needs_begin(connection)
-        is_mysql = connection.dialect.name in ("mysql", "mariadb")
-        is_verified = False
 
-        def end(statement: str) -> None:
-            nonlocal is_committed
-            if connection.invalidated or not (is_manual or statements.needs_reset):
-                return
-            try:
-                execute(statement)
-                is_committed = statement == "COMMIT"
-                statements.reset(execute)
-                if is_manual and is_mysql:
-                    execute("SET autocommit = 1")
-            except BaseException:
-                connection.invalidate()  # The transaction may still be open.
-                raise
+class _Transaction:
+    """Lets the transaction of `db.begin()` commit only after the fence has been verified."""
 
-        def on_commit(_: Connection) -> None:
-            if is_verified:
-                return end("COMMIT")
-            # SQLAlchemy does not roll back after a failed commit.
-            end("ROLLBACK")
-            connection.connection.rollback()
-            raise statements.ended_early()
+    def __init__(self, db: Session | Connection, statements: _sql.Statements) -> None:
+        self._db = db
+        self._statements = statements
+        self._connection = db.connection() if isinstance(db, Session) else db
+        self._execute = partial(_execute, self._connection)
+        self._is_manual = _needs_begin(self._connection)
+        self._is_mysql = self._connection.dialect.name in ("mysql", "mariadb")
+        self._state = _State.UNVERIFIED
 
-        if is_manual:
+    def begin(self, cleanup: ExitStack) -> None:
+        """Begin unless the driver does, and intercept commits and rollbacks until `cleanup`."""
+        cleanup.push(self._hide_error_after_commit)
+        if self._is_manual:
             # After BEGIN, a deadlock would return MySQL to autocommit.
-            execute("SET autocommit = 0" if is_mysql else "BEGIN")
+            self._execute("SET autocommit = 0" if self._is_mysql else "BEGIN")
         # A session returns its connection to the pool as it commits, so this is the last chance.
-        for name, listener in ("commit", on_commit), ("rollback", lambda _: end("ROLLBACK")):
-            event.listen(connection, name, listener)
-            listeners.callback(event.remove, connection, name, listener)
-        with statements.checked(execute):
+        for name, listener in ("commit", self._on_commit), ("rollback", self._on_rollback):
+            event.listen(self._connection, name, listener)
+            cleanup.callback(event.remove, self._connection, name, listener)
+
+    @contextmanager
+    def checked(self, outer: SessionTransaction | RootTransaction) -> Iterator[None]:
+        """Enclose the application's block, which must leave `outer` active."""
+        with self._statements.checked(self._execute):
             try:
                 yield
             finally:
-                if not transaction.is_active:
-                    db.rollback()  # Otherwise a session's objects keep their uncommitted changes.
-            if not transaction.is_active:
-                raise statements.ended_early()
-        is_verified = True
+                if not outer.is_active:
+                    # Otherwise a session's objects keep their uncommitted changes.
+                    self._db.rollback()
+            if not outer.is_active:
+                raise self._statements.ended_early()
+        self._state = _State.VERIFIED
+
+    def _on_commit(self, _: Connection) -> None:
+        if self._state is _State.UNVERIFIED:
+            # SQLAlchemy does not roll back after a failed commit.
+            self._end("ROLLBACK")
+            self._connection.connection.rollback()
+            raise self._statements.ended_early()
+        self._end("COMMIT")
+
+    def _on_rollback(self, _: Connection) -> None:
+        self._end("ROLLBACK")
+
+    def _end(self, statement: Literal["COMMIT", "ROLLBACK"]) -> None:
+        """End the transaction here if the driver would not, or if a reset must follow it."""
+        if self._connection.invalidated or not (self._is_manual or self._statements.needs_reset):
+            return
+        try:
+            self._execute(statement)
+            if statement == "COMMIT":
+                self._state = _State.COMMITTED
+            self._statements.reset(self._execute)
+            if self._is_manual and self._is_mysql:
+                self._execute("SET autocommit = 1")
+        except BaseException:
+            self._connection.invalidate()  # The transaction may still be open.
+            raise
+
+    def _hide_error_after_commit(self, _: object, error: BaseException | None, __: object) -> bool:
+        """An error would make the caller repeat the write."""
+        return self._state is _State.COMMITTED and isinstance(error, Exception)
 
 
 def _needs_begin(connection: Connection) -> bool:
