@@ -9,6 +9,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
@@ -86,18 +87,37 @@ class ScopeOptions(SemaphoreOptions, AcquireOptions):
     pass
 
 
-_KINDS: dict[Callable[[Any, str], object], str] = {
-    _convert.seconds: "connect_timeout retry_for lease min_hold max_hold release_after_disconnect",
-    _convert.flag: "tls shared blocking keep_alive reentrant raise_on_lost",
-    _convert.text: "name follow_redirects server_name",
-    _convert.encode: "namespace secret value",
-    _convert.path: "secret_file ca_file cert_file key_file",
-    _convert.wait: "wait",
-    _convert.deadline: "deadline",
-    _convert.permits: "limit weight",
-    _convert.callback: "on_lost",
+_CONVERTERS: dict[str, Callable[[Any, str], object]] = {
+    # Options of a client.
+    "namespace": _convert.encode,
+    "name": _convert.text,
+    "secret": _convert.encode,
+    "secret_file": _convert.path,
+    "connect_timeout": _convert.seconds,
+    "retry_for": _convert.seconds,
+    "follow_redirects": _convert.text,
+    "tls": _convert.flag,
+    "ca_file": _convert.path,
+    "cert_file": _convert.path,
+    "key_file": _convert.path,
+    "server_name": _convert.text,
+    # Options of an acquire.
+    "shared": _convert.flag,
+    "limit": _convert.permits,
+    "weight": _convert.permits,
+    "value": _convert.encode,
+    "lease": _convert.seconds,
+    "wait": _convert.wait,
+    "deadline": _convert.deadline,
+    "blocking": _convert.flag,
+    "keep_alive": _convert.flag,
+    "min_hold": _convert.seconds,
+    "max_hold": _convert.seconds,
+    "release_after_disconnect": _convert.seconds,
+    "on_lost": _convert.callback,
+    "reentrant": _convert.flag,
+    "raise_on_lost": _convert.flag,
 }
-_CONVERTERS = {name: converter for converter, names in _KINDS.items() for name in names.split()}
 
 # redis-py's names, and options of other methods.
 _REPLACEMENTS = {
@@ -123,11 +143,9 @@ def convert(given: Mapping[str, object], accepted: Any) -> dict[str, Any]:
     return converted
 
 
+@dataclass(kw_only=True)
 class Options:
-    """The validated options of an acquire or attach.
-
-    An instance stores only those that differ from these defaults.
-    """
+    """The validated options of an acquire or attach."""
 
     shared: bool = False
     limit: int | None = None
@@ -148,13 +166,18 @@ class Options:
 
     def native(self) -> tuple[Any, ...]:
         """Return the `OptionTuple` of `src/client.rs` for a call that starts now."""
-        holds = self.min_hold, self.max_hold, self.release_after_disconnect
-        return (
-            (self.shared, self.limit, self.weight),
-            (self.lease, self.wait, self._time_left(), *holds),
-            (self.keep_alive, _logs_locks()),
-            self.value,
+        # PyO3 converts tuples of at most 12 items, so the fields are grouped.
+        mode = (self.shared, self.limit, self.weight)
+        durations = (
+            self.lease,
+            self.wait,
+            self._time_left(),
+            self.min_hold,
+            self.max_hold,
+            self.release_after_disconnect,
         )
+        flags = (self.keep_alive, _logs_locks())
+        return mode, durations, flags, self.value
 
     def _time_left(self) -> float | None:
         """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
@@ -167,8 +190,7 @@ class Options:
 
 def parse(given: Mapping[str, object], accepted: Any, **fixed: Any) -> Options:
     """Validate a method's keyword arguments. `fixed` has those that the method itself sets."""
-    options = Options()
-    options.__dict__ = convert(given, accepted) | fixed
+    options = Options(**convert(given, accepted), **fixed)
     # The Rust client checks the other combinations, but has no `blocking` option.
     if not options.blocking and (options.wait, options.deadline) != (None, None):
         raise ValueError("blocking=False cannot be combined with wait or deadline")
