@@ -3,6 +3,7 @@ package io.fairlock;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -91,8 +92,8 @@ public final class Election {
    * }</pre>
    */
   public final class Observer {
-    /** The last result that the application received, once there is one. */
-    private volatile @Nullable Optional<Leader> known;
+    /** Creates the next call: a query at first, and then a wait for the last result to change. */
+    private volatile Supplier<Call<Optional<Leader>>> nextCall = () -> client.leader(key);
 
     /** The last asynchronous call. Its result counts only if it was not cancelled. */
     private volatile @Nullable CompletableFuture<Optional<Leader>> last;
@@ -107,7 +108,7 @@ public final class Election {
      */
     public Optional<Leader> next() throws InterruptedException {
       Optional<Leader> leader = call().await();
-      known = leader;
+      markDelivered(leader);
       return leader;
     }
 
@@ -122,10 +123,13 @@ public final class Election {
       CompletableFuture<Optional<Leader>> previous = last;
       last = null;
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
-        known = previous.join();
+        markDelivered(previous.join());
       }
-      Optional<Leader> leader = known;
-      return leader == null ? client.leader(key) : client.leaderChanged(key, leader);
+      return nextCall.get();
+    }
+
+    private void markDelivered(Optional<Leader> leader) {
+      nextCall = () -> client.leaderChanged(key, leader);
     }
   }
 }
