@@ -20,8 +20,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// The dashboard, with its script and styles inline.
-const PAGE: &str = include_str!("page.html");
+/// The parts of the dashboard, which is served as one document.
+const MARKUP: &str = include_str!("page/index.html");
+const STYLE: &str = include_str!("page/style.css");
+const SCRIPT: &str = include_str!("page/script.js");
 
 /// Generous, because listing locks may scan millions of keys.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,8 +150,11 @@ async fn page() -> HttpResult<Response> {
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
-    let page = Html(PAGE.replace("{{nonce}}", &nonce));
-    Ok(([(header::CONTENT_SECURITY_POLICY, policy)], page).into_response())
+    let page = MARKUP
+        .replace("{{nonce}}", &nonce)
+        .replace("/* style.css */", STYLE)
+        .replace("/* script.js */", SCRIPT);
+    Ok(([(header::CONTENT_SECURITY_POLICY, policy)], Html(page)).into_response())
 }
 
 async fn metrics(State(app): AppState, headers: HeaderMap) -> HttpResult<Response> {
