@@ -1,6 +1,5 @@
 //! The choice of the rustls crypto provider. A process can install only one, so this test has its
 //! own executable. `tests/run style` also runs it without the `ring` feature.
-#![cfg(feature = "tls")]
 
 use fairlock::{Client, ErrorKind};
 use rustls::crypto::CryptoProvider;

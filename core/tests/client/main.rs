@@ -1,5 +1,4 @@
 //! The client with its real driver, sockets and threads.
-#![cfg(feature = "server")]
 #![allow(clippy::unwrap_used)]
 
 mod api;

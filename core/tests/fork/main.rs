@@ -1,6 +1,6 @@
 //! Every test that forks. They run one at a time, because a child would inherit the sockets of
 //! another test, and hang if one of that test's threads was starting or ending.
-#![cfg(all(unix, feature = "server"))]
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, unsafe_code)]
 
 mod blocked;
@@ -8,7 +8,6 @@ mod client;
 mod signals;
 #[path = "../client/support.rs"]
 mod support;
-#[cfg(feature = "ring")]
 mod tls;
 
 /// Configures the test harness before `main`. A mutex would not do, because the harness would still

@@ -6,6 +6,10 @@ use fairlock_test_support::{TIMEOUT, TempDir, certificates, forked};
 
 #[test]
 fn parent_and_child_keep_working() {
+    // The `ring` feature may be off.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+    let provider = rustls::crypto::ring::default_provider();
+    provider.install_default().unwrap();
     let dir = TempDir::new("tls");
     certificates::write_all(dir.path());
     let server = Server::builder()

@@ -1,5 +1,4 @@
 //! TLS between real servers and clients, with generated certificates.
-#![cfg(all(feature = "ring", feature = "server"))]
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -174,7 +174,6 @@ fn refuses_a_short_peer_secret() {
 }
 
 #[test]
-#[cfg(feature = "raft")]
 fn raft_commits() {
     let (fixture, addresses) = (Fixture::new(), addresses());
     let _nodes = [0, 1].map(|own| {

@@ -3,6 +3,7 @@
 use fairlock::__internal::Block;
 use fairlock::{Client, ClientBuilder, Error, Server, ServerBuilder, ServerError};
 use fairlock_test_support::{RawClient, TIMEOUT, TempDir, certificates};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::io::Read;
@@ -18,6 +19,8 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Fixture {
+        // The `ring` feature may be off. This fails if another test has installed the provider.
+        let _ = CryptoProvider::clone(&provider()).install_default();
         let dir = TempDir::new("tls");
         certificates::write_all(dir.path());
         Fixture { dir }
@@ -124,7 +127,7 @@ impl Fixture {
 }
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
