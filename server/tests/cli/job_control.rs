@@ -1,7 +1,9 @@
 //! Job control of `fairlock run`, tested with an interactive bash on a pseudo-terminal.
 
 use crate::support::Server;
-use fairlock_test_support::{Process, TIMEOUT, clean_command, eventually, is_stopped, pid};
+use fairlock_test_support::{
+    Process, TIMEOUT, clean_command, eventually, is_stopped, pid, skip_without,
+};
 use std::process::Stdio;
 use std::time::Instant;
 
@@ -69,6 +71,9 @@ impl Shell {
 
 #[test]
 fn ctrl_c_reaches_command_once() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send("f run k -- sh -c 'trap \"echo hit; n=x\\$n\" INT; echo ready-now; while [ \"$n\" = \"\" ]; do sleep 0.01; done; sleep 0.3; echo count-$n; exit 7'\n");
@@ -85,6 +90,9 @@ fn ctrl_c_reaches_command_once() {
 
 #[test]
 fn ctrl_c_ends_calling_script() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     server.acquire("held");
     let binary = env!("CARGO_BIN_EXE_fairlock");
@@ -115,6 +123,9 @@ fn ctrl_c_ends_calling_script() {
 
 #[test]
 fn pipeline_keeps_terminal() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send("f run k -- yes | sh -c 'read y; echo ask-me; read answer </dev/tty; echo answer-$answer'\n");
@@ -125,6 +136,9 @@ fn pipeline_keeps_terminal() {
 
 #[test]
 fn session_leader_forwards_hangup() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
     let line = format!("exec {binary} run --lease 600 k -- sh -c 'echo ready; exec sleep 600'");
@@ -140,6 +154,9 @@ fn session_leader_forwards_hangup() {
 
 #[test]
 fn long_wait_reports_holder() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     server.acquire("two words");
     for command in ["run 'two words' -- true", "acquire 'two words'"] {
@@ -158,6 +175,9 @@ fn long_wait_reports_holder() {
 
 #[test]
 fn command_can_read_terminal() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send("f run k -- sh -c 'echo ask-me; read answer </dev/tty; echo answer-$answer'; echo code-$?\n");
@@ -169,6 +189,9 @@ fn command_can_read_terminal() {
 
 #[test]
 fn suspends_and_resumes_command() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send("f run k -- sh -c 'echo ready-$$; read line; echo line-$line; exit 3'\n");
@@ -188,6 +211,9 @@ fn suspends_and_resumes_command() {
 
 #[test]
 fn suspends_and_resumes_wait() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let token = server.acquire("k");
     let mut shell = Shell::start(&server);
@@ -204,6 +230,9 @@ fn suspends_and_resumes_wait() {
 
 #[test]
 fn expiry_kills_suspended_command() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send(
@@ -219,6 +248,9 @@ fn expiry_kills_suspended_command() {
 
 #[test]
 fn nested_runs_share_terminal() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     let binary = env!("CARGO_BIN_EXE_fairlock");
@@ -235,6 +267,9 @@ fn nested_runs_share_terminal() {
 
 #[test]
 fn background_read_stops_until_fg() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     shell.send("f run k -- sh -c 'read line </dev/tty; echo line-$line' &\n");
@@ -258,6 +293,9 @@ fn background_read_stops_until_fg() {
 
 #[test]
 fn returns_terminal_to_script() {
+    if skip_without("script") {
+        return;
+    }
     let server = Server::start();
     let mut shell = Shell::start(&server);
     let binary = env!("CARGO_BIN_EXE_fairlock");

@@ -1,6 +1,6 @@
 //! Runs the examples in `docs/security.md`.
 
-use fairlock_test_support::{TempDir, clean_command, outcome};
+use fairlock_test_support::{TempDir, clean_command, outcome, skip_without};
 use std::net::TcpListener;
 use std::path::Path;
 
@@ -28,6 +28,9 @@ fn free_port_prefix() -> String {
 
 #[test]
 fn examples_run() {
+    if skip_without("openssl") || skip_without("curl") {
+        return;
+    }
     let dir = TempDir::new("security-guide");
     dir.write(
         "users.toml",

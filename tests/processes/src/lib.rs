@@ -7,7 +7,6 @@ pub mod network;
 
 use fairlock_test_support::Node;
 use std::fs;
-use std::io::Write;
 use std::time::Duration;
 
 /// Returns the CPU time of a node's event loop. Unlike a process's, it is not rounded to 10 ms.
@@ -25,17 +24,4 @@ pub fn event_loop_time(node: &Node) -> Duration {
         .next()
         .and_then(|nanos| nanos.parse().ok());
     Duration::from_nanos(nanos.expect("a number"))
-}
-
-/// Records a skipped check, which `tests/run` lists and `tests/run --strict` counts as a failure.
-pub fn skip(reason: &str) {
-    eprintln!("SKIPPED: {reason}");
-    if let Some(path) = std::env::var_os("FAIRLOCK_SKIPPED") {
-        let file = std::fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(path);
-        let written = file.and_then(|mut file| file.write_all(format!("{reason}\n").as_bytes()));
-        written.expect("record the skipped test");
-    }
 }

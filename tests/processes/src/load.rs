@@ -1,10 +1,9 @@
 //! Workloads that run Rust and Python clients during faults and record their history.
 
 use crate::history::{Attempt, Outcome, Release, now};
-use crate::skip;
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind, Lock};
-use fairlock_test_support::TIMEOUT;
+use fairlock_test_support::{TIMEOUT, skip};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! A virtual network with fault injection: one namespace per node, joined by a bridge that the test
 //! process also uses. Needs root.
 
-use crate::skip;
+use fairlock_test_support::skip;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -13,9 +13,11 @@ mod node;
 #[cfg(unix)]
 mod process;
 mod raw;
+mod skip;
 
 pub use net::{Proxy, free_address};
 pub use raw::{RawClient, field, token, until, until_waiting};
+pub use skip::{skip, skip_without};
 #[cfg(unix)]
 pub use {
     cluster::Cluster,

@@ -2,9 +2,8 @@
 
 use fairlock::__internal::Block;
 use fairlock::Client;
-use fairlock_processes::skip;
 use fairlock_test_support::{
-    Cluster, TIMEOUT, TempDir, binary, clean_command, field, free_address, outcome,
+    Cluster, TIMEOUT, TempDir, binary, clean_command, field, free_address, outcome, skip,
 };
 use std::net::SocketAddr;
 use std::sync::mpsc;

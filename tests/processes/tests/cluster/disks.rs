@@ -2,8 +2,7 @@
 
 use fairlock_processes::history::{FaultWindow, check, now};
 use fairlock_processes::load::Load;
-use fairlock_processes::skip;
-use fairlock_test_support::{Cluster, fairlock, field, outcome};
+use fairlock_test_support::{Cluster, fairlock, field, outcome, skip};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,6 @@
 //! Recovery from the journals after all nodes have stopped.
 
-use fairlock_processes::skip;
-use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, until};
+use fairlock_test_support::{Cluster, RawClient, TIMEOUT, field, skip, until};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};

@@ -3,10 +3,9 @@
 use crate::Mode;
 use fairlock::__internal::Block;
 use fairlock::{Client, Lock};
-use fairlock_processes::skip;
 use fairlock_test_support::{
     Cluster, Node, Outcome, Process, RawClient, TIMEOUT, TempDir, binary, clean_command, fairlock,
-    field, outcome, serve,
+    field, outcome, serve, skip,
 };
 use std::collections::BTreeMap;
 use std::fs;
