@@ -1,0 +1,406 @@
+//! Applying records, which is how the table changes.
+//!
+//! A record can come from a peer or a file, so it is checked before it changes anything.
+
+use super::clock::LogClock;
+use super::dedup::DedupEntry;
+use super::holders::OnlyHolder;
+use super::owners::Owners;
+use super::{
+    KeyRequests, LockRequest, LockTable, Metadata, RequestState, SeededHasher, SnapshotPosition,
+    holder_keys,
+};
+use crate::locks::collections::{Hash32, Slab, Slot};
+use crate::locks::memory::request_bytes;
+use crate::locks::tokens::MAX_TERM;
+use crate::record::RecordError::{self, Inconsistent};
+use crate::record::{Grant, Owner, QueuedRequest, Record};
+use crate::time::Time;
+use fairlock_protocol::{Key, Millis, Mode, Value};
+use std::sync::Arc;
+
+impl LockTable {
+    /// Applies a record that was created at `now`, and returns the slot of the request that it
+    /// added, if any. A rejected record leaves the table unchanged.
+    pub(in crate::locks) fn apply(
+        &mut self,
+        now: Time,
+        record: Record,
+    ) -> Result<Option<Slot>, RecordError> {
+        self.apply_hashed(now, self.hash_for(&record), record)
+    }
+
+    /// Like [`Self::apply`], for a caller that already has the hash of the record's key.
+    pub(in crate::locks) fn apply_hashed(
+        &mut self,
+        now: Time,
+        hash: Hash32,
+        record: Record,
+    ) -> Result<Option<Slot>, RecordError> {
+        debug_assert_eq!(hash, self.hash_for(&record));
+        // In Raft mode, deadlines are stored on the log's time line, whenever the record arrives.
+        let (arrived, now) = (now, self.time(now));
+        match record {
+            Record::Elapsed { micros } => self
+                .clock
+                .get_or_insert(LogClock::starting_at(arrived))
+                .advance(arrived, micros),
+            Record::HandoffStarted => self.clock.as_mut().ok_or(Inconsistent)?.handing_off = true,
+            Record::Seeded { seed } => {
+                self.merge_metadata(Metadata {
+                    seed: Some(seed),
+                    ..self.metadata
+                })?;
+            }
+            Record::TermStarted { term } => {
+                self.merge_metadata(Metadata {
+                    term,
+                    ..self.metadata
+                })?;
+            }
+            Record::LeasesRestarted => self.restart_all_leases(now),
+            Record::Granted(grant) => return self.add_grant(now, hash, grant).map(Some),
+            Record::Enqueued(waiter) => return self.add_waiter(now, hash, waiter).map(Some),
+            Record::WaiterGranted { key, waiter, token } => {
+                let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
+                let slot = self.grantable_waiter(lock).ok_or(Inconsistent)?;
+                ensure(self.requests[slot].waiter_id() == Some(waiter))?;
+                ensure(
+                    self.find_by_state(lock, RequestState::Holding(token))
+                        .is_none(),
+                )?;
+                self.unlink(slot);
+                let request = &mut self.requests[slot];
+                request.set_state(RequestState::Holding(token));
+                request.logged_since = now;
+                let lease = request.lease;
+                self.set_lease(slot, lease, now.after(lease));
+                self.min_holds.start(now, slot);
+                self.link(slot);
+            }
+            Record::Renewed {
+                key,
+                token,
+                lease,
+                remaining,
+            } => {
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
+                self.set_lease(slot, lease, now.after(remaining));
+            }
+            Record::Released { key, token } => {
+                self.remove(hash, &key, RequestState::Holding(token))?;
+                self.tombstones.insert_run(token, token);
+            }
+            Record::Retained { key, token, reason } => {
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
+                // The request may lose the tag under which it is indexed.
+                self.unlink(slot);
+                let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
+                self.requests[slot].retain(reason, until);
+                self.link(slot);
+            }
+            Record::Outranked { key, token } => {
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
+                self.outranked.insert(slot as usize);
+            }
+            Record::TokensReleased { first, last } => {
+                ensure(first <= last)?;
+                self.tombstones.insert_run(first, last);
+            }
+            Record::ReleaseRemembered { token, release } => {
+                self.tombstones.insert_stale(token, release)
+            }
+            Record::ReleaseForgotten { token, release } => {
+                ensure(self.tombstones.remove_stale(token, release))?
+            }
+            Record::Expired { key, token } => {
+                self.remove(hash, &key, RequestState::Holding(token))?
+            }
+            Record::Dequeued { key, waiter } => {
+                self.remove(hash, &key, RequestState::Waiting(waiter))?
+            }
+            Record::GrantRetried {
+                key,
+                token,
+                owner,
+                attempt,
+            } => {
+                let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
+                self.retry(slot, owner, attempt)?;
+            }
+            Record::WaiterRetried {
+                key,
+                waiter,
+                owner,
+                attempt,
+                lease,
+            } => {
+                let slot = self.resolve(hash, &key, RequestState::Waiting(waiter))?;
+                self.retry(slot, owner, attempt)?;
+                self.requests[slot].lease = lease;
+            }
+            Record::DedupInserted {
+                request,
+                user,
+                attempt,
+                age,
+            } => {
+                let inserted = before(now, age);
+                self.dedup.insert(
+                    self.hasher(),
+                    DedupEntry {
+                        request,
+                        user,
+                        attempt,
+                        inserted,
+                    },
+                );
+            }
+            Record::DedupRemoved { request } => {
+                self.dedup
+                    .remove(self.hasher(), request)
+                    .ok_or(Inconsistent)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Applies a record to a table that has loaded only the part of a snapshot before `loaded`.
+    /// The later chunks will contain its other effects.
+    pub(in crate::locks) fn apply_before(
+        &mut self,
+        now: Time,
+        record: Record,
+        loaded: &SnapshotPosition,
+    ) -> Result<(), RecordError> {
+        if *loaded == SnapshotPosition::End {
+            return self.apply(now, record).map(drop);
+        }
+        if (self.position_of(&record)).is_some_and(|position| position >= *loaded) {
+            return Ok(());
+        }
+        // Two records also create something at a later position. If that is not loaded yet, only
+        // the removal applies, or the later chunk would add a duplicate.
+        let hash = self.hash_for(&record);
+        match record {
+            Record::Released { key, token } if SnapshotPosition::Released(token) >= *loaded => {
+                self.remove(hash, &key, RequestState::Holding(token))
+            }
+            Record::WaiterGranted { key, waiter, token }
+                if self.request_position(&key, RequestState::Holding(token)) >= *loaded =>
+            {
+                self.remove(hash, &key, RequestState::Waiting(waiter))
+            }
+            record => self.apply_hashed(now, hash, record).map(drop),
+        }
+    }
+
+    /// Merges metadata from any point of the same history.
+    pub(in crate::locks) fn merge_metadata(&mut self, other: Metadata) -> Result<(), RecordError> {
+        if other.term > MAX_TERM {
+            return Err(RecordError::Malformed);
+        }
+        // The indexes and the order of a snapshot depend on the seed.
+        ensure(other.seed == self.metadata.seed || self.needs_seed())?;
+        self.cluster_id = other.seed.map(|seed| SeededHasher(seed).cluster_id());
+        let own = &mut self.metadata;
+        own.seed = other.seed;
+        own.term = own.term.max(other.term);
+        own.highest_token = own.highest_token.max(other.highest_token);
+        own.last_waiter = own.last_waiter.max(other.last_waiter);
+        Ok(())
+    }
+
+    fn add_grant(&mut self, now: Time, hash: Hash32, grant: Grant) -> Result<Slot, RecordError> {
+        let state = RequestState::Holding(grant.token);
+        let lock = self.find_or_add_lock(hash, grant.key);
+        ensure(self.find_by_state(lock, state).is_none())?;
+        let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
+        let mut request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
+        request.retained = grant.retained;
+        request.campaign = grant.campaign;
+        let slot = self.add_request(lock, grant.owner, grant.mode, grant.value, request);
+        self.min_holds.add_holder(now, slot, grant.min_hold);
+        self.restart.deadline_set(slot, grant.lease, deadline);
+        if grant.outranked {
+            self.outranked.insert(slot as usize);
+        }
+        Ok(slot)
+    }
+
+    fn add_waiter(
+        &mut self,
+        now: Time,
+        hash: Hash32,
+        waiter: QueuedRequest,
+    ) -> Result<Slot, RecordError> {
+        let lock = self.find_or_add_lock(hash, waiter.key);
+        ensure(self.queues.of(lock).keys().next_back() < Some(&waiter.id))?;
+        if let Some(id) = waiter.owner.request_id(waiter.tag) {
+            ensure(self.find_request(lock, id).is_none())?;
+        }
+        let (state, since) = (RequestState::Waiting(waiter.id), before(now, waiter.age));
+        let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
+        let mut request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
+        request.campaign = waiter.campaign;
+        let slot = self.add_request(lock, waiter.owner, waiter.mode, waiter.value, request);
+        self.min_holds.add_waiter(slot, waiter.min_hold);
+        Ok(slot)
+    }
+
+    fn find_or_add_lock(&mut self, hash: Hash32, key: Key) -> Slot {
+        self.find_hashed(hash, key.bytes()).unwrap_or_else(|| {
+            let lock = self.locks.insert(KeyRequests {
+                key,
+                hash,
+                only_holder: OnlyHolder::default(),
+            });
+            self.locks_by_key.insert(lock, |lock| self.locks[lock].hash);
+            lock
+        })
+    }
+
+    fn add_request(
+        &mut self,
+        lock: Slot,
+        owner: Arc<Owner>,
+        mode: Mode,
+        value: Option<Value>,
+        mut request: LockRequest,
+    ) -> Slot {
+        let charge = request_bytes(&self.locks[lock].key, mode, value.as_ref());
+        self.memory.add(owner.user, charge);
+        request.lock = lock;
+        request.owner = self.owners.intern(owner);
+        let slot = self.requests.insert(request);
+        self.modes.insert(slot, mode);
+        self.values.extend(value.map(|value| (slot, value)));
+        self.link(slot);
+        slot
+    }
+
+    /// Removes a request, and its key if that leaves it idle (Limits 4).
+    fn remove(&mut self, hash: Hash32, key: &Key, state: RequestState) -> Result<(), RecordError> {
+        let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
+        let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
+        self.unlink(slot);
+        self.min_holds.remove(slot);
+        self.outranked.remove(slot as usize);
+        let (request, value) = (self.requests.remove(slot), self.values.remove(&slot));
+        let user = self.owners.get(request.owner).user;
+        let charge = request_bytes(key, self.modes.remove(slot), value.as_ref());
+        self.memory.remove(user, charge);
+        self.owners.release(request.owner);
+        if self.holder_set(lock).is_empty() && self.queues.of(lock).is_empty() {
+            self.locks_by_key.remove(lock, |lock| self.locks[lock].hash);
+            self.locks.remove(lock);
+        }
+        Ok(())
+    }
+
+    fn retry(&mut self, slot: Slot, owner: Arc<Owner>, attempt: u32) -> Result<(), RecordError> {
+        ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
+        let charge = self.charge(slot);
+        self.memory.remove(self.owner(slot).user, charge);
+        self.memory.add(owner.user, charge);
+        let owner = self.owners.intern(owner);
+        let request = &mut self.requests[slot];
+        request.attempt = attempt;
+        self.owners
+            .release(std::mem::replace(&mut request.owner, owner));
+        Ok(())
+    }
+
+    fn set_lease(&mut self, slot: Slot, lease: Millis, deadline: Time) {
+        let request = &mut self.requests[slot];
+        (request.lease, request.logged_deadline) = (lease, deadline);
+        self.restart.deadline_set(slot, lease, deadline);
+    }
+
+    /// Prepares a stopped node's table for a new Raft log: the log's clock catches up with `now`,
+    /// and the next term will exceed `term`.
+    ///
+    /// # Errors
+    /// The term is out of range.
+    pub fn resume(&mut self, now: Time, term: u32) -> Result<(), RecordError> {
+        let micros = (self.clock).map_or(0, |clock| now.0.saturating_sub(clock.arrived.0));
+        self.apply(now, Record::Elapsed { micros })?;
+        self.apply(now, Record::TermStarted { term }).map(drop)
+    }
+
+    pub(crate) fn restart_all_leases(&mut self, now: Time) {
+        self.restart.restart(now);
+    }
+
+    /// Adds a request to the holders or the queue of its lock, according to its state.
+    fn link(&mut self, slot: Slot) {
+        let request = &self.requests[slot];
+        let lock = request.lock;
+        match request.state() {
+            RequestState::Holding(token) => {
+                self.metadata.highest_token = self.metadata.highest_token.max(Some(token));
+                self.held += usize::from(self.holder_set(lock).is_empty());
+                let only = &mut self.locks[lock].only_holder;
+                let keys = holder_keys(&self.requests, &self.owners, &self.modes);
+                self.holder_indexes.insert(lock, only, slot, keys);
+                *self.holder_counts.of(self.modes.get(slot)) += 1;
+            }
+            RequestState::Waiting(waiter) => {
+                self.metadata.last_waiter = self.metadata.last_waiter.max(waiter);
+                self.queues.insert(lock, waiter, slot);
+                if self.request_id(slot).is_some() {
+                    let hashes = waiter_hashes(self.hasher(), &self.requests, &self.owners);
+                    self.waiters_by_request.insert(slot, hashes);
+                }
+            }
+        }
+    }
+
+    fn unlink(&mut self, slot: Slot) {
+        let request = &self.requests[slot];
+        let lock = request.lock;
+        match request.state() {
+            RequestState::Holding(_) => {
+                let only = &mut self.locks[lock].only_holder;
+                let keys = holder_keys(&self.requests, &self.owners, &self.modes);
+                self.holder_indexes.remove(lock, only, slot, keys);
+                *self.holder_counts.of(self.modes.get(slot)) -= 1;
+                self.held -= usize::from(self.holder_set(lock).is_empty());
+            }
+            RequestState::Waiting(waiter) => {
+                self.queues.remove(lock, waiter);
+                if self.request_id(slot).is_some() {
+                    let hashes = waiter_hashes(self.hasher(), &self.requests, &self.owners);
+                    self.waiters_by_request.remove(slot, hashes);
+                }
+            }
+        }
+    }
+
+    /// Finds the request that a record refers to.
+    fn resolve(&self, hash: Hash32, key: &Key, state: RequestState) -> Result<Slot, RecordError> {
+        let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
+        self.find_by_state(lock, state).ok_or(Inconsistent)
+    }
+}
+
+/// Returns the hash function of `waiters_by_request`.
+fn waiter_hashes(
+    hasher: SeededHasher,
+    requests: &Slab<LockRequest>,
+    owners: &Owners,
+) -> impl Fn(Slot) -> Hash32 {
+    move |slot| {
+        let request = &requests[slot];
+        let id = owners.get(request.owner).request_id(request.tag());
+        hasher.local((request.lock, id.expect("the waiter has a request ID")))
+    }
+}
+
+fn ensure(consistent: bool) -> Result<(), RecordError> {
+    consistent.then_some(()).ok_or(Inconsistent)
+}
+
+fn before(now: Time, age: Millis) -> Time {
+    Time(now.0.saturating_sub(age.micros()))
+}

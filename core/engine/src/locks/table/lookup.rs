@@ -1,0 +1,299 @@
+//! The engine's access to locks and requests by slot, and the indexes that find their slots.
+
+use super::clock::LogClock;
+use super::dedup::DedupEntry;
+use super::holders::HolderSet;
+use super::tombstones::Tombstones;
+use super::{GrantId, KeyRequests, LockRequest, LockTable, Metadata, RequestState};
+use crate::locks::collections::{Hash32, Slab, Slot};
+use crate::locks::memory::{HISTORY_ENTRY_BYTES, request_bytes};
+use crate::locks::stats::HolderCounts;
+use crate::record::{Owner, Record, RequestId, UserId, WaiterId};
+use crate::time::Time;
+use fairlock_protocol::{Key, KeyRef, Mode, Token};
+use std::sync::Arc;
+
+impl LockTable {
+    pub(in crate::locks) fn metadata(&self) -> Metadata {
+        self.metadata
+    }
+
+    pub(crate) fn clock(&self) -> Option<LogClock> {
+        self.clock
+    }
+
+    /// Returns the time that durations in records refer to: the log's clock, or else `now`.
+    pub(super) fn time(&self, now: Time) -> Time {
+        self.clock.map_or(now, |clock| clock.time)
+    }
+
+    /// Converts a stored time to local time.
+    pub(super) fn to_local(&self, time: Time) -> Time {
+        self.clock.map_or(time, |clock| clock.to_local(time))
+    }
+
+    pub(in crate::locks) fn needs_seed(&self) -> bool {
+        self.metadata.seed.is_none() && self.locks.len() == 0 && self.dedup.len() == 0
+    }
+
+    pub(in crate::locks) fn next_waiter_id(&self) -> Option<WaiterId> {
+        self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
+    }
+
+    pub(in crate::locks) fn locks(&self) -> &Slab<KeyRequests> {
+        &self.locks
+    }
+
+    pub(in crate::locks) fn requests(&self) -> &Slab<LockRequest> {
+        &self.requests
+    }
+
+    pub(in crate::locks) fn request(&self, slot: Slot) -> &LockRequest {
+        &self.requests[slot]
+    }
+
+    pub(in crate::locks) fn key(&self, slot: Slot) -> &Key {
+        &self.locks[self.requests[slot].lock].key
+    }
+
+    /// Returns a request's key and its hash, for a record.
+    #[inline(always)]
+    pub(in crate::locks) fn hashed_key(&self, slot: Slot) -> (Hash32, Key) {
+        let lock = &self.locks[self.requests[slot].lock];
+        (lock.hash, lock.key.clone())
+    }
+
+    pub(in crate::locks) fn owner(&self, slot: Slot) -> &Arc<Owner> {
+        self.owners.get(self.requests[slot].owner)
+    }
+
+    pub(in crate::locks) fn mode(&self, slot: Slot) -> Mode {
+        self.modes.get(slot)
+    }
+
+    /// Returns whether a request is an exclusive grant that a campaign made, and has not ended.
+    pub(in crate::locks) fn is_leader(&self, slot: Slot) -> bool {
+        let request = &self.requests[slot];
+        let is_held = request.token().is_some() && request.retained.is_none();
+        request.campaign && is_held && self.mode(slot) == Mode::Exclusive
+    }
+
+    pub(in crate::locks) fn request_id(&self, slot: Slot) -> Option<RequestId> {
+        self.owner(slot).request_id(self.requests[slot].tag())
+    }
+
+    /// Returns the start of a request's wait, or the time of its grant.
+    pub(in crate::locks) fn since(&self, slot: Slot) -> Time {
+        self.to_local(self.requests[slot].logged_since)
+    }
+
+    /// Returns the end of a request's wait, lease or retention.
+    pub(in crate::locks) fn deadline(&self, slot: Slot) -> Time {
+        let request = &self.requests[slot];
+        let mut deadline = request.logged_deadline;
+        // A restart extends only leases, not waits or the rest of a `min_hold`.
+        if request.token().is_some() && request.retained.is_none() {
+            deadline = self.restart.extend(slot, request.lease, deadline);
+        }
+        self.to_local(deadline)
+    }
+
+    /// Like [`Self::deadline`], but ignores the last restart of all leases.
+    pub(in crate::locks) fn deadline_without_restart(&self, slot: Slot) -> Time {
+        self.to_local(self.requests[slot].logged_deadline)
+    }
+
+    /// Returns the end of a holder's minimum hold time, which is in the past if it has none.
+    pub(in crate::locks) fn min_hold_end(&self, slot: Slot) -> Time {
+        let end = self.min_holds.end(slot);
+        end.map_or(Time::IMMEDIATELY, |end| self.to_local(end))
+    }
+
+    /// Returns the waiter that a record changes or removes, if any.
+    pub(in crate::locks) fn waiter_changed_by(&self, record: &Record) -> Option<Slot> {
+        match record {
+            Record::WaiterGranted { key, waiter, .. }
+            | Record::WaiterRetried { key, waiter, .. }
+            | Record::Dequeued { key, waiter } => self.find_by_state(
+                self.find_lock(key.as_ref())?,
+                RequestState::Waiting(*waiter),
+            ),
+            _ => None,
+        }
+    }
+
+    /// Returns the waiters of a lock whose IDs are at least `first`, in queue order.
+    pub(super) fn waiters_from(
+        &self,
+        lock: Slot,
+        first: WaiterId,
+    ) -> impl Iterator<Item = (Slot, WaiterId)> {
+        let waiters = self.queues.of(lock).range(first..);
+        waiters.map(|(&waiter, &slot)| (slot, waiter))
+    }
+
+    /// Returns the waiters of a lock in queue order.
+    pub(in crate::locks) fn queue(
+        &self,
+        lock: Slot,
+    ) -> impl ExactSizeIterator<Item = Slot> + DoubleEndedIterator {
+        self.queues.of(lock).values().copied()
+    }
+
+    pub(in crate::locks) fn holder_set(&self, lock: Slot) -> HolderSet<'_> {
+        self.holder_indexes.of(lock, self.locks[lock].only_holder)
+    }
+
+    pub(in crate::locks) fn grant_at(&self, slot: Slot) -> Option<GrantId> {
+        self.requests[slot]
+            .token()
+            .map(|token| GrantId { token, slot })
+    }
+
+    pub(in crate::locks) fn holder_counts(&self) -> HolderCounts {
+        self.holder_counts
+    }
+
+    /// Returns the grants of a lock whose tokens exceed `after`, in token order.
+    pub(in crate::locks) fn grants_of(
+        &self,
+        lock: Slot,
+        after: Option<Token>,
+    ) -> impl DoubleEndedIterator<Item = GrantId> {
+        let holders = self.holder_set(lock).iter(after, self.holder_keys());
+        holders.filter_map(|slot| self.grant_at(slot))
+    }
+
+    /// Returns the grant of a lock with the highest token below `before`.
+    pub(in crate::locks) fn grant_before(
+        &self,
+        lock: Slot,
+        before: Option<Token>,
+    ) -> Option<GrantId> {
+        let holders = self.holder_set(lock);
+        self.grant_at(holders.last_before(before, self.holder_keys())?)
+    }
+
+    /// Returns false if a request is a grant that still holds its key, but whose token is stale.
+    pub(in crate::locks) fn is_valid(&self, slot: Slot) -> bool {
+        self.requests[slot].retained.is_none() && !self.is_outranked(slot)
+    }
+
+    pub(super) fn is_outranked(&self, slot: Slot) -> bool {
+        self.outranked.contains(slot as usize)
+    }
+
+    /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
+    pub(in crate::locks) fn admits(&self, lock: Slot, mode: Mode) -> bool {
+        self.holder_set(lock).admits(mode, self.holder_keys())
+    }
+
+    /// Returns whether a merge has left a request holding its key beside incompatible holders.
+    pub(in crate::locks) fn is_contested(&self, slot: Slot) -> bool {
+        let request = &self.requests[slot];
+        let holders = self.holder_set(request.lock);
+        request.token().is_some() && holders.is_contested(self.mode(slot))
+    }
+
+    /// Returns the mode of the last waiter of a lock, or else of its last holder.
+    pub(in crate::locks) fn latest_mode(&self, lock: Slot) -> Mode {
+        let waiter = self.queue(lock).next_back();
+        let slot = waiter.or_else(|| Some(self.grants_of(lock, None).next_back()?.slot));
+        self.mode(slot.expect("idle locks are removed"))
+    }
+
+    /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
+    pub(in crate::locks) fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
+        let slot = self.queue(lock).next()?;
+        self.admits(lock, self.mode(slot)).then_some(slot)
+    }
+
+    /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.
+    pub(in crate::locks) fn position(&self, slot: Slot) -> Option<u32> {
+        let request = &self.requests[slot];
+        self.queues.position(request.lock, request.waiter_id()?)
+    }
+
+    pub(in crate::locks) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {
+        self.find_hashed(self.hash(key), &key.bytes())
+    }
+
+    #[inline]
+    pub(in crate::locks) fn find_hashed(&self, hash: Hash32, key: &[u8]) -> Option<Slot> {
+        self.locks_by_key
+            .find(hash, |lock| self.locks[lock].key.bytes() == key)
+    }
+
+    pub(in crate::locks) fn hash(&self, key: KeyRef<'_>) -> Hash32 {
+        self.hasher().key(key)
+    }
+
+    /// Returns the hash of a record's key, or the default if it has none.
+    pub(in crate::locks) fn hash_for(&self, record: &Record) -> Hash32 {
+        record
+            .key()
+            .map_or_else(Hash32::default, |key| self.hash(key.as_ref()))
+    }
+
+    /// Finds the holder or waiter that an earlier attempt of a request created.
+    pub(in crate::locks) fn find_request(&self, lock: Slot, id: RequestId) -> Option<Slot> {
+        let matches =
+            |slot: Slot| self.requests[slot].lock == lock && self.request_id(slot) == Some(id);
+        let holders = self.holder_set(lock);
+        holders.find_request(id, self.holder_keys()).or_else(|| {
+            self.waiters_by_request
+                .find(self.hasher().local((lock, id)), matches)
+        })
+    }
+
+    #[inline(always)]
+    pub(super) fn find_by_state(&self, lock: Slot, state: RequestState) -> Option<Slot> {
+        match state {
+            RequestState::Holding(token) => {
+                self.holder_set(lock).find_token(token, self.holder_keys())
+            }
+            RequestState::Waiting(id) => self.queues.of(lock).get(&id).copied(),
+        }
+    }
+
+    pub(in crate::locks) fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    pub(in crate::locks) fn dedup_len(&self) -> usize {
+        self.dedup.len()
+    }
+
+    /// Returns the deduplication entry to evict, if there are more than `capacity`.
+    pub(in crate::locks) fn excess_dedup_entry(&self, capacity: usize) -> Option<RequestId> {
+        self.dedup.excess(capacity)
+    }
+
+    /// Returns the bytes that count towards `max_memory`.
+    pub(in crate::locks) fn memory_used(&self) -> u64 {
+        let history = self.dedup.len() + self.tombstones.stale_len();
+        self.memory.total() + history as u64 * HISTORY_ENTRY_BYTES
+    }
+
+    /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of
+    /// limited.
+    pub(in crate::locks) fn memory_of(&self, user: UserId) -> u64 {
+        self.memory.of(user)
+    }
+
+    pub(super) fn charge(&self, slot: Slot) -> u64 {
+        request_bytes(self.key(slot), self.mode(slot), self.values.get(&slot))
+    }
+
+    pub(in crate::locks) fn oldest_dedup_entry(&self) -> Option<DedupEntry> {
+        let mut entry = self.dedup.oldest()?;
+        entry.inserted = self.to_local(entry.inserted);
+        Some(entry)
+    }
+
+    /// Returns the latest attempt of a request that has finished or that a merged table had, if it
+    /// is in the deduplication cache.
+    pub(in crate::locks) fn finished_attempt(&self, id: RequestId) -> Option<u32> {
+        self.dedup.get(self.hasher(), id).map(|entry| entry.attempt)
+    }
+}

@@ -1,0 +1,180 @@
+//! Queries by key or token, for callers outside the engine.
+//!
+//! A retained grant counts as holding its key.
+
+use super::{GrantId, LockRequest, LockRow, LockTable, QueueCursor, RequestState, WaiterRow};
+use crate::locks::tokens::term_of;
+#[cfg(any(test, feature = "test-util"))]
+use crate::record::Grant;
+use crate::record::{EndReason, Owner, WaiterId};
+use crate::time::Time;
+use fairlock_protocol::{ClusterId, GrantState, KeyRef, LeaderRef, Mode, Token, Value};
+
+impl LockTable {
+    /// Returns the last term that was started, or 0.
+    pub fn term(&self) -> u32 {
+        self.metadata.term
+    }
+
+    /// Returns the highest term that was started or that occurred in a merged token.
+    pub fn highest_term(&self) -> u32 {
+        self.term().max(self.highest_token().map_or(0, term_of))
+    }
+
+    /// Returns the highest token that ever held a key.
+    pub fn highest_token(&self) -> Option<Token> {
+        self.metadata.highest_token
+    }
+
+    /// Returns the ID of the priority cluster that this table belongs to.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster_id
+    }
+
+    /// Returns the number of held keys.
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Returns the number of waiters.
+    pub fn waiting(&self) -> usize {
+        self.queues.waiters()
+    }
+
+    /// Returns whether a grant still holds its key.
+    pub fn holds(&self, grant: GrantId) -> bool {
+        self.requests.get(grant.slot).and_then(LockRequest::token) == Some(grant.token)
+    }
+
+    /// Returns a handle to the grant, if `token` holds `key`.
+    pub fn grant_id(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        let slot = self.find_by_state(self.find_lock(key)?, RequestState::Holding(token))?;
+        Some(GrantId { token, slot })
+    }
+
+    /// Returns the owner of the grant, if `token` holds `key`.
+    pub fn grant_owner(&self, key: KeyRef<'_>, token: Token) -> Option<&Owner> {
+        Some(self.owner(self.grant_id(key, token)?.slot))
+    }
+
+    /// Returns the owner of a grant that still holds its key.
+    pub(crate) fn owner_of(&self, grant: GrantId) -> Option<&Owner> {
+        self.holds(grant).then(|| &**self.owner(grant.slot))
+    }
+
+    /// Returns a copy of the grant, if `token` holds `key`.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn grant(&self, now: Time, key: KeyRef<'_>, token: Token) -> Option<Grant> {
+        Some(self.to_grant(now, self.grant_id(key, token)?))
+    }
+
+    /// Returns a copy of every grant.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn grants(&self, now: Time) -> impl Iterator<Item = Grant> {
+        let grants = self
+            .requests
+            .iter()
+            .filter_map(|(slot, _)| self.grant_at(slot));
+        grants.map(move |grant| self.to_grant(now, grant))
+    }
+
+    /// Describes the oldest holder, which is the likeliest to be stuck, unless the key is free.
+    /// If that one is outranked, describes the newest, which has normally won the conflict.
+    pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
+        let mut grants = self.grants_of(self.find_lock(key)?, None);
+        let mut grant = grants.next()?;
+        if self.is_outranked(grant.slot) {
+            grant = grants.next_back().unwrap_or(grant);
+        }
+        Some(self.row(now, grant))
+    }
+
+    /// Returns the highest token that holds a key.
+    pub(crate) fn latest_token(&self, key: KeyRef<'_>) -> Option<Token> {
+        let grant = self.grants_of(self.find_lock(key)?, None).next_back()?;
+        Some(grant.token)
+    }
+
+    /// Lists the holders of a key in token order, from the start or after a token.
+    pub fn holders<'a>(
+        &'a self,
+        now: Time,
+        key: KeyRef<'_>,
+        after: Option<Token>,
+    ) -> impl Iterator<Item = LockRow<'a>> + use<'a> {
+        let grants = self.find_lock(key).map(|lock| self.grants_of(lock, after));
+        grants
+            .into_iter()
+            .flatten()
+            .map(move |grant| self.row(now, grant))
+    }
+
+    /// Returns the number of holders of a key.
+    pub fn holder_count(&self, key: KeyRef<'_>) -> u64 {
+        self.find_lock(key)
+            .map_or(0, |lock| self.holder_set(lock).len().into())
+    }
+
+    /// Returns the leader of a key (Observers 1).
+    pub fn leader(&self, key: KeyRef<'_>) -> Option<LeaderRef<'_>> {
+        // A merge can leave an ended grant above a valid one. It adds only a few exclusive holders.
+        let grants = self.grants_of(self.find_lock(key)?, None).rev();
+        let GrantId { token, slot } = grants
+            .take_while(|grant| self.mode(grant.slot) == Mode::Exclusive)
+            .find(|grant| self.is_valid(grant.slot))?;
+        self.is_leader(slot).then(|| LeaderRef {
+            token,
+            name: self.owner(slot).name(),
+            value: self.values.get(&slot).map(Value::as_ref),
+        })
+    }
+
+    /// Returns the number of waiters for a key.
+    pub fn queue_length(&self, key: KeyRef<'_>) -> u64 {
+        self.find_lock(key)
+            .map_or(0, |lock| self.queue(lock).len() as u64)
+    }
+
+    /// Lists the waiters for a key in queue order, from the start or after a cursor.
+    pub fn waiters<'a>(
+        &'a self,
+        now: Time,
+        key: KeyRef<'_>,
+        after: Option<QueueCursor>,
+    ) -> impl Iterator<Item = WaiterRow<'a>> + use<'a> {
+        let first = after.map_or(0, |cursor| cursor.waiter.0.saturating_add(1));
+        self.find_lock(key)
+            .into_iter()
+            .flat_map(move |lock| self.waiters_from(lock, WaiterId(first)))
+            .zip(after.map_or(1, |cursor| cursor.position + 1)..)
+            .map(move |((slot, waiter), position)| WaiterRow {
+                position,
+                waited: now.since(self.since(slot)),
+                owner: self.owner(slot),
+                mode: self.mode(slot),
+                cursor: QueueCursor { waiter, position },
+            })
+    }
+
+    pub(in crate::locks) fn row(&self, now: Time, GrantId { token, slot }: GrantId) -> LockRow<'_> {
+        let request = &self.requests[slot];
+        LockRow {
+            key: self.key(slot).as_ref(),
+            token,
+            remaining: self.deadline(slot).since(now),
+            held_for: now.since(self.since(slot)),
+            state: match request.retained {
+                None if self.is_outranked(slot) => GrantState::Outranked,
+                None => GrantState::Held,
+                Some(EndReason::Released) => GrantState::Released,
+                Some(EndReason::Expired) => GrantState::Expired,
+            },
+            waiters: self.queue(request.lock).len() as u64,
+            owner: self.owner(slot),
+            mode: self.mode(slot),
+            holders: self.holder_set(request.lock).len().into(),
+            held_weight: self.holder_set(request.lock).weight(self.holder_keys()),
+            value: self.values.get(&slot).map(Value::as_ref),
+        }
+    }
+}

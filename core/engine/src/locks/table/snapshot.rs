@@ -1,0 +1,189 @@
+//! Reads the table as the records that rebuild it, in the order of [`SnapshotPosition`].
+
+use super::dedup::DedupEntry;
+use super::position::RequestPosition;
+use super::{GrantId, KeyRequests, LockTable, RequestState, SnapshotPosition};
+use crate::locks::collections::{SHARDS, Slot};
+use crate::record::{Grant, QueuedRequest, Record, WaiterId};
+use crate::time::Time;
+use fairlock_protocol::{Key, KeyRef, Token};
+
+impl LockTable {
+    pub(in crate::locks) fn shard_of_key(&self, key: KeyRef<'_>) -> usize {
+        self.hash(key).shard()
+    }
+
+    /// Returns the first position that a record changes, or `None` if it concerns the whole table.
+    pub(in crate::locks) fn position_of(&self, record: &Record) -> Option<SnapshotPosition> {
+        Some(match record {
+            Record::Seeded { .. }
+            | Record::TermStarted { .. }
+            | Record::LeasesRestarted
+            | Record::HandoffStarted => return None,
+            Record::Elapsed { .. } => SnapshotPosition::START,
+            Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
+            Record::ReleaseRemembered { token, release }
+            | Record::ReleaseForgotten { token, release } => {
+                SnapshotPosition::StaleRelease(*token, *release)
+            }
+            Record::DedupInserted { request, .. } | Record::DedupRemoved { request } => {
+                SnapshotPosition::Shard(self.hasher().request(*request).shard(), None)
+            }
+            Record::Enqueued(QueuedRequest {
+                key, id: waiter, ..
+            })
+            | Record::WaiterGranted { key, waiter, .. }
+            | Record::WaiterRetried { key, waiter, .. }
+            | Record::Dequeued { key, waiter } => {
+                self.request_position(key, RequestState::Waiting(*waiter))
+            }
+            Record::Granted(Grant { key, token, .. })
+            | Record::Renewed { key, token, .. }
+            | Record::Released { key, token }
+            | Record::Expired { key, token }
+            | Record::Retained { key, token, .. }
+            | Record::Outranked { key, token }
+            | Record::GrantRetried { key, token, .. } => {
+                self.request_position(key, RequestState::Holding(*token))
+            }
+        })
+    }
+
+    pub(super) fn request_position(&self, key: &Key, state: RequestState) -> SnapshotPosition {
+        let (hash, key) = (self.hash(key.as_ref()), key.clone());
+        SnapshotPosition::Shard(hash.shard(), Some(RequestPosition { hash, key, state }))
+    }
+
+    pub(in crate::locks) fn shard_locks(
+        &self,
+        shard: usize,
+    ) -> impl ExactSizeIterator<Item = &KeyRequests> {
+        self.locks_by_key.shard(shard).map(|lock| &self.locks[lock])
+    }
+
+    /// Returns the records that rebuild the table from `start` on, in the order of their positions.
+    pub(in crate::locks) fn records_from<'a>(
+        &'a self,
+        now: Time,
+        start: &'a SnapshotPosition,
+    ) -> impl Iterator<Item = Record> {
+        // Durations count from the last record, so that the log continues the snapshot's time line.
+        let now = self.clock.map_or(now, |clock| clock.arrived);
+        let clock = self.clock.filter(|_| *start == SnapshotPosition::START);
+        let (first, request) = match start {
+            SnapshotPosition::Shard(shard, request) => (*shard, request.as_ref()),
+            _ => (SHARDS, None),
+        };
+        let shards = (first..SHARDS).flat_map(move |shard| {
+            self.shard_records(now, shard, request.filter(|_| shard == first))
+        });
+        (clock.map(|_| Record::Elapsed { micros: 0 }).into_iter())
+            .chain(shards)
+            .chain(self.tombstones.records_from(start))
+    }
+
+    /// Returns the records that rebuild a shard, from its beginning or from the request `start`.
+    fn shard_records<'a>(
+        &'a self,
+        now: Time,
+        shard: usize,
+        start: Option<&'a RequestPosition>,
+    ) -> impl Iterator<Item = Record> {
+        let dedup = start.is_none().then(|| self.dedup.shard(shard));
+        let first = start.map(|start| (start.hash, &start.key));
+        let mut locks = Vec::with_capacity(self.locks_by_key.shard(shard).len());
+        for lock in self.locks_by_key.shard(shard) {
+            let KeyRequests { hash, key, .. } = &self.locks[lock];
+            if Some((*hash, key)) >= first {
+                locks.push((*hash, lock));
+            }
+        }
+        let key_of = |lock| &self.locks[lock].key;
+        locks.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key_of(a.1).cmp(key_of(b.1))));
+        let requests = locks.into_iter().flat_map(move |(_, lock)| {
+            let start = start.filter(|start| start.key == *key_of(lock));
+            let first = start.map_or(RequestState::Waiting(WaiterId(0)), |start| start.state);
+            self.requests_from(lock, first)
+        });
+        (dedup.into_iter().flatten())
+            .map(move |entry| self.dedup_record(now, entry))
+            .chain(requests.map(move |slot| self.to_record(now, slot)))
+    }
+
+    /// Returns the waiters and then the holders of a lock whose states are at least `first`.
+    fn requests_from(&self, lock: Slot, first: RequestState) -> impl Iterator<Item = Slot> {
+        let (waiters, after) = match first {
+            RequestState::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
+            RequestState::Holding(token) => (None, Token::new(token.get() - 1)),
+        };
+        let waiters = waiters.into_iter().flatten().map(|(slot, _)| slot);
+        waiters.chain(self.holder_set(lock).iter(after, self.holder_keys()))
+    }
+
+    pub(super) fn dedup_record(&self, now: Time, entry: DedupEntry) -> Record {
+        Record::DedupInserted {
+            request: entry.request,
+            user: entry.user,
+            attempt: entry.attempt,
+            age: now.since(self.to_local(entry.inserted)),
+        }
+    }
+
+    fn to_record(&self, now: Time, slot: Slot) -> Record {
+        let request = &self.requests[slot];
+        match request.state() {
+            RequestState::Holding(token) => {
+                Record::Granted(self.to_grant(now, GrantId { token, slot }))
+            }
+            RequestState::Waiting(id) => Record::Enqueued(QueuedRequest {
+                key: self.key(slot).clone(),
+                id,
+                owner: self.owner(slot).clone(),
+                tag: request.tag(),
+                lease: request.lease,
+                remaining: (request.logged_deadline != Time::NEVER)
+                    .then(|| self.deadline(slot).since(now)),
+                age: now.since(self.since(slot)),
+                min_hold: self.min_holds.requested(slot),
+                mode: self.mode(slot),
+                value: self.values.get(&slot).cloned(),
+                campaign: request.campaign,
+            }),
+        }
+    }
+
+    pub(in crate::locks) fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
+        let request = &self.requests[slot];
+        Grant {
+            key: self.key(slot).clone(),
+            token,
+            owner: self.owner(slot).clone(),
+            tag: request.tag(),
+            lease: request.lease,
+            remaining: self.deadline(slot).since(now),
+            age: now.since(self.since(slot)),
+            min_hold: self.min_hold_end(slot).since(now),
+            retained: request.retained,
+            outranked: self.is_outranked(slot),
+            mode: self.mode(slot),
+            value: self.values.get(&slot).cloned(),
+            campaign: request.campaign,
+        }
+    }
+
+    /// Returns the contents in a canonical order, so that tests can compare tables.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn to_records(&self, now: Time) -> Vec<Record> {
+        let mut records = Vec::from_iter(self.records_from(now, &SnapshotPosition::START));
+        records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
+        records.push(Record::TermStarted { term: self.term() });
+        // The sort is stable, so it preserves the order within a queue.
+        records.sort_by_cached_key(|record| match record {
+            Record::Granted(Grant { key, .. }) => (Some((key.clone(), 0)), None),
+            Record::Enqueued(QueuedRequest { key, .. }) => (Some((key.clone(), 1)), None),
+            Record::DedupInserted { request, .. } => (None, Some(*request)),
+            _ => (None, None),
+        });
+        records
+    }
+}
