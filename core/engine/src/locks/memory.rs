@@ -31,6 +31,10 @@ pub(super) fn observer_bytes(key: &Key) -> u64 {
     request_bytes(key, Mode::Shared, None)
 }
 
+/// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
+/// eviction is a record, because the nodes may have different limits.
+pub(super) const EVICTIONS_PER_INSERT: usize = 2;
+
 /// Returns how many deduplication entries are kept.
 pub(super) fn dedup_capacity(max_memory: u64) -> usize {
     usize::try_from(max_memory / HISTORY_DIVISOR / HISTORY_ENTRY_BYTES).unwrap_or(usize::MAX)

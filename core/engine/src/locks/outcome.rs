@@ -1,10 +1,18 @@
 //! The immediate and the delayed results of an acquire, and the ways in which its grant can end.
+//!
+//! The engine queues the delayed results and the ended grants until its caller polls them.
 
+use super::Engine;
+use super::collections::Slot;
 use super::connections::ConnectionId;
 use super::table::GrantId;
 use crate::record::Owner;
 use fairlock_protocol::{ErrorCode, Key, Mode, Tag, Token};
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// The capacity that each queue of outcomes keeps once it is drained.
+const RETAINED_COMPLETIONS: usize = 1024;
 
 /// The immediate result of an acquire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,4 +143,66 @@ impl RejectReason {
             Self::Denied => "no permission to lock this key",
         }
     }
+}
+
+impl Engine {
+    /// Returns the next reply to a queued acquire. Drain these after every change.
+    pub fn poll_completion(&mut self) -> Option<WaitCompletion> {
+        pop_and_shrink(&mut self.completions)
+    }
+
+    /// Returns the next grant that its own client did not end. Drain these after every change.
+    pub fn poll_ended_grant(&mut self) -> Option<EndedGrant> {
+        pop_and_shrink(&mut self.ended_grants)
+    }
+
+    /// Returns whether there is a completion or an ended grant to poll.
+    pub(crate) fn has_outcomes(&self) -> bool {
+        !self.completions.is_empty() || !self.ended_grants.is_empty()
+    }
+
+    /// Reports a request that is about to end, if it is a grant.
+    pub(super) fn report_end(&mut self, slot: Slot, cause: EndCause) {
+        let request = self.table.request(slot);
+        // A stale grant has been reported already, but a forced release also frees its key.
+        let forced = matches!(cause, EndCause::Released { force: true, .. });
+        if let Some(token) = request.token()
+            && (self.table.is_valid(slot) || forced)
+        {
+            self.ended_grants.push_back(EndedGrant {
+                key: self.table.key(slot).clone(),
+                token,
+                holder: self.table.owner(slot).clone(),
+                cause,
+            });
+        }
+    }
+
+    /// Replies to a waiter if it has an open connection, and detaches it.
+    pub(super) fn complete(&mut self, slot: Slot, outcome: WaitOutcome) {
+        if let Some(connection) = self.connections.of_waiter(slot) {
+            self.reply(connection, slot, outcome);
+        }
+        self.connections.detach(slot);
+    }
+
+    pub(super) fn reply(&mut self, connection: ConnectionId, slot: Slot, outcome: WaitOutcome) {
+        self.completions.push_back(WaitCompletion {
+            connection,
+            key: self.table.key(slot).clone(),
+            tag: self.table.request(slot).tag(),
+            position: (outcome == WaitOutcome::TimedOut)
+                .then(|| self.table.position(slot))
+                .flatten(),
+            outcome,
+        });
+    }
+}
+
+fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    let first = queue.pop_front()?;
+    if queue.is_empty() {
+        queue.shrink_to(RETAINED_COMPLETIONS);
+    }
+    Some(first)
 }

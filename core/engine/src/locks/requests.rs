@@ -1,0 +1,496 @@
+//! The requests of clients: acquire, release, renew, attach and cancel.
+
+use super::collections::{Hash32, Slot};
+use super::table::RequestState;
+use super::transitions::EndedBy;
+use super::wheel::tick_of;
+use super::{AcquireResult, ConnectionId, EndCause, Engine, GrantId, RejectReason};
+use crate::record::{EndReason, Grant, Owner, QueuedRequest, Record};
+use crate::time::Time;
+use fairlock_protocol::{KeyRef, Millis, Mode, Tag, Token, Value, Wait};
+use std::sync::Arc;
+
+/// How a grant holds its key. `lease` and `min_hold` count from the grant.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GrantOptions {
+    /// The time until the grant expires, unless it is renewed.
+    pub lease: Millis,
+    /// The time for which the key stays held even after a release or expiry, or zero.
+    pub min_hold: Millis,
+    /// The time for which the grant outlives its client's last connection, or zero for no limit.
+    pub release_after_disconnect: Millis,
+    /// Which other holders the key may have.
+    pub mode: Mode,
+    /// The value that the holder publishes.
+    pub value: Option<Value>,
+    /// Whether the request is a campaign in an election.
+    pub campaign: bool,
+}
+
+impl From<Millis> for GrantOptions {
+    fn from(lease: Millis) -> Self {
+        Self {
+            lease,
+            ..Self::default()
+        }
+    }
+}
+
+/// The arguments of an acquire.
+struct AcquireAttempt<'a> {
+    connection: ConnectionId,
+    owner: Arc<Owner>,
+    key: KeyRef<'a>,
+    hash: Hash32,
+    options: GrantOptions,
+    wait: Wait,
+    tag: Option<Tag>,
+}
+
+impl Engine {
+    /// Grants a key, or queues the request (Locks 1, 2, 4 and 10).
+    pub fn acquire(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        options: impl Into<GrantOptions>,
+        wait: Wait,
+        tag: Option<Tag>,
+    ) -> AcquireResult {
+        let Some(owner) = self.connections.owner(connection).cloned() else {
+            return AcquireResult::StaleRetry;
+        };
+        // Connections execute requests only on a serving node. Its engine is inactive only if it
+        // refused the term of its promotion, which leaves it without tokens.
+        if !self.is_active() {
+            return AcquireResult::Rejected(RejectReason::TokensExhausted);
+        }
+        let acquire = AcquireAttempt {
+            connection,
+            owner,
+            key,
+            hash: self.table.hash(key),
+            options: options.into(),
+            wait,
+            tag,
+        };
+        self.execute_acquire(now, acquire)
+            .unwrap_or_else(AcquireResult::Rejected)
+    }
+
+    fn execute_acquire(
+        &mut self,
+        now: Time,
+        acquire: AcquireAttempt<'_>,
+    ) -> Result<AcquireResult, RejectReason> {
+        let lock = self.table.find_hashed(acquire.hash, &acquire.key.bytes());
+        let mode = acquire.options.mode;
+        let id = acquire.owner.request_id(acquire.tag);
+        let attempt = acquire.tag.map_or(0, |tag| tag.attempt);
+        if let Some(id) = id {
+            let existing = lock.and_then(|lock| self.table.find_request(lock, id));
+            let latest = existing.map(|slot| self.table.request(slot).attempt);
+            // Attempts on different connections can arrive out of order. The client has given up on
+            // an earlier one, and would never release its grant.
+            if Some(attempt) < latest.max(self.table.finished_attempt(id)) {
+                self.counters.stale_retries_dropped += 1;
+                return Ok(AcquireResult::StaleRetry);
+            }
+            if let Some(slot) = existing {
+                if self.table.mode(slot) != mode {
+                    return Err(RejectReason::Conflict(self.table.mode(slot)));
+                }
+                if !self.table.is_valid(slot) || self.table.is_contested(slot) {
+                    // It is too late to deliver this grant (Minimum hold time 4, Clustering 17).
+                    self.report_end(slot, EndCause::Superseded);
+                    self.finish(now, slot, EndedBy::Node);
+                    return self.execute_acquire(now, acquire);
+                }
+                return self.retry(now, acquire, slot, attempt);
+            }
+        }
+        // Permits and locks never share a key (Shared locks and semaphores 5). Admission keeps the
+        // requests of a key alike, so one comparison is enough.
+        if let Some(used) = lock.map(|lock| self.table.latest_mode(lock))
+            && used.limit().is_some() != mode.limit().is_some()
+        {
+            return Err(RejectReason::Conflict(used));
+        }
+        match lock.filter(|&lock| self.must_wait(lock, mode)) {
+            None => self.grant_at_once(now, acquire).map(AcquireResult::Granted),
+            Some(_) if acquire.wait == Wait::No => {
+                // The request ends here, so a delayed earlier attempt must not be granted later.
+                self.remember_attempt(now, acquire.owner.user, id, attempt);
+                Ok(AcquireResult::WouldBlock)
+            }
+            Some(_) => self.enqueue(now, acquire).map(|()| AcquireResult::Queued),
+        }
+    }
+
+    /// Returns whether a new request has to queue. It never overtakes a waiter (Locks 3).
+    fn must_wait(&self, lock: Slot, mode: Mode) -> bool {
+        self.table.queue(lock).len() > 0 || !self.table.admits(lock, mode)
+    }
+
+    /// Checks that a connection may add a holder, a waiter or an observer (Limits 8). Usage can
+    /// therefore exceed a limit by the last request that was admitted.
+    pub(crate) fn check_memory(&self, connection: ConnectionId) -> Result<(), RejectReason> {
+        if let Some((user, limit)) = self.connections.user_max_memory(connection)
+            && self.table.memory_of(user) + self.observers.memory().of(user) >= limit
+        {
+            return Err(RejectReason::UserMaxMemory(limit));
+        }
+        if self.memory_used() >= self.config.max_memory {
+            return Err(RejectReason::MaxMemory(self.config.max_memory));
+        }
+        Ok(())
+    }
+
+    fn grant_at_once(
+        &mut self,
+        now: Time,
+        acquire: AcquireAttempt<'_>,
+    ) -> Result<GrantId, RejectReason> {
+        self.check_memory(acquire.connection)?;
+        let token = self.allocate_token()?;
+        let grant = Grant {
+            key: acquire.key.to_key(),
+            token,
+            owner: acquire.owner,
+            tag: acquire.tag,
+            lease: acquire.options.lease,
+            remaining: acquire.options.lease,
+            age: Millis(0),
+            min_hold: acquire.options.min_hold,
+            retained: None,
+            outranked: false,
+            mode: acquire.options.mode,
+            value: acquire.options.value,
+            campaign: acquire.options.campaign,
+        };
+        let slot = self.add_request(now, acquire.hash, Record::Granted(grant));
+        self.request_disconnect_timer(
+            acquire.connection,
+            slot,
+            acquire.options.release_after_disconnect,
+        );
+        self.counters.granted += 1;
+        Ok(GrantId { token, slot })
+    }
+
+    fn enqueue(&mut self, now: Time, acquire: AcquireAttempt<'_>) -> Result<(), RejectReason> {
+        self.check_memory(acquire.connection)?;
+        let waiter = QueuedRequest {
+            key: acquire.key.to_key(),
+            id: self
+                .table
+                .next_waiter_id()
+                .ok_or(RejectReason::TokensExhausted)?,
+            owner: acquire.owner,
+            tag: acquire.tag,
+            lease: acquire.options.lease,
+            remaining: match acquire.wait {
+                Wait::For(wait) => Some(wait),
+                Wait::No | Wait::Forever => None,
+            },
+            age: Millis(0),
+            min_hold: acquire.options.min_hold,
+            mode: acquire.options.mode,
+            value: acquire.options.value,
+            campaign: acquire.options.campaign,
+        };
+        let slot = self.add_request(now, acquire.hash, Record::Enqueued(waiter));
+        self.connections.attach(slot, acquire.connection);
+        self.request_disconnect_timer(
+            acquire.connection,
+            slot,
+            acquire.options.release_after_disconnect,
+        );
+        Ok(())
+    }
+
+    /// Moves an existing request to the connection of its new attempt (Locks 10).
+    fn retry(
+        &mut self,
+        now: Time,
+        acquire: AcquireAttempt<'_>,
+        slot: Slot,
+        attempt: u32,
+    ) -> Result<AcquireResult, RejectReason> {
+        let (connection, owner, options) = (acquire.connection, acquire.owner, acquire.options);
+        let (lease, release_after_disconnect) = (options.lease, options.release_after_disconnect);
+        let key = acquire.key.to_key();
+        match self.table.request(slot).state() {
+            RequestState::Holding(token) => {
+                let grant = GrantId { token, slot };
+                self.commit(
+                    now,
+                    Record::GrantRetried {
+                        key,
+                        token,
+                        owner,
+                        attempt,
+                    },
+                );
+                // The first reply may be lost, so the client gets a full lease from this attempt.
+                self.renew_grant(now, grant, lease);
+                self.request_disconnect_timer(connection, slot, release_after_disconnect);
+                Ok(AcquireResult::Granted(grant))
+            }
+            RequestState::Waiting(waiter) => {
+                if self.connections.of_waiter(slot) != Some(connection) {
+                    self.connections.attach(slot, connection);
+                }
+                // This replaces the grace period of a detached waiter. The attempt's own wait
+                // counts, because a deadline from a journal or from another node can be late.
+                let wait_end = match acquire.wait {
+                    Wait::No => now,
+                    Wait::For(wait) => now.after(wait),
+                    Wait::Forever => Time::NEVER,
+                };
+                self.set_timer(now, slot, wait_end);
+                self.commit(
+                    now,
+                    Record::WaiterRetried {
+                        key,
+                        waiter,
+                        owner,
+                        attempt,
+                        lease,
+                    },
+                );
+                self.disconnect_timers.remove(slot);
+                self.request_disconnect_timer(connection, slot, release_after_disconnect);
+                let lock = self.table.request(slot).lock;
+                if self.table.grantable_waiter(lock) != Some(slot) {
+                    return Ok(AcquireResult::Queued);
+                }
+                // The key was reserved for this waiter (Locks 8).
+                self.grant_to_waiter(now, slot)
+                    .map(AcquireResult::Granted)
+                    .inspect(|_| self.serve_queue(now, lock))
+                    .inspect_err(|_| self.finish(now, slot, EndedBy::Node))
+            }
+        }
+    }
+
+    /// Releases a grant. Returns false if `token` does not hold `key` (Locks 5 and 6).
+    pub fn release(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+    ) -> bool {
+        let Some(grant) = self.active_grant(key, token) else {
+            return false;
+        };
+        let is_valid = self.table.is_valid(grant.slot);
+        // A release after expiry proves delivery too, so a later cancel must not free the key.
+        if self.table.request(grant.slot).retained != Some(EndReason::Released) {
+            self.report_release(connection, grant.slot, false);
+            self.end_grant(now, grant, EndReason::Released);
+        }
+        is_valid
+    }
+
+    /// Like [`Self::release`], but ignores `min_hold`, and also removes a retained grant.
+    pub fn force_release(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+    ) -> bool {
+        let Some(grant) = self.active_grant(key, token) else {
+            return false;
+        };
+        self.report_release(connection, grant.slot, true);
+        self.finish(now, grant.slot, EndedBy::Client);
+        true
+    }
+
+    fn report_release(&mut self, connection: ConnectionId, slot: Slot, force: bool) {
+        if let Some(by) = self.connections.owner(connection)
+            && !by.is_same_client(self.table.owner(slot))
+        {
+            let by = by.clone();
+            self.report_end(slot, EndCause::Released { by, force });
+        }
+    }
+
+    /// Extends a lease to at least `lease` from now. Returns false if `token` does not hold `key`.
+    pub fn renew(&mut self, now: Time, key: KeyRef<'_>, token: Token, lease: Millis) -> bool {
+        let Some(grant) = self.current_grant(key, token) else {
+            return false;
+        };
+        self.renew_grant(now, grant, lease);
+        true
+    }
+
+    /// Sets `release_after_disconnect` for a grant, if it belongs to the connection's client. Zero
+    /// turns the option off, and later requests cannot turn it on again.
+    pub fn set_release_after_disconnect(
+        &mut self,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+        delay: Millis,
+    ) {
+        if let Some(grant) = self.current_grant(key, token) {
+            self.set_disconnect_timer(connection, grant.slot, delay);
+        }
+    }
+
+    /// Applies the option of an acquire, for which zero means that it was not given.
+    fn request_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+        if delay > Millis(0) {
+            self.set_disconnect_timer(connection, slot, delay);
+        }
+    }
+
+    fn set_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+        if let Some(client) = self.connections.client(connection)
+            && self.table.owner(slot).identity() == Some(client)
+        {
+            self.disconnect_timers.set(slot, client, delay);
+            if delay > Millis(0) {
+                self.connections.use_disconnect_timer(connection);
+            }
+        }
+    }
+
+    /// Replaces a grant with one that has a new token and owner, and returns that token. Returns
+    /// `None` if `token` does not hold `key` (Detach and attach 2).
+    ///
+    /// # Errors
+    /// The node has no unused token.
+    pub fn attach(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        token: Token,
+        lease: Millis,
+        tag: Option<Tag>,
+    ) -> Result<Option<Token>, RejectReason> {
+        let Some(owner) = self.connections.owner(connection).cloned() else {
+            return Ok(None);
+        };
+        let Some(old) = self.current_grant(key, token) else {
+            return Ok(self.retry_attach(now, owner, key, lease, tag));
+        };
+        let grant = Grant {
+            token: self.allocate_token()?,
+            owner,
+            tag,
+            lease,
+            remaining: lease,
+            age: Millis(0),
+            ..self.table.to_grant(now, old)
+        };
+        let token = grant.token;
+        if !grant.owner.is_same_client(self.table.owner(old.slot)) {
+            let by = grant.owner.clone();
+            self.report_end(old.slot, EndCause::Attached { by });
+        }
+        // The queue is not served in between. The tombstone keeps a merge from restoring `old`.
+        self.remove_request(now, old.slot, EndedBy::Client);
+        let slot = self.add_request(now, self.table.hash(key), Record::Granted(grant));
+        // A scan that is in progress would miss the new token.
+        self.check_for_conflict(slot);
+        self.counters.granted += 1;
+        Ok(Some(token))
+    }
+
+    /// Renews the grant that an earlier attempt of an attach created, and returns its token.
+    fn retry_attach(
+        &mut self,
+        now: Time,
+        owner: Arc<Owner>,
+        key: KeyRef<'_>,
+        lease: Millis,
+        tag: Option<Tag>,
+    ) -> Option<Token> {
+        let lock = self.table.find_lock(key)?;
+        let slot = self.table.find_request(lock, owner.request_id(tag)?)?;
+        let request = self.table.request(slot);
+        let (token, attempt) = (request.token()?, request.attempt.max(tag?.attempt));
+        let grant = self.current_grant(key, token)?;
+        let key = key.to_key();
+        let record = Record::GrantRetried {
+            key,
+            token,
+            owner,
+            attempt,
+        };
+        self.commit(now, record);
+        self.renew_grant(now, grant, lease);
+        Some(token)
+    }
+
+    /// Restarts the lease of a grant whose reply was delayed. Returns whether it is still held.
+    pub fn restart_lease(&mut self, now: Time, grant: GrantId) -> bool {
+        if !self.table.holds(grant) {
+            return false;
+        }
+        let request = self.table.request(grant.slot);
+        let deadline = self.table.deadline(grant.slot);
+        // The grant ended while its reply waited. The client gets an error, so `min_hold` must not
+        // keep the key for it (Minimum hold time 4).
+        if !self.table.is_valid(grant.slot) {
+            self.schedule_revocation(now, grant.slot, now);
+            return false;
+        }
+        // Most delays are shorter than a tick, and need no record. A paused engine must not extend
+        // a log that its successor may already have.
+        if self.is_running() && tick_of(now.after(request.lease)) > tick_of(deadline) {
+            self.renew_grant(now, grant, request.lease);
+        }
+        true
+    }
+
+    /// Cancels a request, up to the attempt in `tag`. Returns whether it was waiting or holding.
+    pub fn cancel(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        key: KeyRef<'_>,
+        tag: Tag,
+    ) -> bool {
+        let owner = self.connections.owner(connection);
+        let id = owner.and_then(|owner| Some((owner.user, owner.request_id(Some(tag))?)));
+        let Some((user, id)) = id.filter(|_| self.is_active()) else {
+            return false;
+        };
+        let lock = self.table.find_lock(key);
+        let existing = lock.and_then(|lock| self.table.find_request(lock, id));
+        if let Some(slot) = existing {
+            if tag.attempt < self.table.request(slot).attempt {
+                return false;
+            }
+            self.finish(now, slot, EndedBy::Client);
+        }
+        self.remember_attempt(now, user, Some(id), tag.attempt);
+        existing.is_some()
+    }
+
+    /// Returns whether the connection's client has a request with `tag` that is waiting or holding.
+    pub fn has_request(&self, connection: ConnectionId, key: KeyRef<'_>, tag: Tag) -> bool {
+        let owner = self.connections.owner(connection);
+        let id = owner.and_then(|owner| owner.request_id(Some(tag)));
+        (self.table.find_lock(key).zip(id))
+            .is_some_and(|(lock, id)| self.table.find_request(lock, id).is_some())
+    }
+
+    fn active_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        self.table.grant_id(key, token).filter(|_| self.is_active())
+    }
+
+    /// Like [`Self::active_grant`], but excludes retained and outranked grants.
+    fn current_grant(&self, key: KeyRef<'_>, token: Token) -> Option<GrantId> {
+        self.active_grant(key, token)
+            .filter(|grant| self.table.is_valid(grant.slot))
+    }
+}

@@ -1,0 +1,179 @@
+//! Promotion, demotion, pausing and terms.
+
+use super::collections::Slot;
+use super::table::SeededHasher;
+use super::tokens::TokenAllocator;
+use super::{Engine, Term, TermError, WaitOutcome};
+use crate::record::Record;
+use crate::time::Time;
+use fairlock_protocol::{ClusterId, Millis};
+use std::mem::take;
+use std::ops::Range;
+
+/// How a promotion treats the existing leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leases {
+    /// Every lease starts again, because renewals may have been lost (Clustering 8, Durability 3).
+    Restart,
+    /// Deadlines are kept, as in a handoff (Clustering 9).
+    Exact,
+}
+
+/// The part of the table that a promoted engine has not set timers for yet.
+#[derive(Default)]
+pub(super) struct Inherited {
+    pub(super) slots: Range<Slot>,
+    /// Until when the waiters among them can be retried.
+    grace_end: Time,
+}
+
+impl Engine {
+    /// Returns whether the engine executes requests. An inactive engine creates no records.
+    pub fn is_active(&self) -> bool {
+        self.tokens.has_term()
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.is_active() && !self.paused
+    }
+
+    /// Makes the engine active. Waiters keep their positions if they retry within `grace`
+    /// (Clustering 10). In a large table, [`Self::handle_timeout`] sets most of the timers.
+    ///
+    /// # Errors
+    /// The term cannot follow [`Self::highest_term`]. Nothing changes in that case.
+    pub fn promote(
+        &mut self,
+        now: Time,
+        term: Term,
+        leases: Leases,
+        grace: Millis,
+    ) -> Result<(), TermError> {
+        self.tokens.start(term, self.highest_term())?;
+        self.paused = false;
+        // The table may have changed while the engine was inactive.
+        self.observers.mark_all_changed();
+        if self.table.needs_seed() {
+            self.commit(now, Record::Seeded { seed: self.seed });
+        }
+        self.commit(now, Record::TermStarted { term: term.number });
+        if leases == Leases::Restart {
+            self.commit(now, Record::LeasesRestarted);
+        }
+        self.inherited = Inherited {
+            slots: 0..self.table.requests().end(),
+            grace_end: now.after(grace),
+        };
+        self.adopt_inherited(now, self.config.cleanup_batch_size as usize);
+        Ok(())
+    }
+
+    /// Sets the timers of up to `limit` inherited slots, and returns their number.
+    pub(super) fn adopt_inherited(&mut self, now: Time, limit: usize) -> usize {
+        for count in 0..limit {
+            let Some(slot) = self.inherited.slots.next() else {
+                return count;
+            };
+            let Some(request) = self.table.requests().get(slot) else {
+                continue;
+            };
+            let is_grant = request.token().is_some();
+            if is_grant {
+                // The previous active node may have failed during a merge.
+                self.check_for_conflict(slot);
+            }
+            // Requests since the promotion may have renewed, retried or replaced it.
+            if self.timers.is_set(slot) || self.connections.is_attached(slot) {
+                continue;
+            }
+            if is_grant {
+                self.set_timer(now, slot, Time::NEVER);
+            } else {
+                self.await_retry(now, slot, self.inherited.grace_end);
+            }
+        }
+        limit
+    }
+
+    /// Returns the cluster ID that an empty table gets when this engine is promoted.
+    pub(crate) fn initial_cluster_id(&self) -> ClusterId {
+        SeededHasher(self.seed).cluster_id()
+    }
+
+    /// Makes the engine inactive, and redirects its waiters and the grants not yet polled. The
+    /// table is unchanged, so the node can continue as a standby.
+    ///
+    /// If there are many waiters, most of them are left to [`Self::redirect_waiters`].
+    pub fn demote(&mut self) {
+        if !self.is_active() {
+            return;
+        }
+        for completion in &mut self.completions {
+            if let WaitOutcome::Granted(_) = completion.outcome {
+                completion.outcome = WaitOutcome::Redirected;
+            }
+        }
+        self.redirects.push(self.connections.take_waiters());
+        self.redirect_waiters();
+        self.tokens = TokenAllocator::default();
+        self.inherited = Inherited::default();
+        self.paused = false;
+        let timers = (
+            take(&mut self.timers),
+            take(&mut self.revocations),
+            take(&mut self.disconnect_timers),
+            take(&mut self.stalled),
+            take(&mut self.conflicts),
+        );
+        self.discard(timers);
+    }
+
+    /// Returns whether waiters from before a demotion have yet to be redirected.
+    pub fn has_redirects(&self) -> bool {
+        !self.redirects.is_empty()
+    }
+
+    /// Redirects a batch of those waiters.
+    pub fn redirect_waiters(&mut self) {
+        for _ in 0..self.config.cleanup_batch_size {
+            match self.redirects.pop(&self.table, &mut self.garbage) {
+                Some(completion) => self.completions.push_back(completion),
+                None => return,
+            }
+        }
+    }
+
+    /// Postpones timeouts and the cleanup of closed connections. While paused, only requests,
+    /// rejections, merges and new terms create records.
+    pub fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    /// Returns the last term that was started in the log, or 0.
+    pub fn term(&self) -> u32 {
+        self.table.term()
+    }
+
+    /// Returns the term that any new term must exceed.
+    pub fn highest_term(&self) -> u32 {
+        self.table.highest_term()
+    }
+
+    /// Starts a higher term (Fencing tokens 3 and 6). Does nothing on an inactive engine.
+    ///
+    /// # Errors
+    /// The term cannot follow [`Self::highest_term`].
+    pub fn advance_term(&mut self, now: Time, term: Term) -> Result<(), TermError> {
+        if self.is_active() {
+            self.tokens.start(term, self.highest_term())?;
+            self.commit(now, Record::TermStarted { term: term.number });
+        }
+        Ok(())
+    }
+
+    /// Returns whether half of the term's tokens are used. The other half gives the caller time to
+    /// persist a term for [`Self::advance_term`].
+    pub fn needs_next_term(&self) -> bool {
+        self.tokens.needs_next_term()
+    }
+}

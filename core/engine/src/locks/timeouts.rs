@@ -1,0 +1,137 @@
+//! Expiry of leases, waits and grace periods, and the work that earlier steps postponed.
+
+use super::collections::Slot;
+use super::table::RequestState;
+use super::transitions::EndedBy;
+use super::{EndCause, Engine, GrantId, WaitOutcome};
+use crate::record::{EndReason, Record, RequestId};
+use crate::time::Time;
+
+/// How many timers move to the backlog for each one that a step may expire. Moving is cheap,
+/// because it creates no record and no reply.
+const BACKLOG_FILL_RATIO: usize = 64;
+
+impl Engine {
+    /// Returns when to call [`Self::handle_timeout`]. Postponed work is due immediately.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        if !self.is_running() {
+            return None;
+        }
+        if self.connections.has_closing()
+            || !self.stalled.is_empty()
+            || !self.conflicts.is_empty()
+            || !self.inherited.slots.is_empty()
+        {
+            return Some(Time::IMMEDIATELY);
+        }
+        let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
+        let disconnect = self.disconnect_timers.next_deadline();
+        let deadlines = [self.timers.next_deadline(), disconnect, dedup];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Ends the leases, waits and grace periods that have elapsed, doing about `budget` units of
+    /// work. Returns whether more is due. Call it before executing the requests read at `now`.
+    pub fn handle_timeout(&mut self, now: Time, mut budget: usize) -> bool {
+        if !self.is_running() {
+            return false;
+        }
+        // Closed connections get only half of the budget, so that they cannot delay expiry.
+        budget -= self.detach_orphans(now, budget.div_ceil(2));
+        budget -= self.adopt_inherited(now, budget.div_ceil(2));
+        // Every inherited holder schedules its key, which would otherwise be scanned repeatedly.
+        if self.inherited.slots.is_empty() {
+            budget -= self.resolve_conflicts(now, budget.div_ceil(2));
+        }
+        if let Some(key) = self.stalled.pop()
+            && let Some(lock) = self.table.find_lock(key.as_ref())
+        {
+            self.serve_queue(now, lock);
+        }
+        let share = budget;
+        while let Some(slot) = self.timers.pop(now, &mut budget) {
+            self.expire(now, slot);
+        }
+        if budget == 0 {
+            // Users take turns from here on, so that one user's timers cannot hold up the others.
+            let user = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
+            let limit = share.saturating_mul(BACKLOG_FILL_RATIO);
+            self.timers.fill_backlog(now, limit, user);
+            // Nor may they hold up the other kinds of timers.
+            budget = share / 4;
+        }
+        while budget > 0
+            && let Some(slot) = self.disconnect_timers.pop(now)
+        {
+            // A waiter is left to its grace period. It gets no grant unless its client retries.
+            if let Some(grant) = self.table.grant_at(slot) {
+                self.counters.disconnected += 1;
+                self.expire_grant(now, grant, EndCause::Disconnected);
+            }
+            budget -= 1;
+        }
+        while budget > 0
+            && let Some((deadline, request)) = self.next_dedup_expiry()
+            && deadline <= now
+        {
+            self.commit(now, Record::DedupRemoved { request });
+            budget -= 1;
+        }
+        self.poll_timeout().is_some_and(|deadline| deadline <= now)
+    }
+
+    fn expire(&mut self, now: Time, slot: Slot) {
+        let request = self.table.request(slot);
+        // A waiter's timer may be the end of its grace period or of a retry's wait instead.
+        debug_assert!(
+            request.token().is_none()
+                || self.table.deadline(slot).min(self.revocation_time(slot)) <= now,
+            "a timer would end a grant early"
+        );
+        match request.state() {
+            // Its end was counted and reported when it was retained.
+            RequestState::Holding(_) if request.retained.is_some() => {}
+            RequestState::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
+                self.counters.undelivered += 1;
+                self.report_end(slot, EndCause::Undelivered);
+            }
+            RequestState::Holding(token) => {
+                return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
+            }
+            RequestState::Waiting(_) => {
+                self.complete(slot, WaitOutcome::TimedOut);
+            }
+        }
+        self.finish(now, slot, EndedBy::Node);
+    }
+
+    /// Ends a grant without a tombstone, because its client may still renew it on another node.
+    fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
+        self.counters.expired += 1;
+        self.report_end(grant.slot, cause);
+        // The client never received this grant, so `min_hold` does not apply (Minimum hold time 4).
+        if self.revocations.contains_key(&grant.slot) {
+            self.finish(now, grant.slot, EndedBy::Node);
+        } else {
+            self.end_grant(now, grant, EndReason::Expired);
+        }
+    }
+
+    fn next_dedup_expiry(&self) -> Option<(Time, RequestId)> {
+        let entry = self.table.oldest_dedup_entry()?;
+        Some((
+            entry.inserted.after(self.config.dedup_retention),
+            entry.request,
+        ))
+    }
+
+    pub(super) fn revocation_time(&self, slot: Slot) -> Time {
+        self.revocations.get(&slot).copied().unwrap_or(Time::NEVER)
+    }
+
+    /// Sets a request's timer to its deadline, or to `limit` if that is earlier.
+    pub(super) fn set_timer(&mut self, now: Time, slot: Slot, limit: Time) {
+        let deadline = self.table.deadline(slot);
+        self.timers.set(now, slot, deadline.min(limit));
+    }
+}

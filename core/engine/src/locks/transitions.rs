@@ -1,0 +1,259 @@
+//! The changes to holders and waiters that requests, timeouts and merges share.
+//!
+//! Each one commits its records, and keeps the timers, connections and counters consistent with
+//! the table.
+
+use super::collections::{Hash32, Slot};
+use super::memory::{EVICTIONS_PER_INSERT, dedup_capacity};
+use super::table::RequestState;
+use super::{Engine, GrantId, RejectReason, WaitOutcome};
+use crate::record::{EndReason, Record, RequestId, UserId};
+use crate::time::Time;
+use fairlock_protocol::{Millis, Token};
+
+/// Distinguishes a release by a client from a removal by the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EndedBy {
+    Client,
+    Node,
+}
+
+impl From<EndReason> for EndedBy {
+    fn from(reason: EndReason) -> Self {
+        match reason {
+            EndReason::Released => Self::Client,
+            EndReason::Expired => Self::Node,
+        }
+    }
+}
+
+impl Engine {
+    /// Logs and applies a record. An active engine changes its table only through records.
+    pub(super) fn commit(&mut self, now: Time, record: Record) {
+        self.commit_hashed(now, self.table.hash_for(&record), record);
+    }
+
+    /// Like [`Self::commit`], given the hash of the record's key, so that a request hashes its key
+    /// only once. Returns the slot of a new request.
+    fn commit_hashed(&mut self, now: Time, hash: Hash32, record: Record) -> Option<Slot> {
+        // In Raft mode, replicas take the time of a record from the log.
+        if self.table.clock().is_some_and(|clock| clock.arrived < now) {
+            self.record_time(now);
+        }
+        self.append(now, hash, record)
+    }
+
+    pub(super) fn append(&mut self, now: Time, hash: Hash32, record: Record) -> Option<Slot> {
+        debug_assert!(self.is_active());
+        record.encode(&mut self.records);
+        self.observers.mark_changed(&record);
+        self.redirect_changed_waiter(&record);
+        self.table
+            .apply_hashed(now, hash, record)
+            .expect("the record was derived from this table")
+    }
+
+    #[inline(always)]
+    pub(super) fn redirect_changed_waiter(&mut self, record: &Record) {
+        if self.has_redirects() {
+            (self.redirects).before_record(&self.table, record, &mut self.completions);
+        }
+    }
+
+    /// Commits a record that adds a holder or a waiter, and starts its timer.
+    pub(super) fn add_request(&mut self, now: Time, hash: Hash32, record: Record) -> Slot {
+        let slot = self.commit_hashed(now, hash, record);
+        let slot = slot.expect("the record adds a request");
+        debug_assert!(
+            !self.timers.is_set(slot)
+                && !self.revocations.contains_key(&slot)
+                && !self.connections.is_attached(slot),
+            "the slot's previous request was not cleaned up"
+        );
+        self.set_timer(now, slot, Time::NEVER);
+        slot
+    }
+
+    /// Removes a grant, or retains it until its `min_hold` has elapsed (Minimum hold time 2).
+    pub(super) fn end_grant(&mut self, now: Time, grant: GrantId, reason: EndReason) {
+        if self.table.min_hold_end(grant.slot) <= now {
+            self.finish(now, grant.slot, reason.into());
+        } else {
+            self.retain_grant(now, grant, reason);
+        }
+    }
+
+    pub(super) fn retain_grant(
+        &mut self,
+        now: Time,
+        GrantId { token, slot }: GrantId,
+        reason: EndReason,
+    ) {
+        let request = self.table.request(slot);
+        debug_assert_ne!(request.retained, Some(EndReason::Released));
+        let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        let key = self.table.key(slot).clone();
+        self.settle_grant(now, slot, reason.into());
+        self.disconnect_timers.remove(slot);
+        self.commit(now, Record::Retained { key, token, reason });
+        self.set_timer(now, slot, Time::NEVER);
+        self.remember_attempt(now, self.table.owner(slot).user, id, attempt);
+    }
+
+    /// Cancels the revocation of a grant that ends, and counts it unless it has ended before.
+    fn settle_grant(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let request = self.table.request(slot);
+        let delivered = self.revocations.remove(&slot).is_none();
+        if request.retained.is_none() {
+            self.counters.released += u64::from(by == EndedBy::Client);
+            if delivered {
+                self.hold_times
+                    .record(now.0.saturating_sub(self.table.since(slot).0));
+            }
+        }
+    }
+
+    /// Removes a holder or waiter regardless of `min_hold`, and serves the queue.
+    pub(super) fn finish(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let lock = self.table.request(slot).lock;
+        self.remove_request(now, slot, by);
+        self.serve_queue(now, lock);
+    }
+
+    pub(super) fn remove_request(&mut self, now: Time, slot: Slot, by: EndedBy) {
+        let request = self.table.request(slot);
+        let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        let user = self.table.owner(slot).user;
+        // Only `Released` leaves a tombstone (Clustering 14). A grant that was released during its
+        // `min_hold` gets one now: any earlier, and a merge would have freed the key.
+        let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
+        let (hash, key) = self.table.hashed_key(slot);
+        let record = match request.state() {
+            RequestState::Waiting(waiter) => Record::Dequeued { key, waiter },
+            RequestState::Holding(token) if released => Record::Released { key, token },
+            RequestState::Holding(token) => Record::Expired { key, token },
+        };
+        if request.token().is_some() {
+            self.settle_grant(now, slot, by);
+        }
+        self.timers.cancel(slot);
+        self.disconnect_timers.remove(slot);
+        self.connections.detach(slot);
+        self.commit_hashed(now, hash, record);
+        self.remember_attempt(now, user, id, attempt);
+    }
+
+    /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
+    /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
+    pub(super) fn serve_queue(&mut self, now: Time, lock: Slot) {
+        while let Some(slot) = self.table.grantable_waiter(lock)
+            && let Some(connection) = self.connections.of_waiter(slot)
+        {
+            match self.grant_to_waiter(now, slot) {
+                Ok(grant) => self.reply(connection, slot, WaitOutcome::Granted(grant)),
+                Err(reason) => {
+                    self.reply(connection, slot, WaitOutcome::Rejected(reason));
+                    self.remove_request(now, slot, EndedBy::Node);
+                }
+            }
+            if self.completions.len() >= self.config.cleanup_batch_size as usize {
+                return self.serve_queue_later(lock);
+            }
+        }
+    }
+
+    pub(super) fn serve_queue_later(&mut self, lock: Slot) {
+        if let Some(waiter) = self.table.grantable_waiter(lock) {
+            self.stalled.push(self.table.key(waiter));
+        }
+    }
+
+    pub(super) fn grant_to_waiter(
+        &mut self,
+        now: Time,
+        slot: Slot,
+    ) -> Result<GrantId, RejectReason> {
+        let token = self.allocate_token()?;
+        let request = self.table.request(slot);
+        let waiter = request.waiter_id().expect("the request is in a queue");
+        self.wait_times
+            .record(now.0.saturating_sub(self.table.since(slot).0));
+        let (hash, key) = self.table.hashed_key(slot);
+        self.commit_hashed(now, hash, Record::WaiterGranted { key, waiter, token });
+        self.connections.detach(slot);
+        self.set_timer(now, slot, Time::NEVER);
+        self.counters.granted += 1;
+        self.counters.waiter_grants += 1;
+        Ok(GrantId { token, slot })
+    }
+
+    /// Renews a grant on behalf of a client that knows of it, so it is no longer undelivered.
+    pub(super) fn renew_grant(&mut self, now: Time, grant: GrantId, lease: Millis) {
+        self.revocations.remove(&grant.slot);
+        self.extend_lease(now, grant, lease, lease);
+        self.counters.renewed += 1;
+    }
+
+    /// Moves a deadline to `remaining` from now, unless that would shorten the lease (Leases 3).
+    pub(super) fn extend_lease(
+        &mut self,
+        now: Time,
+        grant: GrantId,
+        lease: Millis,
+        remaining: Millis,
+    ) {
+        let GrantId { token, slot } = grant;
+        // A retained grant's deadline is the end of its `min_hold`, which no renewal may move.
+        debug_assert!(self.table.holds(grant) && self.table.request(slot).retained.is_none());
+        if now.after(remaining) >= self.table.deadline(slot) {
+            let (hash, key) = self.table.hashed_key(slot);
+            self.commit_hashed(
+                now,
+                hash,
+                Record::Renewed {
+                    key,
+                    token,
+                    lease,
+                    remaining,
+                },
+            );
+        }
+        self.set_timer(now, slot, self.revocation_time(slot));
+    }
+
+    /// Marks the attempts of a finished request that precede `attempt` as stale.
+    pub(super) fn remember_attempt(
+        &mut self,
+        now: Time,
+        user: Option<UserId>,
+        id: Option<RequestId>,
+        attempt: u32,
+    ) {
+        // No attempt precedes the first, so a request that was never retried needs no entry.
+        let Some(request) = id.filter(|_| attempt > 0) else {
+            return;
+        };
+        let previous = self.table.finished_attempt(request);
+        let attempt = attempt.max(previous.unwrap_or(0));
+        self.commit(
+            now,
+            Record::DedupInserted {
+                request,
+                user,
+                attempt,
+                age: Millis(0),
+            },
+        );
+        let capacity = dedup_capacity(self.config.max_memory);
+        for _ in 0..EVICTIONS_PER_INSERT {
+            if let Some(request) = self.table.excess_dedup_entry(capacity) {
+                self.commit(now, Record::DedupRemoved { request });
+                self.counters.dedup_evictions += 1;
+            }
+        }
+    }
+
+    pub(super) fn allocate_token(&mut self) -> Result<Token, RejectReason> {
+        self.tokens.allocate().ok_or(RejectReason::TokensExhausted)
+    }
+}
