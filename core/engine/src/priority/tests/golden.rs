@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::cluster::auth::{HandshakeStep, InboundHandshake, OutboundHandshake};
-use crate::cluster::handshake::{HandshakeVerdict, Standing};
+use crate::cluster::handshake::{HandshakeVerdict, PeerHandshake, Responder, Standing};
 use crate::golden::Samples;
 use crate::secret::Secret;
 use crate::version::{FORMATS, Formats};
 use bytes::Bytes;
-use frame::{Append, SyncStart};
-use merge::MergeCoverage;
-use message::{HandoffStep, Heartbeat, RelayedProbe};
+use frame::{Append, MAX_CONTROL_FRAME, SyncRequest, SyncStart};
+use merge::{MergeCoverage, MergeMessage, MergePart};
+use message::{ElectionMessage, HandoffStep, Heartbeat, NodeState, RelayedProbe};
 
 fn position(index: u64) -> Position {
     Position {

@@ -5,9 +5,10 @@ mod links;
 mod replication;
 mod single_node;
 
+use super::frame::{Frame, MAX_DATA_FRAME};
 use super::outbox::Outbox;
 use super::*;
-use crate::locks::{AcquireResult, EngineConfig};
+use crate::locks::{AcquireResult, Engine, EngineConfig, Leases, Term};
 use crate::time::Now;
 use bytes::BytesMut;
 use fairlock_protocol::{Key, Token, Wait};

@@ -1,0 +1,200 @@
+//! Drives the election: passes events and local changes to it, and executes its effects.
+
+use super::election::{Effect, ElectionEvent, PromotionReason};
+use super::frame::Frame;
+use super::link::Link;
+use super::message::ElectionMessage;
+use super::{Priority, ServingMode, replica_status, trace};
+use crate::cluster::{ClusterContext, ClusterOutput, RESTART_GRACE};
+use crate::locks::{Leases, Term, TermError};
+use crate::log_rate_limited;
+use crate::time::Time;
+
+impl Priority {
+    pub(super) fn dispatch(&mut self, cx: &mut ClusterContext<'_>, event: ElectionEvent) {
+        self.election.handle(cx.now, event);
+        if tracing::enabled!(tracing::Level::DEBUG) {
+            let members = &self.config.membership;
+            self.trace
+                .event(cx.now.time, members, event, &self.election);
+        }
+        self.run_election(cx);
+    }
+
+    /// Executes the election's effects and reports local changes to it, until neither is left.
+    pub(super) fn run_election(&mut self, cx: &mut ClusterContext<'_>) {
+        loop {
+            if let Some(effect) = self.election.poll_effect() {
+                self.execute(cx, effect);
+            } else if let Some(event) = self.poll_local_event(cx) {
+                self.election.handle(cx.now, event);
+            } else {
+                break;
+            }
+        }
+        let mode = self.mode();
+        if std::mem::replace(&mut self.announced_mode, mode) != mode {
+            let (redirects_to, merging) = (self.active(), self.election.is_merging());
+            let active = redirects_to.map(|node| self.address(node));
+            tracing::debug!(?mode, active, merging, "serving mode changed");
+            self.outputs.push_back(ClusterOutput::ServingChanged);
+        }
+        let dials = self.links.values().filter_map(Link::poll_timeout);
+        let deadlines = dials
+            .chain(self.election.poll_timeout())
+            .chain(self.client_terms.poll_timeout());
+        self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
+    }
+
+    fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
+        let serving_term = self.election.serving_term();
+        let status = replica_status(cx.log, self.replica.is_synced());
+        let mut merges = self.merges.values();
+        let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
+        let renewal_due = self.term_renewal.poll(
+            cx.now.time,
+            serving_term,
+            self.election.peers(cx.now.time).any(|(.., alive)| !alive),
+            cx.engine.leases_started(),
+        );
+        if cx.engine.highest_term() > self.election.used_term() {
+            Some(ElectionEvent::TermSeen(cx.engine.highest_term()))
+        } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
+            Some(ElectionEvent::Excluded(!self.election.is_excluded()))
+        } else if self.has_peers() && status != self.election.replica() {
+            Some(ElectionEvent::ReplicaChanged(status))
+        } else if let Some(term) = self.client_terms.poll(cx.now.time, serving_term.is_some()) {
+            Some(match serving_term {
+                Some(_) => ElectionEvent::TermSeen(term),
+                None => ElectionEvent::TermReported(term),
+            })
+        } else if cx.engine.needs_next_term() != self.election.is_low_on_tokens() {
+            Some(ElectionEvent::LowOnTokens(cx.engine.needs_next_term()))
+        } else if renewal_due != self.election.is_renewal_due() {
+            Some(ElectionEvent::RenewalDue(renewal_due))
+        } else if self.journal_failed != self.election.is_journal_failed() {
+            Some(ElectionEvent::JournalFailed(self.journal_failed))
+        } else if merging != self.election.is_merging() {
+            // This is last, so that the terms of the merged tokens are known before serving
+            // resumes.
+            Some(ElectionEvent::Merging(merging))
+        } else {
+            None
+        }
+    }
+
+    fn execute(&mut self, cx: &mut ClusterContext<'_>, effect: Effect) {
+        let now = cx.now.time;
+        trace::effect(&self.config.membership, effect);
+        match effect {
+            Effect::Send(peer, message) => self.send(peer, &Frame::Election(message)),
+            Effect::Dial(peer) => {
+                if let Some(link) = self.links.get_mut(&peer) {
+                    link.dial(now);
+                }
+            }
+            Effect::WriteTerm(term) => self.outputs.push_back(ClusterOutput::WriteTerm(term)),
+            Effect::SendCatchUp {
+                to,
+                round,
+                position,
+            } => {
+                if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox) {
+                    outbox.push_catch_up(now, cx.log, position);
+                    outbox.push(&Frame::Election(ElectionMessage::Reply { round }));
+                }
+            }
+            Effect::Promote { term, reason } => self.promote(cx, term, reason),
+            Effect::AdvanceTerm(term) => {
+                let reported = self.client_terms.highest();
+                if (cx.engine.term() + 1..term).contains(&reported) {
+                    log_rate_limited!(
+                        now,
+                        info,
+                        term,
+                        reported,
+                        "advanced term past a client's token"
+                    );
+                }
+                log_term_error(now, cx.engine.advance_term(now, self.token_term(term)));
+                self.seal(cx);
+            }
+            Effect::Follow(active) => self.replica.follow(now, active),
+            Effect::StepDown { to } => {
+                self.demote(cx);
+                // If `to` was reachable when this node paused, it took over during the pause.
+                let split_brain = !(self.was_paused && self.alive_before_pause.contains(to));
+                let peer = self.address(to);
+                if split_brain {
+                    tracing::warn!(peer, "split brain detected, stepping down");
+                    self.report_split_brain(now);
+                } else {
+                    tracing::warn!(peer, "replaced during a pause, stepping down");
+                }
+                self.replica.step_down(now, split_brain);
+                self.replica.follow(now, to);
+            }
+            Effect::Retire { to } => {
+                self.demote(cx);
+                // The successor may have taken over by failover instead, without the last entries.
+                self.replica.require_confirmation(now);
+                self.replica.follow(now, to);
+            }
+            Effect::Freeze => {
+                self.seal(cx);
+                self.election
+                    .handle(cx.now, ElectionEvent::Frozen(cx.log.last()));
+            }
+            Effect::Mode(mode) => {
+                cx.engine.set_paused(mode == ServingMode::Freeze);
+                self.seal(cx);
+            }
+            Effect::HandoffEnded(result) => {
+                self.outputs.push_back(ClusterOutput::HandoffEnded(result))
+            }
+            Effect::Exit => self.outputs.push_back(ClusterOutput::Exit),
+            Effect::Notice(notice) => self.log_notice(cx, notice),
+        }
+    }
+
+    fn promote(&mut self, cx: &mut ClusterContext<'_>, term: u32, reason: PromotionReason) {
+        let (leases, grace) = match reason {
+            PromotionReason::Handoff => (Leases::Exact, self.config.failover_grace),
+            PromotionReason::Restart => (Leases::Restart, RESTART_GRACE),
+            PromotionReason::Start | PromotionReason::Failover => {
+                (Leases::Restart, self.config.failover_grace)
+            }
+        };
+        let now = cx.now.time;
+        log_term_error(
+            now,
+            cx.engine.promote(now, self.token_term(term), leases, grace),
+        );
+        self.seal(cx);
+        self.replica.promote();
+        self.promoted_at = Some(now);
+    }
+
+    fn demote(&mut self, cx: &mut ClusterContext<'_>) {
+        self.seal(cx);
+        cx.engine.demote();
+        self.promoted_at = None;
+        self.standbys.clear();
+        self.merges.clear();
+    }
+
+    fn token_term(&self, number: u32) -> Term {
+        Term {
+            number,
+            node: self.own_id().0,
+            first_counter: self.config.first_counter,
+        }
+    }
+}
+
+/// The election knows every term in the table, so the engine is not expected to refuse one.
+fn log_term_error(now: Time, result: Result<(), TermError>) {
+    if let Err(error) = result {
+        log_rate_limited!(now, error, %error, "cannot advance term");
+    }
+}

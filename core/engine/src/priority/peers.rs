@@ -1,0 +1,175 @@
+//! Accepts the peers' connections, and routes their events and frames to the election, the replica
+//! and the standbys.
+
+use super::Priority;
+use super::admission::Admission;
+use super::election::{ElectionEvent, LinkEvent};
+use super::frame::{Frame, MAX_CONTROL_FRAME, MAX_DATA_FRAME};
+use super::link::{Incoming, Link};
+use super::progress::StandbyProgress;
+use super::replica::Applied;
+use crate::cluster::handshake::{HandshakeError, PeerHandshake, Responder};
+use crate::cluster::{ClusterContext, LinkId, NodeId};
+use crate::log_rate_limited;
+use crate::time::Time;
+
+impl Priority {
+    /// Describes this node in the verdict on an authenticated `request`.
+    pub(crate) fn responder(&self, request: &PeerHandshake<'_>) -> Responder {
+        self.admission().responder(request)
+    }
+
+    /// Turns an authenticated connection into a link, if its sender is a compatible peer.
+    pub(crate) fn accept(
+        &mut self,
+        now: Time,
+        request: &PeerHandshake<'_>,
+    ) -> Result<LinkId, HandshakeError> {
+        let peer = request.identify(&self.config.membership)?;
+        let link = self
+            .links
+            .get_mut(&peer)
+            .expect("an identified peer is a member");
+        if link.has_other_incarnation(request.incarnation) {
+            return Err(HandshakeError::DuplicateName(request.node.to_owned()));
+        }
+        Ok(link.accept(now, request))
+    }
+
+    pub(super) fn admission(&self) -> Admission<'_> {
+        Admission {
+            links: &self.links,
+            node: self.config.membership.own_address(),
+            incarnation: self.election.incarnation(),
+            active: self.election.serving_term().is_some(),
+            joining: self.is_joining(),
+        }
+    }
+
+    pub(super) fn with_link(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        update: impl FnOnce(&mut Link),
+    ) {
+        if let Some(link) = self.links.get_mut(&peer) {
+            update(link);
+            self.drain_link(cx, peer);
+        }
+    }
+
+    pub(super) fn drain_link(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId) {
+        while let Some(link) = self.links.get_mut(&peer) {
+            let max_frame = if cx.engine.is_active() {
+                MAX_CONTROL_FRAME
+            } else {
+                MAX_DATA_FRAME
+            };
+            match link.poll_incoming(cx.now.time, max_frame) {
+                Some(Incoming::Frame(frame)) => self.handle_frame(cx, peer, frame),
+                Some(Incoming::Reconnected) => {
+                    // The peer may be a new process. A standby repeats its sync request anyway.
+                    self.standbys.remove(&peer);
+                    self.resync(peer);
+                }
+                // A misconfigured peer must not keep the others from starting.
+                Some(Incoming::Event(LinkEvent::Rejected))
+                    if self
+                        .admission()
+                        .startup_blocker(&self.links[&peer])
+                        .is_none() => {}
+                Some(Incoming::Event(event)) => {
+                    // Frames on the previous outbound connection may have been lost.
+                    if matches!(
+                        event,
+                        LinkEvent::Connected(_) | LinkEvent::OutboundClosed | LinkEvent::Refused
+                    ) {
+                        self.standbys.remove(&peer);
+                    }
+                    if matches!(event, LinkEvent::Connected(_)) {
+                        self.resync(peer);
+                    }
+                    if self.links[&peer].is_rejected_by_active_peer() {
+                        self.election.record_active_rejection(cx.now.time, peer);
+                    }
+                    self.dispatch(cx, ElectionEvent::Link(peer, event));
+                }
+                None => break,
+            }
+        }
+    }
+
+    fn handle_frame(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, frame: Frame) {
+        let from_source = self.replica.source() == Some(peer);
+        let mut applied = Ok(None);
+        match frame {
+            Frame::Election(message) => {
+                // Report the entries that preceded the message first.
+                self.run_election(cx);
+                self.dispatch(cx, ElectionEvent::Received(peer, message));
+            }
+            // A standby repeats its request until the answer arrives. Starting again would send it
+            // entries twice.
+            Frame::SyncRequest(request)
+                if self.standbys.get(&peer).map(StandbyProgress::round) == Some(request.round) => {}
+            Frame::SyncRequest(request) if cx.engine.is_active() => {
+                self.standbys.remove(&peer);
+                self.answer_standby(cx, peer, peer, request);
+            }
+            Frame::Ack { round, position } => {
+                if let Some(progress) = self.standbys.get_mut(&peer) {
+                    progress.acknowledge(round, position);
+                }
+            }
+            Frame::SyncStart(start) if from_source => {
+                self.replica
+                    .start(cx, start, self.links[&peer].client_address())
+            }
+            Frame::SnapshotChunk(chunk) if from_source => {
+                applied = self.replica.load_chunk(cx, &chunk)
+            }
+            Frame::Append(append) if from_source => applied = self.replica.append(cx, append),
+            // Once a node is active, a late entry of its predecessor could fork this node's log.
+            Frame::CatchUp(append)
+                if self.election.active().is_none() && !cx.engine.is_active() =>
+            {
+                applied = self.replica.catch_up(cx, append)
+            }
+            Frame::Merge { from, to, message } if to == self.own_id() => {
+                self.handle_merge(cx, from, peer, message)
+            }
+            // The sender restarts its merge if the frame is dropped here.
+            Frame::Merge { from, to, .. } if from == peer => {
+                let outbox = self.links.get_mut(&to).and_then(Link::outbox);
+                if let Some(outbox) = outbox.filter(|outbox| outbox.has_room()) {
+                    outbox.push(&frame);
+                }
+            }
+            // The frame was meant for a role that this node no longer has.
+            _ => {}
+        }
+        self.after_apply(cx.now.time, peer, applied);
+    }
+
+    fn after_apply(&mut self, now: Time, peer: NodeId, applied: Applied) {
+        match applied {
+            Ok(output) => self.outputs.extend(output),
+            Err(error) => {
+                log_rate_limited!(now, warn, peer = self.address(peer), %error, "replication failed, resyncing");
+                self.resync(peer);
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, peer: NodeId, frame: &Frame) {
+        if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
+            outbox.push(frame);
+        }
+    }
+
+    fn resync(&mut self, peer: NodeId) {
+        if self.replica.source() == Some(peer) {
+            self.replica.restart();
+        }
+    }
+}

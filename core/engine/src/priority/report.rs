@@ -1,0 +1,91 @@
+//! Reports role changes, split brains and long waits for peers to the operator.
+
+use super::Priority;
+use super::election::{Notice, PromotionReason, RoleChange};
+use crate::cluster::{ClusterContext, ClusterOutput};
+use crate::log_rate_limited;
+use crate::time::Time;
+use fairlock_protocol::Role;
+
+/// Whether to report a wait for peers (Clustering 3). An ordinary start waits only briefly.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DiscoveryReport {
+    Idle,
+    DueAt(Time),
+    Reported,
+}
+
+impl Priority {
+    /// Logs a wait for peers once it has lasted for `failure_timeout`.
+    pub(super) fn report_discovery(&mut self, now: Time) {
+        self.discovery = match self.discovery {
+            _ if self.election.discovery().is_none() => DiscoveryReport::Idle,
+            DiscoveryReport::Idle => {
+                DiscoveryReport::DueAt(now.after(self.config.timing.failure_timeout))
+            }
+            DiscoveryReport::DueAt(due) if now >= due => {
+                let reason = self.describe_discovery();
+                tracing::warn!(reason, "no active node found, not serving yet");
+                DiscoveryReport::Reported
+            }
+            unchanged => unchanged,
+        };
+    }
+
+    pub(super) fn describe_discovery(&self) -> Option<String> {
+        let (awaited, end) = self.election.discovery()?;
+        let members = &self.config.membership;
+        let peers = members.peers().filter(|peer| awaited.contains(*peer));
+        let peers = Vec::from_iter(peers.filter_map(|peer| members.address(peer))).join(", ");
+        let seconds = end.since(self.last_tick).0.div_ceil(1000);
+        Some(format!(
+            "waiting up to {seconds}s more for {peers}, which may be active or have newer locks; \
+             `discovery_timeout` limits this wait"
+        ))
+    }
+
+    /// Reports a split brain once, although every node of the other side can reveal it.
+    pub(super) fn report_split_brain(&mut self, now: Time) {
+        if now >= self.split_brain_until {
+            self.outputs.push_back(ClusterOutput::SplitBrain);
+        }
+        self.split_brain_until = now.after(self.config.timing.failure_timeout);
+    }
+
+    pub(super) fn log_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
+        let now = cx.now.time;
+        match notice {
+            Notice::RoleChanged(change) => {
+                let previous = self.role_change.replace(change);
+                let from = previous.map_or(Role::Starting, RoleChange::role);
+                let (to, reason) = (change.role(), change.reason());
+                let successor = self.election.active().filter(|node| *node != self.own_id());
+                let active = successor.map(|node| self.address(node));
+                let term = (to == Role::Active).then_some(cx.engine.term());
+                if change == RoleChange::Promoted(PromotionReason::Failover) {
+                    tracing::warn!(term, "failover, this node is now active");
+                }
+                tracing::info!(%from, %to, term, active, reason, "role changed");
+            }
+            Notice::Excluded(true) => {
+                let reason = self.problem();
+                log_rate_limited!(now, error, reason, "configuration conflict, not serving")
+            }
+            Notice::Excluded(false) => log_rate_limited!(now, info, "configuration conflict ended"),
+            Notice::HandoffFailed(peer) => {
+                log_rate_limited!(now, warn, peer = self.address(peer), "handoff failed")
+            }
+            Notice::TermWriteFailed(term) => {
+                log_rate_limited!(now, warn, term, "term is not yet persisted")
+            }
+            Notice::TermsExhausted => {
+                log_rate_limited!(now, error, "terms exhausted")
+            }
+            Notice::PromotedUnsynced => log_rate_limited!(
+                now,
+                error,
+                "no complete replica available, locks may be lost"
+            ),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The active node's handling of its standbys: it merges the tables of those that have diverged,
+//! accepts them, and sends them the log.
+
+use super::election::ElectionEvent;
+use super::frame::{Frame, SyncRequest};
+use super::link::Link;
+use super::merge::{MergeMessage, MergePart, MergeReceiver};
+use super::message::NodeState;
+use super::progress::StandbyProgress;
+use super::{Priority, ServingMode};
+use crate::cluster::{ClusterContext, NodeId};
+use crate::locks::{node_of, term_of};
+use crate::log::{Log, Position};
+use crate::log_rate_limited;
+use crate::time::Time;
+
+impl Priority {
+    /// Returns the highest index that `sync_standbys` standbys have acknowledged, or `None` if too
+    /// few are keeping up.
+    pub fn acknowledged_index(&self) -> Option<u64> {
+        let required = self.config.sync_standbys as usize;
+        if required == 0 {
+            return Some(u64::MAX);
+        }
+        let indexes = || {
+            self.standbys
+                .values()
+                .filter_map(StandbyProgress::acknowledged_index)
+        };
+        indexes()
+            .filter(|index| indexes().filter(|other| other >= index).count() >= required)
+            .max()
+    }
+
+    /// Stops counting the standbys that have not acknowledged `index`, until they catch up.
+    pub fn mark_lagging(&mut self, index: u64, log: &Log) {
+        for progress in self.standbys.values_mut() {
+            progress.mark_lagging(index, log);
+        }
+    }
+
+    pub(super) fn flush_active(&mut self, cx: &mut ClusterContext<'_>) {
+        let serving = self.mode() == ServingMode::Serve;
+        let merges = self.merges.values();
+        let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
+        self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
+        // Batching would delay replies that wait for a standby, or the successor in a handoff.
+        let urgent = self.config.sync_standbys > 0 || !serving;
+        for (peer, progress) in &mut self.standbys {
+            if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
+                progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes);
+                self.next_flush = self
+                    .next_flush
+                    .min(progress.poll_timeout().unwrap_or(Time::NEVER));
+            }
+        }
+    }
+
+    /// Handles a merge message from `peer`. It arrived from `via`, which is `peer` or a relay.
+    pub(super) fn handle_merge(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        via: NodeId,
+        message: MergeMessage,
+    ) {
+        match message {
+            _ if !self.links.contains_key(&peer) => {}
+            MergeMessage::Offer(request) if cx.engine.is_active() => {
+                self.answer_standby(cx, peer, via, request)
+            }
+            MergeMessage::Part(part) => {
+                let round = part.round;
+                let reply = match self.merge_part(cx, peer, &part) {
+                    Some(parts) => MergeMessage::Ack { round, parts },
+                    None => MergeMessage::Abort { round },
+                };
+                self.send_merge(peer, via, reply);
+            }
+            _ if self.replica.source() == Some(peer) => self.replica.handle_merge(cx, message),
+            _ => {}
+        }
+    }
+
+    /// Requests a merge from a standby that has diverged, and accepts any other.
+    pub(super) fn answer_standby(
+        &mut self,
+        cx: &ClusterContext<'_>,
+        peer: NodeId,
+        via: NodeId,
+        request: SyncRequest,
+    ) {
+        // A log shows a split brain even if the other active node has crashed since.
+        let Position { term, node, .. } = request.position;
+        let has_later_term = node != self.own_id().0 && self.election.is_active_since_before(term);
+        if request.split_brain || has_later_term {
+            self.report_split_brain(cx.now.time);
+        }
+        // A position in this log's history shows that the standby has nothing that this node lacks.
+        if cx.log.contains(request.position) {
+            return self.accept_standby(cx, peer, via, request);
+        }
+        // A standby that cannot receive the request must not delay the clients.
+        if self.links.get_mut(&via).and_then(Link::outbox).is_none() {
+            return;
+        }
+        let (now, round) = (cx.now.time, request.round);
+        let previous = self.merges.get(&peer);
+        // A repeated request must not discard the parts that have been merged.
+        if previous.is_none_or(|merge| merge.request().round != round) {
+            let timeout = self.config.timing.failure_timeout;
+            let merge = MergeReceiver::new(now, request, via, timeout, previous);
+            self.merges.insert(peer, merge);
+            let relay = (via != peer).then(|| self.address(via));
+            let (peer, Position { term, index, .. }) = (self.address(peer), request.position);
+            tracing::debug!(
+                peer,
+                relay,
+                term,
+                index,
+                "requesting a merge from a standby"
+            );
+        }
+        let history = cx.log.history().collect();
+        self.send_merge(peer, via, MergeMessage::Request { round, history });
+    }
+
+    /// Confirms that this node has a standby's grants, and replicates to it unless it is relayed.
+    fn accept_standby(
+        &mut self,
+        cx: &ClusterContext<'_>,
+        peer: NodeId,
+        via: NodeId,
+        request: SyncRequest,
+    ) {
+        if let Some(parts) = self.merges.remove(&peer).map(|merge| merge.parts()) {
+            tracing::debug!(peer = self.address(peer), parts, "merge finished");
+        }
+        let (index, last) = (request.position.index, cx.log.last().index);
+        tracing::debug!(peer = self.address(peer), index, last, "standby accepted");
+        if via != peer {
+            let round = request.round;
+            self.send_merge(peer, via, MergeMessage::Done { round });
+        } else if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
+            self.standbys
+                .insert(peer, StandbyProgress::start(request, cx.log, outbox));
+        }
+    }
+
+    /// Merges a part, and returns the number merged so far. Returns `None` if it cannot.
+    fn merge_part(
+        &mut self,
+        cx: &mut ClusterContext<'_>,
+        peer: NodeId,
+        part: &MergePart,
+    ) -> Option<u64> {
+        // A suspended node must not extend its log, because its successor would miss the entry.
+        let active = self.election.node_state() == NodeState::Active;
+        let merge = self.merges.get_mut(&peer);
+        let merge = merge.filter(|merge| active && merge.expects(part))?;
+        let now = cx.now.time;
+        let merged = merge
+            .merge(cx, part)
+            .inspect_err(|error| log_rate_limited!(now, warn, %error, "merge failed"));
+        let (end, parts) = (merge.request().position, merge.parts());
+        self.seal(cx);
+        // If both nodes issued tokens in the current term, only a higher one exceeds them all.
+        let (term, highest) = (cx.engine.term(), cx.engine.table().highest_token());
+        let mut issuers = highest
+            .map(|token| (term_of(token), node_of(token)))
+            .into_iter()
+            .chain([(end.term, end.node)]);
+        if issuers.any(|(used, node)| used == term && node != self.own_id().0) {
+            self.dispatch(cx, ElectionEvent::TermSeen(term + 1));
+        }
+        merged.ok().map(|()| parts)
+    }
+
+    /// Applies a bounded number of merged releases, and accepts the standbys that have none left.
+    pub(super) fn finish_merges(&mut self, cx: &mut ClusterContext<'_>) {
+        if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
+            return;
+        }
+        let merges = self.merges.iter_mut();
+        let finished: Vec<_> = merges
+            .filter_map(|(peer, merge)| {
+                let standby = (*peer, merge.via(), merge.request());
+                merge.sweep(cx).then_some(standby)
+            })
+            .collect();
+        self.seal(cx);
+        for (peer, via, request) in finished {
+            self.accept_standby(cx, peer, via, request);
+        }
+    }
+
+    fn send_merge(&mut self, to: NodeId, via: NodeId, message: MergeMessage) {
+        let from = self.own_id();
+        self.send(via, &Frame::Merge { from, to, message });
+    }
+}

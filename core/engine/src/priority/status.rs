@@ -1,0 +1,241 @@
+//! Queries about this node and the cluster, which decide how requests are treated and what the
+//! status shows.
+
+use super::election::RoleChange;
+use super::link::Link;
+use super::message::NodeState;
+use super::progress::StandbyProgress;
+use super::report::DiscoveryReport;
+use super::{Priority, ServingMode};
+use crate::cluster::{NodeId, NodeView, ServingState};
+use crate::locks::Engine;
+use crate::log::Log;
+use crate::time::Time;
+use crate::version::RELEASE;
+use fairlock_protocol::{ClusterId, Millis, Role};
+use siphasher::sip::SipHasher13;
+use std::collections::BTreeMap;
+
+impl Priority {
+    /// Returns the election's mode, unless redirects must wait for a merge (Clustering 17).
+    pub fn mode(&self) -> ServingMode {
+        match self.election.mode() {
+            ServingMode::Redirect(_) | ServingMode::Leave(Some(_))
+                if !self.replica.allows_redirects(self.last_tick) =>
+            {
+                ServingMode::Defer
+            }
+            mode => mode,
+        }
+    }
+
+    /// Returns how to treat lock requests.
+    pub(crate) fn serving_state(&self, engine: &Engine) -> ServingState {
+        let merging = self.replica.awaits_confirmation(self.last_tick);
+        debug_assert!(!(merging && engine.is_active()));
+        // The election's mode alone does not show whether a leaving node was the active one. And if
+        // the engine has refused a term, the node must not serve although it was elected.
+        match (self.mode(), engine.is_active()) {
+            (ServingMode::Serve, true) => ServingState::Serving,
+            (ServingMode::Leave(None), true) => ServingState::Draining,
+            (ServingMode::Freeze, true) => ServingState::Frozen {
+                after_pause: self.was_paused,
+            },
+            (ServingMode::Defer | ServingMode::Freeze, _) => ServingState::Deferring { merging },
+            (ServingMode::Redirect(_) | ServingMode::Serve, _) => ServingState::Redirecting,
+            (ServingMode::Leave(_), _) => ServingState::Leaving { merging },
+        }
+    }
+
+    /// Returns the address to which requests are redirected.
+    pub(crate) fn redirect_address(&self) -> Option<&str> {
+        match self.mode() {
+            ServingMode::Redirect(node) | ServingMode::Leave(Some(node)) => {
+                Some(self.address(node))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the role to report to clients.
+    pub fn role(&self) -> Role {
+        match self.election.node_state() {
+            // A single node is a candidate while it writes its first term.
+            NodeState::Candidate if !self.has_peers() => Role::Starting,
+            NodeState::Active | NodeState::Suspended if self.election.is_excluded() => {
+                Role::Starting
+            }
+            state => role_of(state),
+        }
+    }
+
+    /// Returns the misconfiguration or the absent peers that keep this node from serving.
+    pub fn problem(&self) -> Option<String> {
+        match self.admission().error() {
+            Some(error) => Some(error.to_string()),
+            None if self.discovery == DiscoveryReport::Reported => self.describe_discovery(),
+            None => None,
+        }
+    }
+
+    /// Returns whether this node is completing a handoff or checking its leadership after a pause.
+    pub fn is_handing_off(&self) -> bool {
+        self.election.node_state() == NodeState::Suspended
+    }
+
+    /// Returns whether a requested handoff keeps higher-priority nodes from taking over.
+    pub fn is_preemption_suspended(&self) -> bool {
+        self.election.is_preemption_suspended()
+    }
+
+    /// Returns whether the cluster has more than one node.
+    pub fn has_peers(&self) -> bool {
+        !self.links.is_empty()
+    }
+
+    /// Returns the cluster's ID. There is none until this node has been active or has replicated,
+    /// or while an active peer keeps it from joining.
+    pub fn cluster_id(&self, engine: &Engine) -> Option<ClusterId> {
+        // Clients follow the majority of their addresses, so rejected nodes could outvote the only
+        // one that serves.
+        if self.is_joining() && self.links.values().any(Link::is_rejected_by_active_peer) {
+            return None;
+        }
+        // A single node accepts clients before its promotion, and they must not take it for an
+        // empty member of their cluster.
+        let initial = || (!self.has_peers()).then(|| engine.initial_cluster_id());
+        self.replica.cluster_id(engine).or_else(initial)
+    }
+
+    /// Returns a hash of the `peers` setting, unless that has a single entry.
+    pub fn peers_hash(&self) -> Option<u64> {
+        let members = &self.config.membership;
+        (members.id_count() > 1).then(|| SipHasher13::new().hash(members.to_string().as_bytes()))
+    }
+
+    /// Returns how long this node has been active, if a peer is out of its reach.
+    pub(crate) fn active_for(&self, now: Time) -> Option<Millis> {
+        let promoted_at = self.promoted_at?;
+        let misses_peer = self.election.peers(now).any(|(.., alive)| !alive);
+        misses_peer.then(|| now.since(promoted_at))
+    }
+
+    /// Returns this node's id.
+    pub fn own_id(&self) -> NodeId {
+        self.config.membership.own_id()
+    }
+
+    /// Returns the active node, if it is known and clients may be sent to it.
+    pub fn active(&self) -> Option<NodeId> {
+        self.election
+            .active()
+            .filter(|_| self.mode() != ServingMode::Defer)
+            .filter(|node| *node != self.own_id() || !self.election.is_excluded())
+    }
+
+    /// Returns the address that `node` advertises to clients, or `-` if it is not a member.
+    pub fn address(&self, node: NodeId) -> &str {
+        if node == self.own_id() {
+            return self.config.client_address();
+        }
+        self.links.get(&node).map_or("-", Link::client_address)
+    }
+
+    /// Returns the node whose `node` or `advertise` setting is `address`.
+    pub(crate) fn find(&self, address: &str) -> Option<NodeId> {
+        let members = &self.config.membership;
+        let mut nodes = members.peers().chain([self.own_id()]);
+        (members.find(address)).or_else(|| nodes.find(|node| self.address(*node) == address))
+    }
+
+    /// Returns the comma-separated addresses of all nodes in priority order.
+    pub fn node_list(&self) -> String {
+        self.join((0..self.config.membership.id_count() as u8).map(NodeId))
+    }
+
+    /// Returns the comma-separated addresses of this node's synced standbys, or `-`.
+    pub fn standby_list(&self) -> String {
+        let peers = self.election.peers(self.last_tick);
+        let synced = peers.filter(|(peer, _, alive)| *alive && self.has_synced(*peer));
+        self.join(synced.map(|(peer, ..)| peer))
+    }
+
+    /// Returns whether `peer` has completed a resync from this node. It may have gone silent since.
+    fn has_synced(&self, peer: NodeId) -> bool {
+        (self.standbys.get(&peer)).is_some_and(StandbyProgress::is_synced)
+    }
+
+    /// Returns the highest term in use here or reported by a peer.
+    pub fn term(&self, engine: &Engine) -> u32 {
+        let reported = self
+            .election
+            .peers(self.last_tick)
+            .map(|(_, heartbeat, _)| heartbeat.term);
+        reported.fold(engine.term(), u32::max)
+    }
+
+    /// Returns the status of all nodes in priority order.
+    pub fn nodes(&self, engine: &Engine, log: &Log) -> Vec<NodeView> {
+        let view = |node, alive, role, term, synced| NodeView {
+            address: self.address(node).to_owned(),
+            is_self: node == self.own_id(),
+            alive,
+            version: (self.links.get(&node))
+                .map_or(Some(RELEASE), Link::release)
+                .map(str::to_owned),
+            role,
+            active: self.active() == Some(node),
+            term,
+            synced: alive && (synced || self.has_synced(node)),
+            lag: self.standbys.get(&node).map(|progress| progress.lag(log)),
+        };
+        let own = view(
+            self.own_id(),
+            true,
+            self.role(),
+            self.term(engine),
+            self.replica.is_synced(),
+        );
+        let mut nodes = BTreeMap::from([(self.own_id(), own)]);
+        for (peer, heartbeat, alive) in self.election.peers(self.last_tick) {
+            nodes.insert(
+                peer,
+                view(
+                    peer,
+                    alive,
+                    role_of(heartbeat.state),
+                    heartbeat.term,
+                    heartbeat.replica.synced,
+                ),
+            );
+        }
+        nodes.into_values().collect()
+    }
+
+    /// Returns the reason for the latest change of role.
+    pub(crate) fn role_reason(&self) -> Option<&'static str> {
+        self.role_change.map(RoleChange::reason)
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        !self.replica.is_synced() && self.election.active().is_none()
+    }
+
+    fn join(&self, nodes: impl Iterator<Item = NodeId>) -> String {
+        let addresses: Vec<_> = nodes.map(|node| self.address(node)).collect();
+        if addresses.is_empty() {
+            "-".to_owned()
+        } else {
+            addresses.join(",")
+        }
+    }
+}
+
+fn role_of(state: NodeState) -> Role {
+    match state {
+        NodeState::Starting => Role::Starting,
+        NodeState::Standby | NodeState::Candidate => Role::Standby,
+        NodeState::Active | NodeState::Suspended => Role::Active,
+        NodeState::Leaving => Role::Leaving,
+    }
+}
