@@ -123,7 +123,7 @@ impl Priority {
             Effect::StepDown { to } => {
                 self.demote(cx);
                 // If `to` was reachable when this node paused, it took over during the pause.
-                let split_brain = !(self.was_paused && self.alive_before_pause.contains(to));
+                let split_brain = !self.pause.began_with(to);
                 let peer = self.address(to);
                 if split_brain {
                     tracing::warn!(peer, "split brain detected, stepping down");

@@ -39,7 +39,7 @@ impl Priority {
             (ServingMode::Serve, true) => ServingState::Serving,
             (ServingMode::Leave(None), true) => ServingState::Draining,
             (ServingMode::Freeze, true) => ServingState::Frozen {
-                after_pause: self.was_paused,
+                after_pause: self.pause.is_recorded(),
             },
             (ServingMode::Defer | ServingMode::Freeze, _) => ServingState::Deferring { merging },
             (ServingMode::Redirect(_) | ServingMode::Serve, _) => ServingState::Redirecting,

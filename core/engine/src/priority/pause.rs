@@ -1,0 +1,38 @@
+//! Remembers a pause of this process until the node serves again.
+//!
+//! A peer that was alive when the pause began can only have taken over during it. Stepping down to
+//! that peer is therefore not a split brain.
+
+use crate::cluster::{NodeId, NodeSet};
+
+/// The first pause since this node last served, if there was one.
+#[derive(Default)]
+pub(super) struct Pause {
+    /// The peers that were alive when it began.
+    alive: Option<NodeSet>,
+}
+
+impl Pause {
+    /// Records a pause and the peers that were `alive` before it, unless one is recorded already.
+    pub(super) fn record(&mut self, alive: impl Iterator<Item = NodeId>) {
+        if self.alive.is_none() {
+            let peers = self.alive.insert(NodeSet::default());
+            for peer in alive {
+                peers.insert(peer);
+            }
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.alive = None;
+    }
+
+    pub(super) fn is_recorded(&self) -> bool {
+        self.alive.is_some()
+    }
+
+    /// Returns whether there was a pause, and `peer` was alive when it began.
+    pub(super) fn began_with(&self, peer: NodeId) -> bool {
+        self.alive.is_some_and(|alive| alive.contains(peer))
+    }
+}
