@@ -1,6 +1,6 @@
 //! Opening and closing client connections, and the effects on their waiters and undelivered grants.
 
-use super::collections::Slot;
+use super::collections::RequestSlot;
 use super::transitions::EndedBy;
 use super::{ClosedBy, ConnectionId, Engine, GrantId, LockRow, RejectReason, WaitOutcome};
 use crate::record::{EndReason, Owner, UserId};
@@ -101,7 +101,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn schedule_revocation(&mut self, now: Time, slot: Slot, time: Time) {
+    pub(super) fn schedule_revocation(&mut self, now: Time, slot: RequestSlot, time: Time) {
         // A release proves that the grant was delivered.
         if self.is_active() && self.table.request(slot).retained != Some(EndReason::Released) {
             self.revocations.insert(slot, time);
@@ -149,7 +149,7 @@ impl Engine {
         examined
     }
 
-    fn reject(&mut self, now: Time, waiters: Vec<Slot>, reason: RejectReason) {
+    fn reject(&mut self, now: Time, waiters: Vec<RequestSlot>, reason: RejectReason) {
         // Detach all of them first, so that removing one cannot grant the key to another.
         for &slot in &waiters {
             self.complete(slot, WaitOutcome::Rejected(reason));
@@ -173,7 +173,7 @@ impl Engine {
     }
 
     /// Keeps the position of a detached waiter until `grace_end`, if it can be retried (Locks 8).
-    pub(super) fn await_retry(&mut self, now: Time, slot: Slot, grace_end: Time) {
+    pub(super) fn await_retry(&mut self, now: Time, slot: RequestSlot, grace_end: Time) {
         if self.table.request_id(slot).is_some() {
             self.set_timer(now, slot, grace_end);
         } else {

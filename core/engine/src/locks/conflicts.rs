@@ -9,7 +9,7 @@
 //!
 //! The decision is a record, so it survives a failover, and also the end of the winner's grant.
 
-use super::collections::{KeyQueue, Slot};
+use super::collections::{KeyQueue, RequestSlot};
 use super::table::ModeUsage;
 use super::{EndCause, Engine, GrantId};
 use crate::record::{Owner, Record, RequestId};
@@ -48,7 +48,7 @@ struct HolderScan {
 
 impl Engine {
     /// Schedules a check of a grant's key, if it has other holders.
-    pub(super) fn check_for_conflict(&mut self, slot: Slot) {
+    pub(super) fn check_for_conflict(&mut self, slot: RequestSlot) {
         if self.table.holder_set(self.table.request(slot).lock).len() > 1 {
             self.conflicts.keys.push(self.table.key(slot));
         }

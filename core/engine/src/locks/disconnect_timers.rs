@@ -4,7 +4,7 @@
 //! enables the option again on the next node. A client has one timer however many grants it has, so
 //! its disconnect and its return take constant time.
 
-use super::collections::Slot;
+use super::collections::RequestSlot;
 use crate::record::ClientIdentity;
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -36,7 +36,7 @@ enum ClientPresence {
 struct ClientTimer {
     presence: ClientPresence,
     /// Ordered by delay, so the first one is due first.
-    requests: BTreeSet<(Millis, Slot)>,
+    requests: BTreeSet<(Millis, RequestSlot)>,
 }
 
 impl ClientTimer {
@@ -52,7 +52,7 @@ impl ClientTimer {
 pub(super) struct DisconnectTimers {
     /// The client and delay of each request that has used the option. A zero delay means that the
     /// option was turned off.
-    requests: BTreeMap<Slot, (ClientIdentity, Millis)>,
+    requests: BTreeMap<RequestSlot, (ClientIdentity, Millis)>,
     /// The clients that have a request with a nonzero delay.
     clients: BTreeMap<ClientIdentity, ClientTimer>,
     deadlines: BTreeSet<(Time, ClientIdentity)>,
@@ -61,7 +61,7 @@ pub(super) struct DisconnectTimers {
 impl DisconnectTimers {
     /// Sets the delay of a request, unless the option was turned off. That is final, because a
     /// renewal that was sent before a detach can arrive after it, on another connection.
-    pub(super) fn set(&mut self, slot: Slot, client: ClientIdentity, delay: Millis) {
+    pub(super) fn set(&mut self, slot: RequestSlot, client: ClientIdentity, delay: Millis) {
         match self.requests.get(&slot) {
             Some((_, Millis(0))) => return,
             Some(&current) if current == (client, delay) => return,
@@ -74,7 +74,7 @@ impl DisconnectTimers {
         }
     }
 
-    pub(super) fn remove(&mut self, slot: Slot) {
+    pub(super) fn remove(&mut self, slot: RequestSlot) {
         if let Some((client, delay)) = self.requests.remove(&slot) {
             self.update(client, |timer| _ = timer.requests.remove(&(delay, slot)));
         }
@@ -113,7 +113,7 @@ impl DisconnectTimers {
     }
 
     /// Removes a request whose client has been disconnected for its delay.
-    pub(super) fn pop(&mut self, now: Time) -> Option<Slot> {
+    pub(super) fn pop(&mut self, now: Time) -> Option<RequestSlot> {
         let (_, client) = self.deadlines.first().filter(|(due, _)| *due <= now)?;
         let &(_, slot) = self.clients[client].requests.first()?;
         self.remove(slot);
@@ -122,7 +122,7 @@ impl DisconnectTimers {
 
     /// Panics unless the indexes agree, and `is_valid` accepts every request.
     #[cfg(any(test, feature = "test-util"))]
-    pub(super) fn check_invariants(&self, is_valid: impl Fn(Slot) -> bool) {
+    pub(super) fn check_invariants(&self, is_valid: impl Fn(RequestSlot) -> bool) {
         assert!(self.requests.keys().all(|&slot| is_valid(slot)));
         let enabled = self.requests.values().filter(|(_, delay)| delay.0 > 0);
         let indexed = self.clients.values().map(|timer| timer.requests.len());

@@ -3,7 +3,7 @@
 //! The engine queues the delayed results and the ended grants until its caller polls them.
 
 use super::Engine;
-use super::collections::Slot;
+use super::collections::RequestSlot;
 use super::connections::ConnectionId;
 use super::table::GrantId;
 use crate::record::Owner;
@@ -162,7 +162,7 @@ impl Engine {
     }
 
     /// Reports a request that is about to end, if it is a grant.
-    pub(super) fn report_end(&mut self, slot: Slot, cause: EndCause) {
+    pub(super) fn report_end(&mut self, slot: RequestSlot, cause: EndCause) {
         let request = self.table.request(slot);
         // A stale grant has been reported already, but a forced release also frees its key.
         let forced = matches!(cause, EndCause::Released { force: true, .. });
@@ -179,14 +179,19 @@ impl Engine {
     }
 
     /// Replies to a waiter if it has an open connection, and detaches it.
-    pub(super) fn complete(&mut self, slot: Slot, outcome: WaitOutcome) {
+    pub(super) fn complete(&mut self, slot: RequestSlot, outcome: WaitOutcome) {
         if let Some(connection) = self.connections.of_waiter(slot) {
             self.reply(connection, slot, outcome);
         }
         self.connections.detach(slot);
     }
 
-    pub(super) fn reply(&mut self, connection: ConnectionId, slot: Slot, outcome: WaitOutcome) {
+    pub(super) fn reply(
+        &mut self,
+        connection: ConnectionId,
+        slot: RequestSlot,
+        outcome: WaitOutcome,
+    ) {
         self.completions.push_back(WaitCompletion {
             connection,
             key: self.table.key(slot).clone(),

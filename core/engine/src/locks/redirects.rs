@@ -4,7 +4,7 @@
 //! is redirected out of turn before a record changes it, and a replaced table is kept until the
 //! last of its waiters has been redirected.
 
-use super::collections::Slot;
+use super::collections::RequestSlot;
 use super::connections::FormerWaiters;
 use super::{Garbage, LockTable, WaitCompletion, WaitOutcome};
 use crate::record::Record;
@@ -19,7 +19,7 @@ struct PendingRedirects {
 }
 
 impl PendingRedirects {
-    fn redirect(&mut self, current: &LockTable, slot: Slot) -> Option<WaitCompletion> {
+    fn redirect(&mut self, current: &LockTable, slot: RequestSlot) -> Option<WaitCompletion> {
         let table = self.table.as_deref().unwrap_or(current);
         Some(WaitCompletion {
             connection: self.waiters.remove(slot)?,

@@ -1,6 +1,6 @@
 //! The requests of clients: acquire, release, renew, attach and cancel.
 
-use super::collections::{Hash32, Slot};
+use super::collections::{Hash32, LockSlot, RequestSlot};
 use super::table::RequestState;
 use super::transitions::EndedBy;
 use super::wheel::tick_of;
@@ -129,7 +129,7 @@ impl Engine {
     }
 
     /// Returns whether a new request has to queue. It never overtakes a waiter (Locks 3).
-    fn must_wait(&self, lock: Slot, mode: Mode) -> bool {
+    fn must_wait(&self, lock: LockSlot, mode: Mode) -> bool {
         self.table.queue(lock).len() > 0 || !self.table.admits(lock, mode)
     }
 
@@ -215,7 +215,7 @@ impl Engine {
         &mut self,
         now: Time,
         acquire: AcquireAttempt<'_>,
-        slot: Slot,
+        slot: RequestSlot,
         attempt: u32,
     ) -> Result<AcquireResult, RejectReason> {
         let (connection, owner, options) = (acquire.connection, acquire.owner, acquire.options);
@@ -311,7 +311,7 @@ impl Engine {
         true
     }
 
-    fn report_release(&mut self, connection: ConnectionId, slot: Slot, force: bool) {
+    fn report_release(&mut self, connection: ConnectionId, slot: RequestSlot, force: bool) {
         if let Some(by) = self.connections.owner(connection)
             && !by.is_same_client(self.table.owner(slot))
         {
@@ -344,13 +344,18 @@ impl Engine {
     }
 
     /// Applies the option of an acquire, for which zero means that it was not given.
-    fn request_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+    fn request_disconnect_timer(
+        &mut self,
+        connection: ConnectionId,
+        slot: RequestSlot,
+        delay: Millis,
+    ) {
         if delay > Millis(0) {
             self.set_disconnect_timer(connection, slot, delay);
         }
     }
 
-    fn set_disconnect_timer(&mut self, connection: ConnectionId, slot: Slot, delay: Millis) {
+    fn set_disconnect_timer(&mut self, connection: ConnectionId, slot: RequestSlot, delay: Millis) {
         if let Some(client) = self.connections.client(connection)
             && self.table.owner(slot).identity() == Some(client)
         {

@@ -1,6 +1,6 @@
 //! Promotion, demotion, pausing and terms.
 
-use super::collections::Slot;
+use super::collections::{RequestSlot, Slot};
 use super::table::SeededHasher;
 use super::tokens::TokenAllocator;
 use super::{Engine, Term, TermError, WaitOutcome};
@@ -22,7 +22,8 @@ pub enum Leases {
 /// The part of the table that a promoted engine has not set timers for yet.
 #[derive(Default)]
 pub(super) struct Inherited {
-    pub(super) slots: Range<Slot>,
+    /// The numbers of its request slots.
+    pub(super) slots: Range<u32>,
     /// Until when the waiters among them can be retried.
     grace_end: Time,
 }
@@ -71,7 +72,7 @@ impl Engine {
     /// Sets the timers of up to `limit` inherited slots, and returns their number.
     pub(super) fn adopt_inherited(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
-            let Some(slot) = self.inherited.slots.next() else {
+            let Some(slot) = self.inherited.slots.next().map(RequestSlot::new) else {
                 return count;
             };
             let Some(request) = self.table.requests().get(slot) else {

@@ -1,6 +1,6 @@
 //! Expiry of leases, waits and grace periods, and the work that earlier steps postponed.
 
-use super::collections::Slot;
+use super::collections::RequestSlot;
 use super::table::RequestState;
 use super::transitions::EndedBy;
 use super::{EndCause, Engine, GrantId, WaitOutcome};
@@ -80,7 +80,7 @@ impl Engine {
         self.poll_timeout().is_some_and(|deadline| deadline <= now)
     }
 
-    fn expire(&mut self, now: Time, slot: Slot) {
+    fn expire(&mut self, now: Time, slot: RequestSlot) {
         let request = self.table.request(slot);
         // A waiter's timer may be the end of its grace period or of a retry's wait instead.
         debug_assert!(
@@ -125,12 +125,12 @@ impl Engine {
         ))
     }
 
-    pub(super) fn revocation_time(&self, slot: Slot) -> Time {
+    pub(super) fn revocation_time(&self, slot: RequestSlot) -> Time {
         self.revocations.get(&slot).copied().unwrap_or(Time::NEVER)
     }
 
     /// Sets a request's timer to its deadline, or to `limit` if that is earlier.
-    pub(super) fn set_timer(&mut self, now: Time, slot: Slot, limit: Time) {
+    pub(super) fn set_timer(&mut self, now: Time, slot: RequestSlot, limit: Time) {
         let deadline = self.table.deadline(slot);
         self.timers.set(now, slot, deadline.min(limit));
     }

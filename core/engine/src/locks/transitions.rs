@@ -3,7 +3,7 @@
 //! Each one commits its records, and keeps the timers, connections and counters consistent with
 //! the table.
 
-use super::collections::{Hash32, Slot};
+use super::collections::{Hash32, LockSlot, RequestSlot};
 use super::memory::{EVICTIONS_PER_INSERT, dedup_capacity};
 use super::table::RequestState;
 use super::{Engine, GrantId, RejectReason, WaitOutcome};
@@ -35,7 +35,7 @@ impl Engine {
 
     /// Like [`Self::commit`], given the hash of the record's key, so that a request hashes its key
     /// only once. Returns the slot of a new request.
-    fn commit_hashed(&mut self, now: Time, hash: Hash32, record: Record) -> Option<Slot> {
+    fn commit_hashed(&mut self, now: Time, hash: Hash32, record: Record) -> Option<RequestSlot> {
         // In Raft mode, replicas take the time of a record from the log.
         if self.table.clock().is_some_and(|clock| clock.arrived < now) {
             self.record_time(now);
@@ -43,7 +43,12 @@ impl Engine {
         self.append(now, hash, record)
     }
 
-    pub(super) fn append(&mut self, now: Time, hash: Hash32, record: Record) -> Option<Slot> {
+    pub(super) fn append(
+        &mut self,
+        now: Time,
+        hash: Hash32,
+        record: Record,
+    ) -> Option<RequestSlot> {
         debug_assert!(self.is_active());
         record.encode(&mut self.records);
         self.observers.mark_changed(&record);
@@ -61,7 +66,7 @@ impl Engine {
     }
 
     /// Commits a record that adds a holder or a waiter, and starts its timer.
-    pub(super) fn add_request(&mut self, now: Time, hash: Hash32, record: Record) -> Slot {
+    pub(super) fn add_request(&mut self, now: Time, hash: Hash32, record: Record) -> RequestSlot {
         let slot = self.commit_hashed(now, hash, record);
         let slot = slot.expect("the record adds a request");
         debug_assert!(
@@ -101,7 +106,7 @@ impl Engine {
     }
 
     /// Cancels the revocation of a grant that ends, and counts it unless it has ended before.
-    fn settle_grant(&mut self, now: Time, slot: Slot, by: EndedBy) {
+    fn settle_grant(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
         let delivered = self.revocations.remove(&slot).is_none();
         if request.retained.is_none() {
@@ -114,13 +119,13 @@ impl Engine {
     }
 
     /// Removes a holder or waiter regardless of `min_hold`, and serves the queue.
-    pub(super) fn finish(&mut self, now: Time, slot: Slot, by: EndedBy) {
+    pub(super) fn finish(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let lock = self.table.request(slot).lock;
         self.remove_request(now, slot, by);
         self.serve_queue(now, lock);
     }
 
-    pub(super) fn remove_request(&mut self, now: Time, slot: Slot, by: EndedBy) {
+    pub(super) fn remove_request(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
         let (id, attempt) = (self.table.request_id(slot), request.attempt);
         let user = self.table.owner(slot).user;
@@ -145,7 +150,7 @@ impl Engine {
 
     /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
     /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
-    pub(super) fn serve_queue(&mut self, now: Time, lock: Slot) {
+    pub(super) fn serve_queue(&mut self, now: Time, lock: LockSlot) {
         while let Some(slot) = self.table.grantable_waiter(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
@@ -162,7 +167,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn serve_queue_later(&mut self, lock: Slot) {
+    pub(super) fn serve_queue_later(&mut self, lock: LockSlot) {
         if let Some(waiter) = self.table.grantable_waiter(lock) {
             self.stalled.push(self.table.key(waiter));
         }
@@ -171,7 +176,7 @@ impl Engine {
     pub(super) fn grant_to_waiter(
         &mut self,
         now: Time,
-        slot: Slot,
+        slot: RequestSlot,
     ) -> Result<GrantId, RejectReason> {
         let token = self.allocate_token()?;
         let request = self.table.request(slot);

@@ -12,7 +12,7 @@
 //! Timers that are due faster than they can be handled move to the *backlog*, a set of queues that
 //! take turns. Groups of timers are hashed to the queues, as in stochastic fair queueing.
 
-use super::collections::{BitSet, Linked, Links, List, Slot, SparseVec};
+use super::collections::{BitSet, Linked, Links, List, RequestSlot, SparseVec};
 use crate::time::Time;
 use std::num::NonZeroU64;
 
@@ -84,7 +84,7 @@ pub(super) struct TimingWheel {
     cursor: u64,
     /// The queue of the backlog whose turn is next.
     turn: u64,
-    timers: SparseVec<WheelTimer>,
+    timers: SparseVec<RequestSlot, WheelTimer>,
     buckets: Box<[List]>,
     occupied: BitSet,
 }
@@ -107,18 +107,18 @@ impl TimingWheel {
         self.timers.len()
     }
 
-    pub(super) fn is_set(&self, slot: Slot) -> bool {
+    pub(super) fn is_set(&self, slot: RequestSlot) -> bool {
         self.timers.get(slot).is_some()
     }
 
     /// Returns whether the timer of `slot` is consistent with firing no later than `deadline`.
     #[cfg(any(test, feature = "test-util"))]
-    pub(super) fn fires_by(&self, slot: Slot, deadline: Time) -> bool {
+    pub(super) fn fires_by(&self, slot: RequestSlot, deadline: Time) -> bool {
         self.timers.get(slot).map_or(MAX_TICK + 1, WheelTimer::tick) <= tick_of(deadline)
     }
 
     /// Sets or replaces the timer of `slot`.
-    pub(super) fn set(&mut self, now: Time, slot: Slot, deadline: Time) {
+    pub(super) fn set(&mut self, now: Time, slot: RequestSlot, deadline: Time) {
         self.cancel(slot);
         // Skip idle time, so that the level depends on the distance from `now`.
         let current = now.0 / 1000;
@@ -132,7 +132,7 @@ impl TimingWheel {
         }
     }
 
-    pub(super) fn cancel(&mut self, slot: Slot) {
+    pub(super) fn cancel(&mut self, slot: RequestSlot) {
         let Some(bucket) = self.timers.get(slot).map(WheelTimer::bucket) else {
             return;
         };
@@ -145,7 +145,7 @@ impl TimingWheel {
 
     /// Removes the next timer of the backlog, or else the earliest one that is due. Each popped or
     /// cascaded timer costs one unit of `budget`, and nothing is returned once that is spent.
-    pub(super) fn pop(&mut self, now: Time, budget: &mut usize) -> Option<Slot> {
+    pub(super) fn pop(&mut self, now: Time, budget: &mut usize) -> Option<RequestSlot> {
         let Some(queue) = self.first_occupied(BACKLOG, self.turn) else {
             return self.pop_earliest(now, budget);
         };
@@ -161,14 +161,14 @@ impl TimingWheel {
         &mut self,
         now: Time,
         mut limit: usize,
-        group: impl Fn(Slot) -> u64,
+        group: impl Fn(RequestSlot) -> u64,
     ) {
         while let Some(slot) = self.pop_earliest(now, &mut limit) {
             self.link(slot, 0, bucket_of(BACKLOG, group(slot)));
         }
     }
 
-    fn pop_earliest(&mut self, now: Time, budget: &mut usize) -> Option<Slot> {
+    fn pop_earliest(&mut self, now: Time, budget: &mut usize) -> Option<RequestSlot> {
         let current = now.0 / 1000;
         while *budget > 0 {
             if let Some(tick) = self.first_tick()
@@ -217,7 +217,7 @@ impl TimingWheel {
         Some(Time(tick.saturating_mul(1000)))
     }
 
-    fn insert(&mut self, slot: Slot, tick: u64) {
+    fn insert(&mut self, slot: RequestSlot, tick: u64) {
         let due = tick.max(self.cursor);
         let (block, era) = (due >> BLOCK_BITS, due >> ERA_BITS);
         let bucket = if block <= self.block() + 1 {
@@ -231,7 +231,7 @@ impl TimingWheel {
         self.link(slot, tick, bucket);
     }
 
-    fn link(&mut self, slot: Slot, tick: u64, bucket: usize) {
+    fn link(&mut self, slot: RequestSlot, tick: u64, bucket: usize) {
         self.timers.insert(slot, WheelTimer::new(tick, bucket));
         self.buckets[bucket].push_back(&mut self.timers, slot);
         self.occupied.insert(bucket);
@@ -302,6 +302,7 @@ impl TimingWheel {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::locks::collections::Slot;
     use std::collections::BTreeMap;
 
     #[test]
@@ -311,7 +312,7 @@ mod tests {
         let mut model = BTreeMap::new();
         let mut now = Time(rng.u64(..1 << 50));
         for _ in 0..300_000 {
-            let slot = rng.u32(..300);
+            let slot = RequestSlot::new(rng.u32(..300));
             match rng.u8(..8) {
                 0..=3 => {
                     let deadline = Time(now.0 + (rng.u64(..) >> rng.u32(18..57)));
@@ -343,23 +344,25 @@ mod tests {
     #[test]
     fn groups_in_the_backlog_take_turns() {
         let (mut wheel, now) = (TimingWheel::default(), Time(6000));
-        for slot in 0..8 {
-            wheel.set(Time(0), slot, Time(u64::from(slot) * 1000));
+        for number in 0..8 {
+            let deadline = Time(u64::from(number) * 1000);
+            wheel.set(Time(0), RequestSlot::new(number), deadline);
         }
-        wheel.fill_backlog(now, 6, |slot| u64::from(slot / 4));
-        wheel.cancel(2);
+        wheel.fill_backlog(now, 6, |slot| u64::from(slot.number() / 4));
+        wheel.cancel(RequestSlot::new(2));
         assert_eq!(wheel.next_deadline(), Some(Time(0)));
         assert_eq!(wheel.pop(now, &mut 0), None);
         let order = Vec::from_iter(std::iter::from_fn(|| wheel.pop(now, &mut 1)));
-        assert_eq!(order, [0, 4, 1, 5, 3, 6]);
+        assert_eq!(order, [0, 4, 1, 5, 3, 6].map(RequestSlot::new));
     }
 
     #[test]
     fn cascades_incrementally_in_advance() {
         let mut wheel = TimingWheel::default();
         let first = 1000 << BLOCK_BITS;
-        for slot in 0..4096 {
-            wheel.set(Time(0), slot, Time((first + u64::from(slot)) * 1000));
+        for number in 0..4096 {
+            let deadline = Time((first + u64::from(number)) * 1000);
+            wheel.set(Time(0), RequestSlot::new(number), deadline);
         }
         let now = wheel.next_deadline().unwrap();
         assert_eq!(now, Time((first - 4096) * 1000));

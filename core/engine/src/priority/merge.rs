@@ -202,7 +202,7 @@ impl MergeSender {
                 if shared {
                     self.coverage = MergeCoverage::Changes;
                 }
-                self.cursor = MergeCursor::Table(MergePosition::Slot(0));
+                self.cursor = MergeCursor::Table(MergePosition::start());
                 return None;
             };
             records.extend(record::decode(&entry.payload).flatten());

@@ -8,9 +8,11 @@ mod index;
 mod key_queue;
 mod list;
 mod slab;
+mod slot;
 
 pub(super) use bitset::BitSet;
 pub(super) use index::{Hash32, HashIndex, SHARDS};
 pub(super) use key_queue::KeyQueue;
 pub(super) use list::{Linked, Links, List};
-pub(super) use slab::{Slab, Slot, SparseVec};
+pub(super) use slab::{Slab, SparseVec};
+pub(super) use slot::{DedupSlot, LockSlot, OwnerSlot, RequestSlot, Slot};

@@ -1,10 +1,9 @@
 //! Paged storage that is addressed by slot.
 
 use super::bitset::BitSet;
+use super::slot::Slot;
+use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
-
-/// The address of a value in a [`Slab`]. Slots are local to a node and are reused.
-pub(crate) type Slot = u32;
 
 /// Large enough for the allocator to map pages separately, so that freeing one shrinks the process.
 const PAGE_BYTES: usize = 256 << 10;
@@ -16,24 +15,26 @@ struct Page<T> {
 }
 
 /// A map from slots to values that frees a page when its last value is removed.
-pub(crate) struct SparseVec<T> {
+pub(crate) struct SparseVec<S, T> {
     pages: Vec<Page<T>>,
     /// The storage of the page freed last, so that inserting and removing does not allocate.
     spare: Vec<Option<T>>,
     len: usize,
+    slot: PhantomData<S>,
 }
 
-impl<T> Default for SparseVec<T> {
+impl<S, T> Default for SparseVec<S, T> {
     fn default() -> Self {
         Self {
             pages: Vec::new(),
             spare: Vec::new(),
             len: 0,
+            slot: PhantomData,
         }
     }
 }
 
-impl<T> SparseVec<T> {
+impl<S: Slot, T> SparseVec<S, T> {
     /// A power of two, so that finding a slot takes no division.
     const PAGE_LEN: usize = 1 << (PAGE_BYTES / size_of::<Option<T>>()).ilog2();
 
@@ -41,15 +42,15 @@ impl<T> SparseVec<T> {
         self.len
     }
 
-    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
-        let page = self.pages.get(slot as usize / Self::PAGE_LEN)?;
-        page.values.get(slot as usize % Self::PAGE_LEN)?.as_ref()
+    pub(crate) fn get(&self, slot: S) -> Option<&T> {
+        let page = self.pages.get(slot.index() / Self::PAGE_LEN)?;
+        page.values.get(slot.index() % Self::PAGE_LEN)?.as_ref()
     }
 
     /// Fills a vacant slot.
-    pub(crate) fn insert(&mut self, slot: Slot, value: T) {
+    pub(crate) fn insert(&mut self, slot: S, value: T) {
         debug_assert!(self.get(slot).is_none());
-        let index = slot as usize / Self::PAGE_LEN;
+        let index = slot.index() / Self::PAGE_LEN;
         while self.pages.len() <= index {
             self.pages.push(Page {
                 values: Vec::new(),
@@ -62,7 +63,7 @@ impl<T> SparseVec<T> {
             page.values
                 .reserve_exact(Self::PAGE_LEN - page.values.len());
         }
-        let offset = slot as usize % Self::PAGE_LEN;
+        let offset = slot.index() % Self::PAGE_LEN;
         if page.values.len() <= offset {
             page.values.resize_with(offset + 1, || None);
         }
@@ -72,9 +73,9 @@ impl<T> SparseVec<T> {
     }
 
     /// Vacates an occupied slot.
-    pub(crate) fn remove(&mut self, slot: Slot) -> T {
-        let page = &mut self.pages[slot as usize / Self::PAGE_LEN];
-        let value = page.values[slot as usize % Self::PAGE_LEN].take();
+    pub(crate) fn remove(&mut self, slot: S) -> T {
+        let page = &mut self.pages[slot.index() / Self::PAGE_LEN];
+        let value = page.values[slot.index() % Self::PAGE_LEN].take();
         page.len -= 1;
         self.len -= 1;
         if page.len == 0 {
@@ -84,33 +85,33 @@ impl<T> SparseVec<T> {
     }
 }
 
-impl<T> Index<Slot> for SparseVec<T> {
+impl<S: Slot, T> Index<S> for SparseVec<S, T> {
     type Output = T;
 
-    fn index(&self, slot: Slot) -> &T {
+    fn index(&self, slot: S) -> &T {
         self.get(slot).expect("slot is occupied")
     }
 }
 
-impl<T> IndexMut<Slot> for SparseVec<T> {
-    fn index_mut(&mut self, slot: Slot) -> &mut T {
-        let page = &mut self.pages[slot as usize / Self::PAGE_LEN];
-        let value = page.values[slot as usize % Self::PAGE_LEN].as_mut();
+impl<S: Slot, T> IndexMut<S> for SparseVec<S, T> {
+    fn index_mut(&mut self, slot: S) -> &mut T {
+        let page = &mut self.pages[slot.index() / Self::PAGE_LEN];
+        let value = page.values[slot.index() % Self::PAGE_LEN].as_mut();
         value.expect("slot is occupied")
     }
 }
 
 /// Stores each value in the lowest vacant slot, so that the high pages drain after a peak.
-pub(crate) struct Slab<T> {
-    values: SparseVec<T>,
+pub(crate) struct Slab<S, T> {
+    values: SparseVec<S, T>,
     /// The vacant slots below `end`.
     vacant: BitSet,
     /// No slot below this one is vacant.
-    search_from: Slot,
-    end: Slot,
+    search_from: u32,
+    end: u32,
 }
 
-impl<T> Default for Slab<T> {
+impl<S, T> Default for Slab<S, T> {
     fn default() -> Self {
         Self {
             values: SparseVec::default(),
@@ -121,55 +122,57 @@ impl<T> Default for Slab<T> {
     }
 }
 
-impl<T> Slab<T> {
+impl<S: Slot, T> Slab<S, T> {
     pub(crate) fn len(&self) -> usize {
         self.values.len()
     }
 
-    /// Returns an exclusive upper bound of the occupied slots.
-    pub(crate) fn end(&self) -> Slot {
+    /// Returns an exclusive upper bound of the numbers of the occupied slots.
+    pub(crate) fn end(&self) -> u32 {
         self.end
     }
 
-    pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
+    pub(crate) fn get(&self, slot: S) -> Option<&T> {
         self.values.get(slot)
     }
 
-    pub(crate) fn insert(&mut self, value: T) -> Slot {
-        let slot = self
+    pub(crate) fn insert(&mut self, value: T) -> S {
+        let number = self
             .vacant
             .first_from(self.search_from as usize)
-            .map_or(self.end, |slot| slot as Slot);
-        self.vacant.remove(slot as usize);
-        self.search_from = slot + 1;
-        self.end = self.end.max(slot + 1);
+            .map_or(self.end, |index| index as u32);
+        let slot = S::new(number);
+        self.vacant.remove(slot.index());
+        self.search_from = number + 1;
+        self.end = self.end.max(number + 1);
         self.values.insert(slot, value);
         slot
     }
 
-    pub(crate) fn remove(&mut self, slot: Slot) -> T {
-        self.vacant.insert(slot as usize);
-        self.search_from = self.search_from.min(slot);
+    pub(crate) fn remove(&mut self, slot: S) -> T {
+        self.vacant.insert(slot.index());
+        self.search_from = self.search_from.min(slot.number());
         self.values.remove(slot)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (S, &T)> {
         (0..self.end)
+            .map(S::new)
             .filter_map(|slot| Some((slot, self.get(slot)?)))
             .take(self.len())
     }
 }
 
-impl<T> Index<Slot> for Slab<T> {
+impl<S: Slot, T> Index<S> for Slab<S, T> {
     type Output = T;
 
-    fn index(&self, slot: Slot) -> &T {
+    fn index(&self, slot: S) -> &T {
         &self.values[slot]
     }
 }
 
-impl<T> IndexMut<Slot> for Slab<T> {
-    fn index_mut(&mut self, slot: Slot) -> &mut T {
+impl<S: Slot, T> IndexMut<S> for Slab<S, T> {
+    fn index_mut(&mut self, slot: S) -> &mut T {
         &mut self.values[slot]
     }
 }
@@ -180,7 +183,7 @@ mod tests {
 
     #[test]
     fn reuses_lowest_slot() {
-        let mut slab = Slab::default();
+        let mut slab = Slab::<u32, u32>::default();
         for value in 0..1000 {
             assert_eq!(slab.insert(value), value);
         }

@@ -10,7 +10,7 @@ use super::{
     KeyRequests, LockRequest, LockTable, Metadata, RequestState, SeededHasher, SnapshotPosition,
     holder_keys,
 };
-use crate::locks::collections::{Hash32, Slab, Slot};
+use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::request_bytes;
 use crate::locks::tokens::MAX_TERM;
 use crate::record::RecordError::{self, Inconsistent};
@@ -26,7 +26,7 @@ impl LockTable {
         &mut self,
         now: Time,
         record: Record,
-    ) -> Result<Option<Slot>, RecordError> {
+    ) -> Result<Option<RequestSlot>, RecordError> {
         self.apply_hashed(now, self.hash_for(&record), record)
     }
 
@@ -36,7 +36,7 @@ impl LockTable {
         now: Time,
         hash: Hash32,
         record: Record,
-    ) -> Result<Option<Slot>, RecordError> {
+    ) -> Result<Option<RequestSlot>, RecordError> {
         debug_assert_eq!(hash, self.hash_for(&record));
         // In Raft mode, deadlines are stored on the log's time line, whenever the record arrives.
         let (arrived, now) = (now, self.time(now));
@@ -101,7 +101,7 @@ impl LockTable {
             }
             Record::Outranked { key, token } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
-                self.outranked.insert(slot as usize);
+                self.outranked.insert(slot.index());
             }
             Record::TokensReleased { first, last } => {
                 ensure(first <= last)?;
@@ -211,7 +211,12 @@ impl LockTable {
         Ok(())
     }
 
-    fn add_grant(&mut self, now: Time, hash: Hash32, grant: Grant) -> Result<Slot, RecordError> {
+    fn add_grant(
+        &mut self,
+        now: Time,
+        hash: Hash32,
+        grant: Grant,
+    ) -> Result<RequestSlot, RecordError> {
         let state = RequestState::Holding(grant.token);
         let lock = self.find_or_add_lock(hash, grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
@@ -223,7 +228,7 @@ impl LockTable {
         self.min_holds.add_holder(now, slot, grant.min_hold);
         self.restart.deadline_set(slot, grant.lease, deadline);
         if grant.outranked {
-            self.outranked.insert(slot as usize);
+            self.outranked.insert(slot.index());
         }
         Ok(slot)
     }
@@ -233,7 +238,7 @@ impl LockTable {
         now: Time,
         hash: Hash32,
         waiter: QueuedRequest,
-    ) -> Result<Slot, RecordError> {
+    ) -> Result<RequestSlot, RecordError> {
         let lock = self.find_or_add_lock(hash, waiter.key);
         ensure(self.queues.of(lock).keys().next_back() < Some(&waiter.id))?;
         if let Some(id) = waiter.owner.request_id(waiter.tag) {
@@ -248,7 +253,7 @@ impl LockTable {
         Ok(slot)
     }
 
-    fn find_or_add_lock(&mut self, hash: Hash32, key: Key) -> Slot {
+    fn find_or_add_lock(&mut self, hash: Hash32, key: Key) -> LockSlot {
         self.find_hashed(hash, key.bytes()).unwrap_or_else(|| {
             let lock = self.locks.insert(KeyRequests {
                 key,
@@ -262,12 +267,12 @@ impl LockTable {
 
     fn add_request(
         &mut self,
-        lock: Slot,
+        lock: LockSlot,
         owner: Arc<Owner>,
         mode: Mode,
         value: Option<Value>,
         mut request: LockRequest,
-    ) -> Slot {
+    ) -> RequestSlot {
         let charge = request_bytes(&self.locks[lock].key, mode, value.as_ref());
         self.memory.add(owner.user, charge);
         request.lock = lock;
@@ -285,7 +290,7 @@ impl LockTable {
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
         self.unlink(slot);
         self.min_holds.remove(slot);
-        self.outranked.remove(slot as usize);
+        self.outranked.remove(slot.index());
         let (request, value) = (self.requests.remove(slot), self.values.remove(&slot));
         let user = self.owners.get(request.owner).user;
         let charge = request_bytes(key, self.modes.remove(slot), value.as_ref());
@@ -298,7 +303,12 @@ impl LockTable {
         Ok(())
     }
 
-    fn retry(&mut self, slot: Slot, owner: Arc<Owner>, attempt: u32) -> Result<(), RecordError> {
+    fn retry(
+        &mut self,
+        slot: RequestSlot,
+        owner: Arc<Owner>,
+        attempt: u32,
+    ) -> Result<(), RecordError> {
         ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
         let charge = self.charge(slot);
         self.memory.remove(self.owner(slot).user, charge);
@@ -311,7 +321,7 @@ impl LockTable {
         Ok(())
     }
 
-    fn set_lease(&mut self, slot: Slot, lease: Millis, deadline: Time) {
+    fn set_lease(&mut self, slot: RequestSlot, lease: Millis, deadline: Time) {
         let request = &mut self.requests[slot];
         (request.lease, request.logged_deadline) = (lease, deadline);
         self.restart.deadline_set(slot, lease, deadline);
@@ -333,7 +343,7 @@ impl LockTable {
     }
 
     /// Adds a request to the holders or the queue of its lock, according to its state.
-    fn link(&mut self, slot: Slot) {
+    fn link(&mut self, slot: RequestSlot) {
         let request = &self.requests[slot];
         let lock = request.lock;
         match request.state() {
@@ -356,7 +366,7 @@ impl LockTable {
         }
     }
 
-    fn unlink(&mut self, slot: Slot) {
+    fn unlink(&mut self, slot: RequestSlot) {
         let request = &self.requests[slot];
         let lock = request.lock;
         match request.state() {
@@ -378,7 +388,12 @@ impl LockTable {
     }
 
     /// Finds the request that a record refers to.
-    fn resolve(&self, hash: Hash32, key: &Key, state: RequestState) -> Result<Slot, RecordError> {
+    fn resolve(
+        &self,
+        hash: Hash32,
+        key: &Key,
+        state: RequestState,
+    ) -> Result<RequestSlot, RecordError> {
         let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
         self.find_by_state(lock, state).ok_or(Inconsistent)
     }
@@ -387,9 +402,9 @@ impl LockTable {
 /// Returns the hash function of `waiters_by_request`.
 fn waiter_hashes(
     hasher: SeededHasher,
-    requests: &Slab<LockRequest>,
+    requests: &Slab<RequestSlot, LockRequest>,
     owners: &Owners,
-) -> impl Fn(Slot) -> Hash32 {
+) -> impl Fn(RequestSlot) -> Hash32 {
     move |slot| {
         let request = &requests[slot];
         let id = owners.get(request.owner).request_id(request.tag());

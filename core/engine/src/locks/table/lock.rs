@@ -1,7 +1,7 @@
 //! The entries of the lock table.
 
 use super::holders::OnlyHolder;
-use crate::locks::collections::{Hash32, Slot};
+use crate::locks::collections::{Hash32, LockSlot, OwnerSlot};
 use crate::record::{EndReason, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Tag, Token};
@@ -28,8 +28,8 @@ pub(crate) enum RequestState {
 /// An acquire that is waiting or holding. Its state and tag are flattened to avoid padding.
 #[derive(Default)]
 pub(crate) struct LockRequest {
-    pub(crate) lock: Slot,
-    pub(super) owner: Slot,
+    pub(crate) lock: LockSlot,
+    pub(super) owner: OwnerSlot,
     pub(crate) lease: Millis,
     /// Read it with `LockTable::since`, which converts it to local time.
     pub(super) logged_since: Time,

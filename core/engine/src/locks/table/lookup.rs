@@ -5,7 +5,7 @@ use super::dedup::DedupEntry;
 use super::holders::HolderSet;
 use super::tombstones::Tombstones;
 use super::{GrantId, KeyRequests, LockRequest, LockTable, Metadata, RequestState};
-use crate::locks::collections::{Hash32, Slab, Slot};
+use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::{HISTORY_ENTRY_BYTES, request_bytes};
 use crate::locks::stats::HolderCounts;
 use crate::record::{Owner, Record, RequestId, UserId, WaiterId};
@@ -40,55 +40,55 @@ impl LockTable {
         self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
     }
 
-    pub(in crate::locks) fn locks(&self) -> &Slab<KeyRequests> {
+    pub(in crate::locks) fn locks(&self) -> &Slab<LockSlot, KeyRequests> {
         &self.locks
     }
 
-    pub(in crate::locks) fn requests(&self) -> &Slab<LockRequest> {
+    pub(in crate::locks) fn requests(&self) -> &Slab<RequestSlot, LockRequest> {
         &self.requests
     }
 
-    pub(in crate::locks) fn request(&self, slot: Slot) -> &LockRequest {
+    pub(in crate::locks) fn request(&self, slot: RequestSlot) -> &LockRequest {
         &self.requests[slot]
     }
 
-    pub(in crate::locks) fn key(&self, slot: Slot) -> &Key {
+    pub(in crate::locks) fn key(&self, slot: RequestSlot) -> &Key {
         &self.locks[self.requests[slot].lock].key
     }
 
     /// Returns a request's key and its hash, for a record.
     #[inline(always)]
-    pub(in crate::locks) fn hashed_key(&self, slot: Slot) -> (Hash32, Key) {
+    pub(in crate::locks) fn hashed_key(&self, slot: RequestSlot) -> (Hash32, Key) {
         let lock = &self.locks[self.requests[slot].lock];
         (lock.hash, lock.key.clone())
     }
 
-    pub(in crate::locks) fn owner(&self, slot: Slot) -> &Arc<Owner> {
+    pub(in crate::locks) fn owner(&self, slot: RequestSlot) -> &Arc<Owner> {
         self.owners.get(self.requests[slot].owner)
     }
 
-    pub(in crate::locks) fn mode(&self, slot: Slot) -> Mode {
+    pub(in crate::locks) fn mode(&self, slot: RequestSlot) -> Mode {
         self.modes.get(slot)
     }
 
     /// Returns whether a request is an exclusive grant that a campaign made, and has not ended.
-    pub(in crate::locks) fn is_leader(&self, slot: Slot) -> bool {
+    pub(in crate::locks) fn is_leader(&self, slot: RequestSlot) -> bool {
         let request = &self.requests[slot];
         let is_held = request.token().is_some() && request.retained.is_none();
         request.campaign && is_held && self.mode(slot) == Mode::Exclusive
     }
 
-    pub(in crate::locks) fn request_id(&self, slot: Slot) -> Option<RequestId> {
+    pub(in crate::locks) fn request_id(&self, slot: RequestSlot) -> Option<RequestId> {
         self.owner(slot).request_id(self.requests[slot].tag())
     }
 
     /// Returns the start of a request's wait, or the time of its grant.
-    pub(in crate::locks) fn since(&self, slot: Slot) -> Time {
+    pub(in crate::locks) fn since(&self, slot: RequestSlot) -> Time {
         self.to_local(self.requests[slot].logged_since)
     }
 
     /// Returns the end of a request's wait, lease or retention.
-    pub(in crate::locks) fn deadline(&self, slot: Slot) -> Time {
+    pub(in crate::locks) fn deadline(&self, slot: RequestSlot) -> Time {
         let request = &self.requests[slot];
         let mut deadline = request.logged_deadline;
         // A restart extends only leases, not waits or the rest of a `min_hold`.
@@ -99,18 +99,18 @@ impl LockTable {
     }
 
     /// Like [`Self::deadline`], but ignores the last restart of all leases.
-    pub(in crate::locks) fn deadline_without_restart(&self, slot: Slot) -> Time {
+    pub(in crate::locks) fn deadline_without_restart(&self, slot: RequestSlot) -> Time {
         self.to_local(self.requests[slot].logged_deadline)
     }
 
     /// Returns the end of a holder's minimum hold time, which is in the past if it has none.
-    pub(in crate::locks) fn min_hold_end(&self, slot: Slot) -> Time {
+    pub(in crate::locks) fn min_hold_end(&self, slot: RequestSlot) -> Time {
         let end = self.min_holds.end(slot);
         end.map_or(Time::IMMEDIATELY, |end| self.to_local(end))
     }
 
     /// Returns the waiter that a record changes or removes, if any.
-    pub(in crate::locks) fn waiter_changed_by(&self, record: &Record) -> Option<Slot> {
+    pub(in crate::locks) fn waiter_changed_by(&self, record: &Record) -> Option<RequestSlot> {
         match record {
             Record::WaiterGranted { key, waiter, .. }
             | Record::WaiterRetried { key, waiter, .. }
@@ -125,9 +125,9 @@ impl LockTable {
     /// Returns the waiters of a lock whose IDs are at least `first`, in queue order.
     pub(super) fn waiters_from(
         &self,
-        lock: Slot,
+        lock: LockSlot,
         first: WaiterId,
-    ) -> impl Iterator<Item = (Slot, WaiterId)> {
+    ) -> impl Iterator<Item = (RequestSlot, WaiterId)> {
         let waiters = self.queues.of(lock).range(first..);
         waiters.map(|(&waiter, &slot)| (slot, waiter))
     }
@@ -135,16 +135,16 @@ impl LockTable {
     /// Returns the waiters of a lock in queue order.
     pub(in crate::locks) fn queue(
         &self,
-        lock: Slot,
-    ) -> impl ExactSizeIterator<Item = Slot> + DoubleEndedIterator {
+        lock: LockSlot,
+    ) -> impl ExactSizeIterator<Item = RequestSlot> + DoubleEndedIterator {
         self.queues.of(lock).values().copied()
     }
 
-    pub(in crate::locks) fn holder_set(&self, lock: Slot) -> HolderSet<'_> {
+    pub(in crate::locks) fn holder_set(&self, lock: LockSlot) -> HolderSet<'_> {
         self.holder_indexes.of(lock, self.locks[lock].only_holder)
     }
 
-    pub(in crate::locks) fn grant_at(&self, slot: Slot) -> Option<GrantId> {
+    pub(in crate::locks) fn grant_at(&self, slot: RequestSlot) -> Option<GrantId> {
         self.requests[slot]
             .token()
             .map(|token| GrantId { token, slot })
@@ -157,7 +157,7 @@ impl LockTable {
     /// Returns the grants of a lock whose tokens exceed `after`, in token order.
     pub(in crate::locks) fn grants_of(
         &self,
-        lock: Slot,
+        lock: LockSlot,
         after: Option<Token>,
     ) -> impl DoubleEndedIterator<Item = GrantId> {
         let holders = self.holder_set(lock).iter(after, self.holder_keys());
@@ -167,7 +167,7 @@ impl LockTable {
     /// Returns the grant of a lock with the highest token below `before`.
     pub(in crate::locks) fn grant_before(
         &self,
-        lock: Slot,
+        lock: LockSlot,
         before: Option<Token>,
     ) -> Option<GrantId> {
         let holders = self.holder_set(lock);
@@ -175,51 +175,51 @@ impl LockTable {
     }
 
     /// Returns false if a request is a grant that still holds its key, but whose token is stale.
-    pub(in crate::locks) fn is_valid(&self, slot: Slot) -> bool {
+    pub(in crate::locks) fn is_valid(&self, slot: RequestSlot) -> bool {
         self.requests[slot].retained.is_none() && !self.is_outranked(slot)
     }
 
-    pub(super) fn is_outranked(&self, slot: Slot) -> bool {
-        self.outranked.contains(slot as usize)
+    pub(super) fn is_outranked(&self, slot: RequestSlot) -> bool {
+        self.outranked.contains(slot.index())
     }
 
     /// Returns whether a new holder with `mode` is compatible with the holders of a lock.
-    pub(in crate::locks) fn admits(&self, lock: Slot, mode: Mode) -> bool {
+    pub(in crate::locks) fn admits(&self, lock: LockSlot, mode: Mode) -> bool {
         self.holder_set(lock).admits(mode, self.holder_keys())
     }
 
     /// Returns whether a merge has left a request holding its key beside incompatible holders.
-    pub(in crate::locks) fn is_contested(&self, slot: Slot) -> bool {
+    pub(in crate::locks) fn is_contested(&self, slot: RequestSlot) -> bool {
         let request = &self.requests[slot];
         let holders = self.holder_set(request.lock);
         request.token().is_some() && holders.is_contested(self.mode(slot))
     }
 
     /// Returns the mode of the last waiter of a lock, or else of its last holder.
-    pub(in crate::locks) fn latest_mode(&self, lock: Slot) -> Mode {
+    pub(in crate::locks) fn latest_mode(&self, lock: LockSlot) -> Mode {
         let waiter = self.queue(lock).next_back();
         let slot = waiter.or_else(|| Some(self.grants_of(lock, None).next_back()?.slot));
         self.mode(slot.expect("idle locks are removed"))
     }
 
     /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
-    pub(in crate::locks) fn grantable_waiter(&self, lock: Slot) -> Option<Slot> {
+    pub(in crate::locks) fn grantable_waiter(&self, lock: LockSlot) -> Option<RequestSlot> {
         let slot = self.queue(lock).next()?;
         self.admits(lock, self.mode(slot)).then_some(slot)
     }
 
     /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.
-    pub(in crate::locks) fn position(&self, slot: Slot) -> Option<u32> {
+    pub(in crate::locks) fn position(&self, slot: RequestSlot) -> Option<u32> {
         let request = &self.requests[slot];
         self.queues.position(request.lock, request.waiter_id()?)
     }
 
-    pub(in crate::locks) fn find_lock(&self, key: KeyRef<'_>) -> Option<Slot> {
+    pub(in crate::locks) fn find_lock(&self, key: KeyRef<'_>) -> Option<LockSlot> {
         self.find_hashed(self.hash(key), &key.bytes())
     }
 
     #[inline]
-    pub(in crate::locks) fn find_hashed(&self, hash: Hash32, key: &[u8]) -> Option<Slot> {
+    pub(in crate::locks) fn find_hashed(&self, hash: Hash32, key: &[u8]) -> Option<LockSlot> {
         self.locks_by_key
             .find(hash, |lock| self.locks[lock].key.bytes() == key)
     }
@@ -236,9 +236,14 @@ impl LockTable {
     }
 
     /// Finds the holder or waiter that an earlier attempt of a request created.
-    pub(in crate::locks) fn find_request(&self, lock: Slot, id: RequestId) -> Option<Slot> {
-        let matches =
-            |slot: Slot| self.requests[slot].lock == lock && self.request_id(slot) == Some(id);
+    pub(in crate::locks) fn find_request(
+        &self,
+        lock: LockSlot,
+        id: RequestId,
+    ) -> Option<RequestSlot> {
+        let matches = |slot: RequestSlot| {
+            self.requests[slot].lock == lock && self.request_id(slot) == Some(id)
+        };
         let holders = self.holder_set(lock);
         holders.find_request(id, self.holder_keys()).or_else(|| {
             self.waiters_by_request
@@ -247,7 +252,7 @@ impl LockTable {
     }
 
     #[inline(always)]
-    pub(super) fn find_by_state(&self, lock: Slot, state: RequestState) -> Option<Slot> {
+    pub(super) fn find_by_state(&self, lock: LockSlot, state: RequestState) -> Option<RequestSlot> {
         match state {
             RequestState::Holding(token) => {
                 self.holder_set(lock).find_token(token, self.holder_keys())
@@ -281,7 +286,7 @@ impl LockTable {
         self.memory.of(user)
     }
 
-    pub(super) fn charge(&self, slot: Slot) -> u64 {
+    pub(super) fn charge(&self, slot: RequestSlot) -> u64 {
         request_bytes(self.key(slot), self.mode(slot), self.values.get(&slot))
     }
 

@@ -1,7 +1,7 @@
 //! Reads the table as the records that merge it into another (Clustering 13).
 
 use super::{GrantId, LockTable, MergePosition, RequestState, SnapshotPosition};
-use crate::locks::collections::Slot;
+use crate::locks::collections::{DedupSlot, RequestSlot, Slot};
 use crate::record::{Record, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis};
@@ -15,11 +15,12 @@ impl LockTable {
         start: &MergePosition,
     ) -> impl Iterator<Item = (MergePosition, Option<Record>)> {
         let (first_request, first_entry, tombstone) = match start {
-            MergePosition::Slot(slot) => (*slot, 0, &SnapshotPosition::START),
-            MergePosition::Dedup(slot) => (Slot::MAX, *slot, &SnapshotPosition::START),
-            MergePosition::Tombstone(position) => (Slot::MAX, Slot::MAX, position),
+            MergePosition::Request(slot) => (slot.number(), 0, &SnapshotPosition::START),
+            MergePosition::Dedup(slot) => (u32::MAX, slot.number(), &SnapshotPosition::START),
+            MergePosition::Tombstone(position) => (u32::MAX, u32::MAX, position),
         };
-        let requests = (first_request..self.requests.end()).map(move |slot| {
+        let slots = (first_request..self.requests.end()).map(RequestSlot::new);
+        let requests = slots.map(move |slot| {
             let record = self
                 .requests
                 .get(slot)
@@ -27,15 +28,15 @@ impl LockTable {
                     Some(token) => self.merge_record(now, GrantId { token, slot }),
                     None => self.attempt_record(slot),
                 });
-            (MergePosition::Slot(slot), record)
+            (MergePosition::Request(slot), record)
         });
-        let finished = self
-            .dedup
-            .slots_from(first_entry)
-            .map(move |(slot, entry)| {
-                let record = entry.map(|entry| self.dedup_record(now, entry));
-                (MergePosition::Dedup(slot), record)
-            });
+        let finished =
+            self.dedup
+                .slots_from(DedupSlot::new(first_entry))
+                .map(move |(slot, entry)| {
+                    let record = entry.map(|entry| self.dedup_record(now, entry));
+                    (MergePosition::Dedup(slot), record)
+                });
         let tombstones = self.tombstones.records_from(tombstone).map(|record| {
             let position = self
                 .position_of(&record)
@@ -61,7 +62,7 @@ impl LockTable {
         self.attempt_record(self.find_by_state(lock, RequestState::Waiting(waiter))?)
     }
 
-    fn attempt_record(&self, slot: Slot) -> Option<Record> {
+    fn attempt_record(&self, slot: RequestSlot) -> Option<Record> {
         let attempt = self.requests[slot].attempt;
         Some(Record::DedupInserted {
             request: self.request_id(slot).filter(|_| attempt > 0)?,

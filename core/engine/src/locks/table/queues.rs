@@ -1,6 +1,6 @@
 //! The waiters of each lock. They are stored apart from the locks, most of which have none.
 
-use crate::locks::collections::Slot;
+use crate::locks::collections::{LockSlot, RequestSlot};
 use crate::record::WaiterId;
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ const MAX_POSITION_STEPS: usize = 100;
 
 /// Waiter IDs increase along a queue, so a listing or a snapshot can resume after a waiter that has
 /// left.
-type Queue = BTreeMap<WaiterId, Slot>;
+type Queue = BTreeMap<WaiterId, RequestSlot>;
 
 #[derive(Default)]
 pub(super) struct Queues {
     /// Has no empty queue.
-    by_lock: BTreeMap<Slot, Queue>,
+    by_lock: BTreeMap<LockSlot, Queue>,
     waiters: usize,
 }
 
@@ -24,17 +24,17 @@ impl Queues {
         self.waiters
     }
 
-    pub(super) fn of(&self, lock: Slot) -> &Queue {
+    pub(super) fn of(&self, lock: LockSlot) -> &Queue {
         static EMPTY: Queue = Queue::new();
         self.by_lock.get(&lock).unwrap_or(&EMPTY)
     }
 
-    pub(super) fn insert(&mut self, lock: Slot, waiter: WaiterId, slot: Slot) {
+    pub(super) fn insert(&mut self, lock: LockSlot, waiter: WaiterId, slot: RequestSlot) {
         self.by_lock.entry(lock).or_default().insert(waiter, slot);
         self.waiters += 1;
     }
 
-    pub(super) fn remove(&mut self, lock: Slot, waiter: WaiterId) {
+    pub(super) fn remove(&mut self, lock: LockSlot, waiter: WaiterId) {
         let queue = self.by_lock.get_mut(&lock).expect("the lock has a waiter");
         queue.remove(&waiter);
         self.waiters -= 1;
@@ -44,7 +44,7 @@ impl Queues {
     }
 
     /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.
-    pub(super) fn position(&self, lock: Slot, waiter: WaiterId) -> Option<u32> {
+    pub(super) fn position(&self, lock: LockSlot, waiter: WaiterId) -> Option<u32> {
         let queue = self.of(lock);
         let ends = queue.keys().zip(queue.keys().rev());
         for (distance, (&front, &back)) in ends.take(MAX_POSITION_STEPS).enumerate() {

@@ -3,7 +3,7 @@
 //! A restart extends every lease to its full duration. Instead of visiting the grants, the table
 //! remembers when that happened, and takes it into account whenever it reads a deadline.
 
-use crate::locks::collections::{BitSet, Slot};
+use crate::locks::collections::{BitSet, RequestSlot, Slot};
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
@@ -22,18 +22,18 @@ impl LeaseRestart {
     }
 
     /// Keeps the last restart from extending a deadline that is set after it.
-    pub(super) fn deadline_set(&mut self, slot: Slot, lease: Millis, deadline: Time) {
+    pub(super) fn deadline_set(&mut self, slot: RequestSlot, lease: Millis, deadline: Time) {
         if self.time.is_some_and(|time| deadline < time.after(lease)) {
-            self.exempt.insert(slot as usize);
+            self.exempt.insert(slot.index());
         } else {
-            self.exempt.remove(slot as usize);
+            self.exempt.remove(slot.index());
         }
     }
 
     /// Returns the end of a lease whose stored deadline is `deadline`.
-    pub(super) fn extend(&self, slot: Slot, lease: Millis, deadline: Time) -> Time {
+    pub(super) fn extend(&self, slot: RequestSlot, lease: Millis, deadline: Time) -> Time {
         match self.time {
-            Some(time) if !self.exempt.contains(slot as usize) => deadline.max(time.after(lease)),
+            Some(time) if !self.exempt.contains(slot.index()) => deadline.max(time.after(lease)),
             _ => deadline,
         }
     }

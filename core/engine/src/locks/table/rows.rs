@@ -1,6 +1,6 @@
 //! The results of lock table queries.
 
-use crate::locks::collections::Slot;
+use crate::locks::collections::RequestSlot;
 use crate::record::{Owner, WaiterId};
 use fairlock_protocol::{GrantState, KeyRef, Millis, Mode, Token, ValueRef};
 
@@ -9,7 +9,7 @@ use fairlock_protocol::{GrantState, KeyRef, Millis, Mode, Token, ValueRef};
 pub struct GrantId {
     /// The fencing token.
     pub token: Token,
-    pub(in crate::locks) slot: Slot,
+    pub(in crate::locks) slot: RequestSlot,
 }
 
 /// A held key and one of its holders.

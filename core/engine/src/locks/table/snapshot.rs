@@ -3,7 +3,7 @@
 use super::dedup::DedupEntry;
 use super::position::RequestPosition;
 use super::{GrantId, KeyRequests, LockTable, RequestState, SnapshotPosition};
-use crate::locks::collections::{SHARDS, Slot};
+use crate::locks::collections::{LockSlot, RequestSlot, SHARDS};
 use crate::record::{Grant, QueuedRequest, Record, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, KeyRef, Token};
@@ -111,7 +111,11 @@ impl LockTable {
     }
 
     /// Returns the waiters and then the holders of a lock whose states are at least `first`.
-    fn requests_from(&self, lock: Slot, first: RequestState) -> impl Iterator<Item = Slot> {
+    fn requests_from(
+        &self,
+        lock: LockSlot,
+        first: RequestState,
+    ) -> impl Iterator<Item = RequestSlot> {
         let (waiters, after) = match first {
             RequestState::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
             RequestState::Holding(token) => (None, Token::new(token.get() - 1)),
@@ -129,7 +133,7 @@ impl LockTable {
         }
     }
 
-    fn to_record(&self, now: Time, slot: Slot) -> Record {
+    fn to_record(&self, now: Time, slot: RequestSlot) -> Record {
         let request = &self.requests[slot];
         match request.state() {
             RequestState::Holding(token) => {
