@@ -184,7 +184,8 @@ impl Acl {
     /// Returns whether the sender of a request may currently inspect `key`.
     pub(crate) fn can_inspect(&self, owner: &Owner, key: KeyRef<'_>) -> bool {
         let can = |user: &Arc<User>| user.can(Permission::Inspect, key);
-        (owner.user_name()).is_none_or(|name| self.users.get(name).is_some_and(can))
+        let name = owner.user_name();
+        name.is_none_or(|name| self.users.get(name).is_some_and(can))
     }
 
     /// Checks the decoded `auth` field of a hello.

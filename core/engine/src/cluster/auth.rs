@@ -249,7 +249,8 @@ impl InboundHandshake {
         let Self(mut transcript) = self;
         // All secrets are accepted, so that nodes can switch to a new one in any order. The empty
         // key is accepted only if there is no secret.
-        let mut keys = (secrets.iter().map(Some)).chain(secrets.is_empty().then_some(None));
+        let empty_key = secrets.is_empty().then_some(None);
+        let mut keys = secrets.iter().map(Some).chain(empty_key);
         let (secret, request) = keys.find_map(|secret| {
             let request = transcript.receive_proof(secret, Direction::FromDialer, line)?;
             Some((secret, request))

@@ -596,7 +596,8 @@ impl ClientConnection {
             ConnectionPhase::Closed => {
                 for grant in self.output.discard(REVOCATIONS_PER_TURN) {
                     if let Some(owner) = &self.owner {
-                        (cx.store.engine).revoke_undelivered(cx.now.time, owner, grant);
+                        let engine = &mut cx.store.engine;
+                        engine.revoke_undelivered(cx.now.time, owner, grant);
                     }
                 }
             }

@@ -417,8 +417,8 @@ impl Handler {
                     .remove(self.connection, key, tag.number);
                 // A cancellation is remembered in case it has overtaken its acquire. That changes
                 // replicated state, so it needs the permission for the acquire (Authorization 3).
-                let permitted = (self.user.as_ref())
-                    .is_none_or(|user| user.can(Permission::Lock, key))
+                let user = self.user.as_ref();
+                let permitted = user.is_none_or(|user| user.can(Permission::Lock, key))
                     || engine.has_request(self.connection, key, tag);
                 let found = observer.is_some()
                     || (permitted && engine.cancel(now, self.connection, key, tag));
@@ -631,7 +631,8 @@ impl Handler {
             return 0;
         };
         let allowed = |key: KeyRef<'_>| user.can(Permission::Lock, key);
-        let mut examined = (cx.store.engine).deny_waiters(cx.now.time, connection, allowed, limit);
+        let engine = &mut cx.store.engine;
+        let mut examined = engine.deny_waiters(cx.now.time, connection, allowed, limit);
         cx.reply_to_waiters();
         while examined < limit
             && let Some(next) = cx

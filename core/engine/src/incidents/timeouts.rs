@@ -91,7 +91,7 @@ impl TimeoutStreaks {
 
     /// Returns the time between the first and the last timeout of the longest current streak.
     pub(crate) fn longest(&self, now: Time, table: &LockTable) -> Millis {
-        let current = (self.streaks.iter()).filter(|(key, streak)| {
+        let current = self.streaks.iter().filter(|(key, streak)| {
             streak.last > streak.first && streak.continues(now, table, key)
         });
         let lengths = current.map(|(_, streak)| streak.length());

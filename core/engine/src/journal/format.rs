@@ -259,7 +259,8 @@ pub(super) fn decode_term(bytes: &[u8]) -> Result<u32, FormatError> {
     let body = version::strip_header(TERM_KIND, bytes)?.ok_or(invalid("invalid header"))?;
     let text = str::from_utf8(body).map_err(|_| invalid("invalid UTF-8"))?;
     let (line, _) = text.split_once('\n').ok_or(invalid("file is truncated"))?;
-    let term = (line.strip_prefix("term ")).and_then(|digits| digits.parse().ok());
+    let digits = line.strip_prefix("term ");
+    let term = digits.and_then(|digits| digits.parse().ok());
     let term = term.ok_or(invalid("term is not a number"))?;
     if seal_term(&bytes[..bytes.len() - body.len()], term) != bytes {
         return Err(invalid("checksum mismatch"));

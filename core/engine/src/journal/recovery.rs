@@ -140,7 +140,9 @@ impl<'a> RecoveryInput<'a> {
             .next_back()
             .filter(|n| Some(*n) > discarded);
         // A crash can leave anything in a temporary snapshot, so errors there are expected.
-        let temporary = (self.numbers(FileId::TempSnapshot).rev())
+        let temporary = self
+            .numbers(FileId::TempSnapshot)
+            .rev()
             .filter(|number| Some(*number) > durable.max(discarded))
             .find_map(|n| {
                 Some((
@@ -283,7 +285,8 @@ impl<'a> TableReplay<'a> {
             && chunk.index == self.position.index
         {
             let invalid = FormatError::Corrupt(chunk.offset, "invalid contents");
-            let loaded = (self.loader).load_chunk(chunk.taken, chunk.index, chunk.payload);
+            let loader = &mut self.loader;
+            let loaded = loader.load_chunk(chunk.taken, chunk.index, chunk.payload);
             loaded.map_err(|_| error_in(chunk.file)(invalid))?;
             self.chunks.pop_front();
         }

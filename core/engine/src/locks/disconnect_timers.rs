@@ -127,8 +127,10 @@ impl DisconnectTimers {
         let enabled = self.requests.values().filter(|(_, delay)| delay.0 > 0);
         let indexed = self.clients.values().map(|timer| timer.requests.len());
         assert_eq!(enabled.count(), indexed.sum::<usize>());
-        let deadlines =
-            (self.clients.iter()).filter_map(|(&client, timer)| Some((timer.deadline()?, client)));
+        let deadlines = self
+            .clients
+            .iter()
+            .filter_map(|(&client, timer)| Some((timer.deadline()?, client)));
         assert_eq!(self.deadlines, deadlines.collect());
     }
 

@@ -485,7 +485,8 @@ impl Engine {
     pub fn has_request(&self, connection: ConnectionId, key: KeyRef<'_>, tag: Tag) -> bool {
         let owner = self.connections.owner(connection);
         let id = owner.and_then(|owner| owner.request_id(Some(tag)));
-        (self.table.find_lock(key).zip(id))
+        let lock = self.table.find_lock(key);
+        lock.zip(id)
             .is_some_and(|(lock, id)| self.table.find_request(lock, id).is_some())
     }
 

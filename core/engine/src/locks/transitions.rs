@@ -61,7 +61,8 @@ impl Engine {
     #[inline(always)]
     pub(super) fn redirect_changed_waiter(&mut self, record: &Record) {
         if self.has_redirects() {
-            (self.redirects).before_record(&self.table, record, &mut self.completions);
+            let redirects = &mut self.redirects;
+            redirects.before_record(&self.table, record, &mut self.completions);
         }
     }
 

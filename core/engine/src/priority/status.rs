@@ -145,7 +145,9 @@ impl Priority {
     pub(crate) fn find(&self, address: &str) -> Option<NodeId> {
         let members = &self.config.membership;
         let mut nodes = members.peers().chain([self.own_id()]);
-        (members.find(address)).or_else(|| nodes.find(|node| self.address(*node) == address))
+        members
+            .find(address)
+            .or_else(|| nodes.find(|node| self.address(*node) == address))
     }
 
     /// Returns the comma-separated addresses of all nodes in priority order.
@@ -162,7 +164,8 @@ impl Priority {
 
     /// Returns whether `peer` has completed a resync from this node. It may have gone silent since.
     fn has_synced(&self, peer: NodeId) -> bool {
-        (self.standbys.get(&peer)).is_some_and(StandbyProgress::is_synced)
+        let progress = self.standbys.get(&peer);
+        progress.is_some_and(StandbyProgress::is_synced)
     }
 
     /// Returns the highest term in use here or reported by a peer.
@@ -176,13 +179,12 @@ impl Priority {
 
     /// Returns the status of all nodes in priority order.
     pub fn nodes(&self, engine: &Engine, log: &Log) -> Vec<NodeView> {
+        let release = |node| self.links.get(&node).map_or(Some(RELEASE), Link::release);
         let view = |node, alive, role, term, synced| NodeView {
             address: self.address(node).to_owned(),
             is_self: node == self.own_id(),
             alive,
-            version: (self.links.get(&node))
-                .map_or(Some(RELEASE), Link::release)
-                .map(str::to_owned),
+            version: release(node).map(str::to_owned),
             role,
             active: self.active() == Some(node),
             term,

@@ -328,7 +328,8 @@ impl Raft {
     /// Returns the member whose `node` or `advertise` setting is `address`.
     pub(crate) fn find(&self, address: &str) -> Option<&MemberStatus> {
         let members = || self.status.members.iter();
-        (members().find(|member| member.address == address))
+        members()
+            .find(|member| member.address == address)
             .or_else(|| members().find(|member| member.advertise == address))
     }
 
@@ -499,8 +500,8 @@ impl Raft {
 
 fn live_voters(status: &RaftStatus) -> usize {
     let is_live = |member: &&MemberStatus| {
-        member.is_voter()
-            && (member.health).is_some_and(|health| health != MemberHealth::Unreachable)
+        let is_reachable = |health| health != MemberHealth::Unreachable;
+        member.is_voter() && member.health.is_some_and(is_reachable)
     };
     status.members.iter().filter(is_live).count()
 }

@@ -121,7 +121,10 @@ fn loser_is_reported_once_and_stays_stale() {
     f.advance(0);
     assert_eq!(f.ended(), []);
 
-    let attached = (f.engine).attach(f.now, b, key("k"), loser.token, Millis(LEASE), None);
+    let lease = Millis(LEASE);
+    let attached = f
+        .engine
+        .attach(f.now, b, key("k"), loser.token, lease, None);
     assert_eq!(attached, Ok(None));
     assert!(!f.renew("k", loser, LEASE));
     let mut standby = f.standby();

@@ -18,7 +18,7 @@ fn request(
     options: GrantOptions,
 ) -> AcquireResult {
     let number = name.bytes().map(u64::from).sum();
-    (f.engine).acquire(
+    f.engine.acquire(
         f.now,
         from,
         key(name),
@@ -37,7 +37,8 @@ fn held() -> (Fixture, ConnectionId, GrantId, ConnectionId) {
 }
 
 fn renew(f: &mut Fixture, from: ConnectionId, grant: GrantId, delay: u64) {
-    (f.engine).set_release_after_disconnect(from, key("k"), grant.token, Millis(delay));
+    f.engine
+        .set_release_after_disconnect(from, key("k"), grant.token, Millis(delay));
 }
 
 #[test]
@@ -81,7 +82,8 @@ fn timeout_of_a_replaced_connection_does_not_disable_the_option() {
 fn other_clients_cannot_affect_the_timer() {
     let (mut f, holder, grant, waiter) = held();
     let impostor = f.engine.connect("host:9");
-    assert!((f.engine).hello(impostor, Some(ClientId([1; 16])), None, NameRef::NONE));
+    let client = Some(ClientId([1; 16]));
+    assert!(f.engine.hello(impostor, client, None, NameRef::NONE));
     for (from, delay) in [(impostor, 0), (impostor, 1), (waiter, 0), (waiter, 1)] {
         renew(&mut f, from, grant, delay);
     }
@@ -105,7 +107,8 @@ fn attach_and_demotion_drop_the_option() {
         let token = granted(request(&mut f, holder, "k", options(DELAY))).token;
         f.disconnect(holder, &[]);
         if attach {
-            let attached = (f.engine).attach(f.now, waiter, key("k"), token, Millis(LEASE), None);
+            let lease = Millis(LEASE);
+            let attached = f.engine.attach(f.now, waiter, key("k"), token, lease, None);
             assert!(attached.unwrap().is_some());
         } else {
             f.engine.demote();
@@ -138,7 +141,8 @@ fn waiter_keeps_the_option_and_min_hold_applies() {
 fn mass_expiry_does_not_delay_the_timer() {
     let (mut f, [a, b]) = setup();
     f.request_many(a, 1000);
-    granted((f.engine).acquire(f.now, b, key("job"), options(DELAY), Wait::No, None));
+    let engine = &mut f.engine;
+    granted(engine.acquire(f.now, b, key("job"), options(DELAY), Wait::No, None));
     f.advance(LEASE - DELAY);
     f.disconnect(b, &[]);
     f.now = f.now.after(Millis(DELAY));
@@ -151,7 +155,8 @@ fn many_grants_end_in_batches_after_their_own_delays() {
     let (mut f, [a]) = setup();
     for index in 0..3000 {
         let options = options([0, DELAY, 2 * DELAY][index % 3]);
-        granted((f.engine).acquire(f.now, a, key(&index.to_string()), options, Wait::No, None));
+        let engine = &mut f.engine;
+        granted(engine.acquire(f.now, a, key(&index.to_string()), options, Wait::No, None));
     }
     f.disconnect(a, &[]);
     f.now = f.now.after(Millis(DELAY));

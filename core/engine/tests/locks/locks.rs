@@ -135,7 +135,8 @@ fn mass_expiry_does_not_delay_other_users() {
         let (mut f, [flooder, holder, waiter]) = setup();
         let lease = if flood_of_waits { 2 * LEASE } else { LEASE };
         for name in (0..2000).map(|number| format!("k{}", number * u32::from(!flood_of_waits))) {
-            (f.engine).acquire(f.now, flooder, key(&name), Millis(lease), wait(LEASE), None);
+            f.engine
+                .acquire(f.now, flooder, key(&name), Millis(lease), wait(LEASE), None);
         }
         granted(f.acquire(holder, "job", LEASE + 1, Wait::No, None));
         let renewed = granted(f.acquire(holder, "renewed", LEASE + 1, Wait::No, None));

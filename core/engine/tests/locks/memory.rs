@@ -72,7 +72,8 @@ fn retry_and_attach_from_new_connections_add_no_charge() {
 
     let [b, c] = [1, 2].map(|client| f.connect(client));
     assert_eq!(f.request(b, "retried", tag(1, 1)), Granted(retried));
-    let attached = (f.engine).attach(f.now, c, key("attached"), token, Millis(LEASE), None);
+    let engine = &mut f.engine;
+    let attached = engine.attach(f.now, c, key("attached"), token, Millis(LEASE), None);
     assert!(matches!(attached, Ok(Some(_))));
     assert_eq!(f.engine.stats().memory_used, before);
 }
@@ -93,7 +94,8 @@ fn replication_and_merges_exceed_the_limit() {
     small.promote(Leases::Restart);
     let release = StaleRelease::default();
     let token = foreign(2, "k", 101).token;
-    (small.engine).merge(small.now, Record::ReleaseRemembered { token, release });
+    let tombstone = Record::ReleaseRemembered { token, release };
+    small.engine.merge(small.now, tombstone);
     small.merge(&foreign(2, "merged", 200));
     assert_eq!(small.engine.stats().held, 1001);
     assert_eq!(stale_counters(&small).len(), 101);

@@ -130,7 +130,8 @@ fn chunks_end_within_a_key() {
         } else {
             Mode::Shared
         });
-        (f.engine).acquire(f.now, a, key("k"), options, Wait::Forever, tag(number, 0));
+        f.engine
+            .acquire(f.now, a, key("k"), options, Wait::Forever, tag(number, 0));
     }
     let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
     let mut rng = Rng::with_seed(1);

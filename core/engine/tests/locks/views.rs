@@ -49,7 +49,8 @@ fn listing_and_inspection_describe_oldest_holder() {
             mode: Mode::Shared,
             ..Millis(LEASE).into()
         };
-        granted((f.engine).acquire(f.now, client, key("k"), options, Wait::No, None)).token
+        let engine = &mut f.engine;
+        granted(engine.acquire(f.now, client, key("k"), options, Wait::No, None)).token
     });
     let (mut cursor, mut rows) = (ListCursor::new(Prefix::ALL, None), Vec::new());
     while cursor.next_rows(f.engine.table(), f.now, 1, |row| {

@@ -119,7 +119,9 @@ fn history() -> [Vec<Record>; 2] {
 
 fn encode(records: &[Record]) -> Vec<u8> {
     let mut payload = Vec::new();
-    (records.iter()).for_each(|record| record.encode(&mut payload));
+    for record in records {
+        record.encode(&mut payload);
+    }
     payload
 }
 

@@ -176,7 +176,8 @@ impl LockTable {
         if *loaded == SnapshotPosition::End {
             return self.apply(now, record).map(drop);
         }
-        if (self.position_of(&record)).is_some_and(|position| position >= *loaded) {
+        let position = self.position_of(&record);
+        if position.is_some_and(|position| position >= *loaded) {
             return Ok(());
         }
         // Two records also create something at a later position. If that is not loaded yet, only
@@ -333,7 +334,8 @@ impl LockTable {
     /// # Errors
     /// The term is out of range.
     pub fn resume(&mut self, now: Time, term: u32) -> Result<(), RecordError> {
-        let micros = (self.clock).map_or(0, |clock| now.0.saturating_sub(clock.arrived.0));
+        let last = self.clock.map_or(now, |clock| clock.arrived);
+        let micros = now.0.saturating_sub(last.0);
         self.apply(now, Record::Elapsed { micros })?;
         self.apply(now, Record::TermStarted { term }).map(drop)
     }

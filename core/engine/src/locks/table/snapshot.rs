@@ -77,9 +77,9 @@ impl LockTable {
         let shards = (first..SHARDS).flat_map(move |shard| {
             self.shard_records(now, shard, request.filter(|_| shard == first))
         });
-        (clock.map(|_| Record::Elapsed { micros: 0 }).into_iter())
-            .chain(shards)
-            .chain(self.tombstones.records_from(start))
+        let elapsed = clock.map(|_| Record::Elapsed { micros: 0 });
+        let tombstones = self.tombstones.records_from(start);
+        elapsed.into_iter().chain(shards).chain(tombstones)
     }
 
     /// Returns the records that rebuild a shard, from its beginning or from the request `start`.
@@ -105,7 +105,8 @@ impl LockTable {
             let first = start.map_or(RequestState::Waiting(WaiterId(0)), |start| start.state);
             self.requests_from(lock, first)
         });
-        (dedup.into_iter().flatten())
+        let entries = dedup.into_iter().flatten();
+        entries
             .map(move |entry| self.dedup_record(now, entry))
             .chain(requests.map(move |slot| self.to_record(now, slot)))
     }

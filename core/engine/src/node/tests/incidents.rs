@@ -149,7 +149,8 @@ fn both_sides_record_a_split_brain_but_not_a_handoff() {
 }
 
 fn split_brains(pair: &Pair) -> [u64; 2] {
-    (pair.nodes.each_ref()).map(|server| server.counters().split_brains)
+    let servers = pair.nodes.each_ref();
+    servers.map(|server| server.counters().split_brains)
 }
 
 #[test]
