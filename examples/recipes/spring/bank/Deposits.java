@@ -18,7 +18,7 @@ class Deposits {
 
   @Locked(key = "'account:' + #id", maxWait = "5s", throwOnLost = false)
   public long deposit(long id, long amount) {
-    var lock = CurrentLock.get();
+    var lock = CurrentLock.get("account:" + id);
     String query = "SELECT balance FROM accounts WHERE id = ?";
     long balance = fenced.execute(lock, status -> db.queryForObject(query, Long.class, id));
     // Slow work, such as a fraud check, goes here.

@@ -92,6 +92,11 @@ class TransactionsTest {
       body.run();
     }
 
+    @Locked(key = "'batch'")
+    public void runInBatch(long id, Runnable body) {
+      run(id, body);
+    }
+
     @Locked(key = "'order:1'", throwOnLost = false)
     public void runIgnoringLoss(Runnable body) {
       body.run();
@@ -327,10 +332,10 @@ class TransactionsTest {
   void staleHolderFlushesNothing() {
     Runnable body =
         () -> {
-          Account account = fenced.execute(CurrentLock.get(), status -> account());
+          Account account = fenced.execute(CurrentLock.get("order:1"), status -> account());
           db.update("UPDATE fairlock_fence SET token = token + 1");
           account.balance++;
-          fenced.execute(CurrentLock.get(), status -> entities.merge(account));
+          fenced.execute(CurrentLock.get("order:1"), status -> entities.merge(account));
         };
     var error = assertThrows(StaleTokenException.class, () -> orders.run(1, body));
     assertEquals("order:1", error.key().orElseThrow());
@@ -359,14 +364,35 @@ class TransactionsTest {
     orders.run(
         1,
         () -> {
-          long token = CurrentLock.get().token();
-          orders.run(1, () -> assertEquals(2, CurrentLock.get().getHoldCount()));
-          orders.run(2, () -> assertNotEquals(token, CurrentLock.get().token()));
-          assertEquals(token, CurrentLock.get().token());
+          long token = CurrentLock.get("order:1").token();
+          orders.run(1, () -> assertEquals(2, CurrentLock.get("order:1").getHoldCount()));
+          orders.run(2, () -> assertNotEquals(token, CurrentLock.get("order:2").token()));
+          orders.run(2, () -> assertEquals(token, CurrentLock.get("order:1").token()));
+          assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:2"));
+          assertEquals(token, CurrentLock.get("order:1").token());
           assertTrue(client.locked("order:1"));
         });
     assertFalse(client.locked("order:1"));
-    assertThrows(IllegalStateException.class, CurrentLock::get);
+    assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:1"));
+  }
+
+  @Test
+  void selfCallGetsNoLockOfAnotherKey() {
+    Runnable fence = () -> CurrentLock.get("order:1");
+    String message =
+        assertThrows(IllegalStateException.class, () -> orders.runInBatch(1, fence)).getMessage();
+    for (String part : List.of("\"order:1\"", "\"batch\"", "same bean")) {
+      assertTrue(message.contains(part), message);
+    }
+    // The self-call is safe if an enclosing method holds its key.
+    orders.run(1, () -> orders.runInBatch(1, fence));
+  }
+
+  @Test
+  void currentLockBelongsToOneThread() {
+    Runnable fence =
+        () -> assertThrows(IllegalStateException.class, () -> CurrentLock.get("order:1"));
+    orders.run(1, () -> CompletableFuture.runAsync(fence).join());
   }
 
   @Test

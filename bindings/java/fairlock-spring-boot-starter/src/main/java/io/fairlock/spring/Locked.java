@@ -16,7 +16,7 @@ import java.lang.annotation.Target;
  * <pre>{@code
  * @Locked(key = "'order:' + #id", maxWait = "5s", throwOnLost = false)
  * public void ship(long id) {
- *   fenced.execute(CurrentLock.get(), status -> orders.ship(id));
+ *   fenced.execute(CurrentLock.get("order:" + id), status -> orders.ship(id));
  * }
  * }</pre>
  *
@@ -33,9 +33,11 @@ import java.lang.annotation.Target;
  * if Hibernate's open-in-view {@code EntityManager} already holds entities, which may be stale. Set
  * {@code spring.jpa.open-in-view=false}, or clear it first.
  *
- * <p>Like {@code @Transactional}, it applies only to calls from another bean. The bean cannot be
- * created if the method is private, static or final, or if it returns a future or a reactive type,
- * whose work would outlast the lock. Use {@link io.fairlock.AsyncClient#withLock} for those.
+ * <p>Like {@code @Transactional}, it applies only to calls from another bean. A call from the same
+ * bean takes no lock, and {@link CurrentLock#get} then throws unless a caller holds the key. The
+ * bean cannot be created if the method is private, static or final, or if it returns a future or a
+ * reactive type, whose work would outlast the lock. Use {@link io.fairlock.AsyncClient#withLock}
+ * for those.
  */
 @Documented
 @Retention(RetentionPolicy.RUNTIME)

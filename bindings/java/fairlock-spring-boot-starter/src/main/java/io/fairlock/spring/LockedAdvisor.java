@@ -82,7 +82,7 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     MethodInterceptor advice =
         call -> {
           if (settings(call).throwOnLost && Transactions.isActive()) {
-            CommitCheck.register(CurrentLock.get());
+            CommitCheck.register(CurrentLock.FRAME.get().lock());
           }
           return call.proceed();
         };
@@ -145,17 +145,18 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
 
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
     Settings settings = settings(call);
-    Hold hold = enter(key(settings, call.getArguments()), settings);
+    String key = key(settings, call.getArguments());
+    Hold hold = enter(key, settings);
     boolean deferred = Transactions.isActive();
     if (deferred) {
       UntilCompletion.register(hold);
     }
-    FencedLock outer = CurrentLock.LOCK.get();
-    CurrentLock.LOCK.set(hold.lock);
+    CurrentLock.Frame outer = CurrentLock.FRAME.get();
+    CurrentLock.FRAME.set(new CurrentLock.Frame(key, hold.lock, outer));
     try (Hold released = deferred ? null : hold) {
       return call.proceed();
     } finally {
-      CurrentLock.LOCK.set(outer);
+      CurrentLock.FRAME.set(outer);
     }
   }
 
