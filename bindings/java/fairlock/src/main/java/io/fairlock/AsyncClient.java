@@ -26,8 +26,8 @@ import org.jspecify.annotations.Nullable;
  * cases the lock stays held and renewed until it is garbage collected. Use {@link #withLock(String,
  * Function) withLock}, which always releases it.
  *
- * <p>A null argument, a negative duration or a string with an unpaired surrogate throws at once.
- * Other errors fail the future.
+ * <p>A null argument, a negative duration, a malformed cursor or a string with an unpaired
+ * surrogate throws at once. Other errors fail the future.
  */
 public final class AsyncClient {
   private final Calls calls;
@@ -184,8 +184,8 @@ public final class AsyncClient {
     return locks(prefix, null, Calls.DEFAULT_ROWS);
   }
 
-  /** See {@link FairlockClient#locks(String, Bytes, int)}. */
-  public CompletableFuture<LockPage> locks(String prefix, @Nullable Bytes after, int limit) {
+  /** See {@link FairlockClient#locks(String, String, int)}. */
+  public CompletableFuture<LockPage> locks(String prefix, @Nullable String after, int limit) {
     return calls.locks(Bytes.of(prefix), after, limit).start();
   }
 

@@ -5,20 +5,12 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.util.Arrays;
 import org.jspecify.annotations.Nullable;
 
-/**
- * An immutable sequence of bytes, for keys and values that need not be text. A string and its UTF-8
- * encoding are the same key.
- */
-public final class Bytes {
+/** An immutable sequence of bytes, in which the native library takes keys, values and settings. */
+final class Bytes {
   final byte[] array;
 
   Bytes(byte[] array) {
     this.array = array;
-  }
-
-  /** Returns a copy of {@code bytes}. */
-  public static Bytes of(byte[] bytes) {
-    return new Bytes(bytes.clone());
   }
 
   /**
@@ -26,7 +18,7 @@ public final class Bytes {
    *
    * @throws IllegalArgumentException if it has an unpaired surrogate
    */
-  public static Bytes of(String text) {
+  static Bytes of(String text) {
     // `getBytes` would replace it with `?`, and so give different strings the same lock.
     for (int i = 0; i < text.length(); ) {
       int codePoint = text.codePointAt(i);
@@ -36,11 +28,6 @@ public final class Bytes {
       i += Character.charCount(codePoint);
     }
     return new Bytes(text.getBytes(UTF_8));
-  }
-
-  /** Returns a copy of the bytes. */
-  public byte[] toByteArray() {
-    return array.clone();
   }
 
   /** Decodes the bytes as UTF-8, with U+FFFD in place of invalid sequences. */

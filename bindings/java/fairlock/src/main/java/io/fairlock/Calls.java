@@ -95,10 +95,10 @@ final class Calls {
     return call(request("client.waiters").add(key).add(limit), Waiters::read);
   }
 
-  Call<LockPage> locks(Bytes prefix, @Nullable Bytes after, int limit) {
+  Call<LockPage> locks(Bytes prefix, @Nullable String after, int limit) {
     Request request = request("client.locks").add(prefix).add(after != null);
     if (after != null) {
-      request.add(after);
+      request.add(LockPage.parseCursor(after));
     }
     return call(request.add(limit), LockPage::read);
   }

@@ -248,7 +248,7 @@ public final class FairlockClient implements AutoCloseable {
    *
    * @param after the {@link LockPage#next} of the previous page, or null for the first page
    */
-  public LockPage locks(String prefix, @Nullable Bytes after, int limit) {
+  public LockPage locks(String prefix, @Nullable String after, int limit) {
     return calls.locks(Bytes.of(prefix), after, limit).join();
   }
 

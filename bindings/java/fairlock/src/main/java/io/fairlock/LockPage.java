@@ -1,5 +1,6 @@
 package io.fairlock;
 
+import java.util.HexFormat;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
@@ -7,10 +8,24 @@ import org.jspecify.annotations.Nullable;
  * One page of a listing.
  *
  * @param locks the held locks
- * @param next the cursor for the next page, or null on the last page
+ * @param next the opaque cursor for the next page, or null on the last page
  */
-public record LockPage(List<HeldLock> locks, @Nullable Bytes next) {
+public record LockPage(List<HeldLock> locks, @Nullable String next) {
   static LockPage read(Reply reply) {
-    return new LockPage(reply.list(HeldLock::read), reply.optional(Reply::bytes));
+    return new LockPage(reply.list(HeldLock::read), reply.optional(LockPage::readCursor));
+  }
+
+  /** The cursor is a key, which need not be UTF-8 if a client in another language locked it. */
+  private static String readCursor(Reply reply) {
+    return HexFormat.of().formatHex(reply.array());
+  }
+
+  static Bytes parseCursor(String cursor) {
+    try {
+      return new Bytes(HexFormat.of().parseHex(cursor));
+    } catch (IllegalArgumentException e) {
+      throw new IllegalArgumentException(
+          "after must be the cursor of a page, got \"" + cursor + "\"", e);
+    }
   }
 }

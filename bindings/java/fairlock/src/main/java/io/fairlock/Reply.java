@@ -68,10 +68,6 @@ final class Reply {
     return array;
   }
 
-  Bytes bytes() {
-    return new Bytes(array());
-  }
-
   String text() {
     return new String(array(), UTF_8);
   }
