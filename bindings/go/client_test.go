@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -408,6 +409,32 @@ func TestQueries(t *testing.T) {
 	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), true)
 	wantEqual(t, must(client.Release(ctx, "gpu", token)), true)
 	wantEqual(t, must(client.Renew(ctx, "gpu", token, time.Hour)), false)
+}
+
+func TestLoggedResultsShowKeyAndValue(t *testing.T) {
+	t.Parallel()
+	holder := fairlock.Holder{Key: "scheduler", Value: "10.0.0.5:80"}
+	for _, test := range []struct {
+		result any
+		want   []string
+	}{
+		{holder, []string{holder.Key, holder.Value}},
+		{fairlock.KeyState{Holder: &holder, Waiters: 42}, []string{holder.Key, holder.Value, "42"}},
+		{fairlock.KeyState{Waiters: 42}, []string{"42"}},
+		{&fairlock.Leader{Value: holder.Value}, []string{holder.Value}},
+		{[]fairlock.Waiter{{Name: "worker"}}, []string{"worker"}},
+		{&fairlock.Status{Node: "lock-a:7420"}, []string{"lock-a:7420"}},
+	} {
+		var text, structured strings.Builder
+		slog.New(slog.NewTextHandler(&text, nil)).Info("query", "result", test.result)
+		slog.New(slog.NewJSONHandler(&structured, nil)).Info("query", "result", test.result)
+		for _, want := range test.want {
+			wantText(t, test.result, want)
+			wantText(t, &text, want)
+			wantText(t, &structured, want)
+			wantText(t, string(must(json.Marshal(test.result))), want)
+		}
+	}
 }
 
 func TestLocksPages(t *testing.T) {

@@ -2,6 +2,7 @@ package fairlock
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"time"
 
@@ -61,6 +62,11 @@ type KeyState struct {
 	// Waiters is the length of the queue. A free key has one only while it is reserved for a waiter
 	// that is reconnecting.
 	Waiters int
+}
+
+// String formats the state with the fields of its holder, where fmt would print only an address.
+func (s KeyState) String() string {
+	return fmt.Sprintf("{Holder:%+v Waiters:%d}", s.Holder, s.Waiters)
 }
 
 // Status describes a server node.
