@@ -31,6 +31,7 @@ test('the fixture passes tsc --strict', async (t) => {
   fs.writeFileSync(path.join(dir, 'common.cts'), program)
   const options = [
     '--strict',
+    '--exactOptionalPropertyTypes',
     '--noEmit',
     '--target',
     'es2022',
