@@ -20,7 +20,8 @@ function main() {
   // A terminal signals the child too. On Windows, forwarding a signal would terminate the child.
   const keyboard = ['SIGINT', windows ? 'SIGBREAK' : 'SIGQUIT']
   const interactive = [0, 1, 2].some((descriptor) => isatty(descriptor))
-  for (const signal of windows ? keyboard : [...keyboard, 'SIGHUP', 'SIGTERM']) {
+  const others = windows ? [] : ['SIGHUP', 'SIGTERM', 'SIGUSR1', 'SIGUSR2']
+  for (const signal of [...keyboard, ...others]) {
     process.on(signal, () => {
       if (!windows && !(interactive && keyboard.includes(signal))) process.kill(child.pid, signal)
     })

@@ -120,3 +120,13 @@ test('the command relays output, the exit code and a fatal signal', async () => 
   running.child.stdout.once('data', () => running.child.kill('SIGTERM'))
   await assert.rejects(running, { code: null, signal: 'SIGTERM' })
 })
+
+test('the command forwards the user signals', async () => {
+  const cli = path.join(packageDir, 'lib/cli.js')
+  for (const name of ['USR1', 'USR2']) {
+    const script = `trap 'kill $!; exit 7' ${name}; sleep 10 & echo ready; wait`
+    const running = run(cli, ['run', '--servers', server.address, name, '--', 'sh', '-c', script])
+    running.child.stdout.once('data', () => running.child.kill(`SIG${name}`))
+    await assert.rejects(running, { code: 7, stderr: '' })
+  }
+})
