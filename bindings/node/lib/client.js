@@ -3,7 +3,7 @@
 const { isGeneratorObject } = require('node:util').types
 const { throwIfAborted } = require('./abort')
 const { Election } = require('./election')
-const { convertErrors, typeError } = require('./errors')
+const { classes, convertErrors, typeError } = require('./errors')
 const { RENEW_OPTIONS, requestLock } = require('./lock')
 const { flushLogs } = require('./log')
 const native = require('./native')
@@ -159,6 +159,8 @@ class Client {
     } catch (error) {
       // A lost lock must not mask the body's error.
       await lock[asyncDispose]().catch(() => {})
+      // Node's own APIs wrap the reason of `lostSignal`, whereas `fetch` rejects with it.
+      if (error?.name === 'AbortError' && error.cause instanceof classes.LockLost) throw error.cause
       throw error
     }
     await lock[asyncDispose]()

@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict'
 import test from 'node:test'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
 import { newClient, newKey, rejection, startServer } from './helpers.mjs'
 
@@ -29,6 +30,24 @@ test('a scope reports a loss unless the body threw or released', async (t) => {
   await rejection(lock.renew())
   assert.throws(() => lock.check(), { name: 'LockLost', reason: 'taken', key })
   await assert.rejects(lock[Symbol.asyncDispose](), { name: 'LockLost' })
+})
+
+test('a scope reports the loss that aborted its body', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const abortedBy = (getSignal) =>
+    client.withLock(key, async (lock) => {
+      await client.forceRelease(key)
+      await sleep(60_000, undefined, { signal: getSignal(lock) })
+    })
+  await assert.rejects(
+    abortedBy((lock) => lock.lostSignal),
+    { name: 'LockLost', reason: 'taken', key },
+  )
+  await assert.rejects(
+    abortedBy(() => AbortSignal.abort()),
+    { name: 'AbortError' },
+  )
 })
 
 test('a scope does not start with a lost lock', async (t) => {
