@@ -2,6 +2,7 @@
 
 const { setImmediate } = require('node:timers')
 const diagnostics = require('node:diagnostics_channel')
+const { serializable } = require('./util')
 
 const channel = diagnostics.channel('fairlock')
 /** Acquires and releases have their own channel, so that only its subscribers pay for them. */
@@ -30,6 +31,7 @@ function flushLogs(queue, exiting) {
 
 /** Publishes a log record. Without a subscriber, problems with a lock become process warnings. */
 function publish(record, exiting) {
+  serializable(record)
   if (record.outcome !== undefined) return locksChannel.publish(record)
   if (channel.hasSubscribers) return channel.publish(record)
   const concernsLock = record.key !== undefined || record.event === 'locks_held'

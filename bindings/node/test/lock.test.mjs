@@ -397,6 +397,7 @@ test('fairlock:locks reports the acquires that start while it has a subscriber',
   )
   assert.deepEqual([records[0].token, records[2].token], [undefined, attached.token])
   assert.ok(records[2].durationMs >= 50 && records[2].durationMs < 50_000)
+  assert.equal(JSON.parse(JSON.stringify(records[2])).token, String(attached.token))
 })
 
 test('onLost runs after acquire resolves', async (t) => {
