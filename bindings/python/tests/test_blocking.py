@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import ctypes
 import dataclasses
+import json
 import logging
 import math
 import pickle
@@ -206,6 +207,26 @@ def test_results_are_frozen(client: fairlock.Client) -> None:
     with pytest.raises(TypeError):
         iter(state)
     assert pickle.loads(pickle.dumps(state)) == state
+
+
+def test_results_convert_to_json(client: fairlock.Client) -> None:
+    def to_json(result: Any) -> Any:
+        return json.loads(json.dumps(dataclasses.asdict(result)))
+
+    election = client.election("café")
+    with election.campaign("a:80"), client.lock(b"\xfe"), client.lock(b"\xff", value=b"\xfd"):
+        assert to_json(election.leader())["value"] == "a:80"
+        assert to_json(client.inspect("café"))["value"] == "a:80"
+        assert to_json(client.holders("café"))["first"][0]["key"] == "café"
+        assert to_json(client.waiters("café"))["count"] == 0
+        assert to_json(client.status())["role"] == "active"
+        pages = [to_json(client.locks(limit=1))]
+        while pages[-1]["next"] is not None:
+            pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))
+        keys = [lock["key"] for page in pages for lock in page["locks"]]
+        assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
+        binary = pickle.loads(pickle.dumps(client.holders(b"\xff").first[0]))
+        assert (binary.key_bytes, binary.value_bytes) == (b"\xff", b"\xfd")
 
 
 def test_pickling(address: str, other: fairlock.Client) -> None:

@@ -113,7 +113,7 @@ def test_election(client: fairlock.Client, other: fairlock.Client) -> None:
     assert next(leaders) is None
     for text, exact in ("host:80", b"host:80"), ("\ufffd", b"\xff"):
         with election.campaign(exact) as lock:
-            leader = fairlock.Leader(text, exact, lock.token, "test client")
+            leader = fairlock.Leader(text, lock.token, "test client")
             assert next(leaders) == election.leader() == leader
             assert (other.inspect("k").value, other.inspect("k").value_bytes) == (text, exact)
             assert lock.resign() and lock.wait_lost(timeout=1) == "released"

@@ -27,6 +27,7 @@ from ._types import (
     StrPath,
     Waiter,
     Waiters,
+    to_text,
 )
 
 # One key, or a lock set.
@@ -163,6 +164,8 @@ def addresses(value: str | Sequence[str], name: str) -> list[str]:
 def page_options(
     prefix: Key | None, after: Key | None, rows: int
 ) -> tuple[bytes, bytes | None, int]:
+    if isinstance(after, str):
+        after = after.encode(errors="surrogateescape")  # See `lock_page`.
     return (
         b"" if prefix is None else encode(prefix, "prefix"),
         None if after is None else encode(after, "after"),
@@ -188,8 +191,8 @@ def describe(keys: Keys) -> str:
 
 def held_lock(row: tuple[Any, ...]) -> HeldLock:
     key, grant, client, *mode, value = row
-    text = None if value is None else decode(value)
-    return HeldLock(*(decode(key), key, *grant, *client, *mode, text, value))
+    text = None if value is None else to_text(value)
+    return HeldLock(*(to_text(key), *grant, *client, *mode, text))
 
 
 def status(row: tuple[Any, ...]) -> Status:
@@ -208,7 +211,7 @@ def holders(count: int, rows: list[tuple[Any, ...]]) -> Holders:
 
 
 def leader(row: tuple[Any, ...] | None) -> Leader | None:
-    return None if row is None else Leader(decode(row[0]), *row)
+    return None if row is None else Leader(to_text(row[0]), *row[1:])
 
 
 def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
@@ -216,4 +219,6 @@ def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    return LockPage([held_lock(row) for row in rows], next_key)
+    # Surrogate escapes keep a cursor exact, even after a round trip through JSON.
+    cursor = None if next_key is None else next_key.decode(errors="surrogateescape")
+    return LockPage([held_lock(row) for row in rows], cursor)

@@ -19,6 +19,28 @@ OnLost = Callable[[LostReason], object]
 StrPath = str | os.PathLike[str]
 
 
+class _LossyText(str):
+    """Decoded bytes that are not valid UTF-8.
+
+    The text carries the exact bytes, because `json` rejects a result that has a `bytes` field.
+    """
+
+    exact: bytes
+
+
+def to_text(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        text = _LossyText(data, errors="replace")
+        text.exact = data
+        return text
+
+
+def _to_bytes(text: str) -> bytes:
+    return text.exact if isinstance(text, _LossyText) else text.encode()
+
+
 @dataclass(frozen=True, slots=True)
 class FenceSql:
     """The statements from `Lock.fence_sql`. They have no parameters and no results to read."""
@@ -40,12 +62,15 @@ class Leader:
 
     value: str
     """The value passed to `campaign`. Invalid UTF-8 becomes U+FFFD."""
-    value_bytes: bytes
-    """The exact value."""
     token: int
     """The fencing token of this leadership."""
     name: str | None
     """The leader's client name."""
+
+    @property
+    def value_bytes(self) -> bytes:
+        """The exact value."""
+        return _to_bytes(self.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +109,11 @@ class KeyState:
     """Sum of the weights of all holders."""
     value: str | None = None
     """The value that the holder published. Invalid UTF-8 becomes U+FFFD."""
-    value_bytes: bytes | None = None
-    """The exact value."""
+
+    @property
+    def value_bytes(self) -> bytes | None:
+        """The exact value."""
+        return None if self.value is None else _to_bytes(self.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +122,6 @@ class HeldLock:
 
     key: str
     """Invalid UTF-8 becomes U+FFFD."""
-    key_bytes: bytes
-    """The exact key."""
     token: int
     state: GrantState
     age: float
@@ -110,7 +136,16 @@ class HeldLock:
     holders: int
     held_weight: int
     value: str | None
-    value_bytes: bytes | None
+
+    @property
+    def key_bytes(self) -> bytes:
+        """The exact key."""
+        return _to_bytes(self.key)
+
+    @property
+    def value_bytes(self) -> bytes | None:
+        """The exact value."""
+        return None if self.value is None else _to_bytes(self.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +164,7 @@ class LockPage:
 
     locks: list[HeldLock]
     """Held locks, in an order chosen by the server."""
-    next: bytes | None
+    next: str | None
     """The `after` argument for the next page, or `None` on the last page."""
 
 
