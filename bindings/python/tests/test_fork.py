@@ -77,6 +77,25 @@ assert lock.release()
     )
 
 
+def test_child_closes_unpickled_copies(address: str) -> None:
+    check(
+        """
+import pickle
+pickled = pickle.dumps(fairlock.Client())
+
+def work():
+    with pickle.loads(pickled) as copy, copy.lock("child"):
+        assert copy.try_acquire("parent") is None
+    inherited.close()
+
+with pickle.loads(pickled) as inherited, inherited.lock("parent") as lock:
+    join(fork(work))
+    assert inherited.inspect("parent").token == lock.token
+""",
+        address,
+    )
+
+
 def test_inherited_client_reconnects(address: str) -> None:
     check(
         """

@@ -201,7 +201,8 @@ class AsyncClient(BaseClient):
 
     async def close(self) -> None:
         """Fail pending and new calls. This releases no held lock. See `Client.close`."""
-        await run(self._handle.close())
+        if self._leave():
+            await run(self._core.close())
 
     async def __aenter__(self) -> AsyncClient:
         return self

@@ -1,7 +1,9 @@
 """The parts that the blocking and asyncio APIs share."""
 
+import os
 import sys
 import warnings
+import weakref
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from functools import partial
@@ -9,21 +11,43 @@ from typing import Any, NoReturn, TypeVar, cast
 
 from . import _callbacks, _convert, _native, _options
 from ._dispatcher import Dispatcher
+from ._errors import ClientClosed
 from ._options import ClientOptions, Options, Unpack
 from ._scope import Scope
 from ._types import FenceSql, Key, LostReason, OnLost, SqlDialect
 
 L = TypeVar("L", bound="BaseLock")
 
+# The clients whose connections the unpickled copies share. Each lives as long as an open copy
+# refers to it. Reference counts need no mutex, which a fork or a signal handler could find locked.
+_prototypes: "weakref.WeakValueDictionary[object, BaseClient]" = weakref.WeakValueDictionary()
+
+
+def _unpickle(cls: type["BaseClient"], options: dict[str, Any]) -> "BaseClient":
+    """Return a copy that shares its connections, because Dask keeps one copy for each task."""
+    environment = {(name, os.getenv(name)) for name in os.environ if name.startswith("FAIRLOCK_")}
+    key = cls, repr(sorted(options.items())), frozenset(environment)
+    if (prototype := _prototypes.get(key)) is None:
+        prototype = _prototypes.setdefault(key, cls(**options))
+    copy = object.__new__(cls)
+    vars(copy).update(vars(prototype))
+    copy._prototype, copy._weak_prototype = prototype, weakref.ref(prototype)
+    return copy
+
 
 class BaseClient:
+    # Only a copy has these. Closing it clears the first.
+    _prototype: "BaseClient | None" = None
+    _weak_prototype: "weakref.ref[BaseClient] | None" = None
+
     def __init__(
         self, servers: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]
     ) -> None:
         """Create a client. It connects in the background. See "Clients" in docs/semantics.md.
 
         A client pickles as these arguments, and the copy reads its own environment variables.
-        Pickling raises `TypeError` if the arguments contain a secret.
+        Equal copies in one process share their connections; see `Client.close`. Pickling raises
+        `TypeError` if the arguments contain a secret.
 
         Args:
             servers: One or more `host[:port]` addresses in any order, or a URL such as
@@ -55,8 +79,20 @@ class BaseClient:
         self._options["servers"] = (
             None if servers is None else _convert.addresses(servers, "servers")
         )
-        self._handle = _native.Client(self._options)
+        self._core = _native.Client(self._options)
         _callbacks.start_logging()
+
+    @property
+    def _handle(self) -> _native.Client:
+        """The native client, for a new call. That of a closed copy may still serve other copies."""
+        if self._weak_prototype is not None and self._prototype is None:
+            raise ClientClosed("client is closed")
+        return self._core
+
+    def _leave(self) -> bool:
+        """Stop sharing the native client, and return whether no open copy uses it."""
+        self._prototype = None
+        return self._weak_prototype is None or self._weak_prototype() is None
 
     def __reduce__(self) -> tuple[Any, ...]:
         if "secret" in self._options or any("@" in url for url in self._options["servers"] or ()):
@@ -64,12 +100,12 @@ class BaseClient:
                 "pickling this client would expose its secret; "
                 "use secret_file= or FAIRLOCK_SECRET, or create the client in the other process"
             )
-        return partial(type(self), **self._options), ()
+        return _unpickle, (type(self), self._options)
 
     def __repr__(self) -> str:
-        namespace = _convert.decode(self._handle.namespace)
+        namespace = _convert.decode(self._core.namespace)
         suffix = f" namespace {namespace!r}" if namespace else ""
-        return f"<fairlock.{type(self).__name__} {','.join(self._handle.servers)}{suffix}>"
+        return f"<fairlock.{type(self).__name__} {','.join(self._core.servers)}{suffix}>"
 
 
 class BaseElection:
@@ -107,7 +143,7 @@ class BaseLock(Scope):
     __slots__ = ("_client", "_fenced", "_handle", "_limit", "_shared", "_warning", "_weight")
 
     def __init__(self, client: BaseClient, handle: _native.Lock, options: Options) -> None:
-        self._client = client._handle
+        self._client = client._core
         self._handle = handle
         self._shared = options.shared
         self._limit = options.limit

@@ -334,8 +334,12 @@ class Client(BaseClient):
 
         Idempotent. Waits at most 1 second for those blocks and for releases in flight. See
         "Clients" in docs/semantics.md.
+
+        Closing an unpickled copy fails its new calls at once. The rest happens only if no equal
+        copy in this process is still open.
         """
-        run(self._handle.close())
+        if self._leave():
+            run(self._core.close())
 
     def __enter__(self) -> Client:
         return self

@@ -99,7 +99,7 @@ class BaseLockScope(Scope):
         for block in tuple(blocks) if task and not self._is_async else enclosing:
             if (outer_task := blocks.get(block)) is None:
                 continue
-            if (lock := block.lock) is None or lock._client is not self._client._handle:
+            if (lock := block.lock) is None or lock._client is not self._client._core:
                 continue
             if self._is_async and lock._is_async and task != outer_task:
                 continue

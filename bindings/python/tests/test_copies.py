@@ -1,0 +1,81 @@
+"""Unpickled copies of a client, which share their connections."""
+
+import asyncio
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+import pytest
+
+import fairlock
+from conftest import until
+
+T = TypeVar("T")
+
+
+def copy_of(original: T) -> T:
+    copy: T = pickle.loads(pickle.dumps(original))
+    return copy
+
+
+def test_copies_share_connections_until_collected(client: fairlock.Client) -> None:
+    until(lambda: client.status().connections == 2)
+    copies = [copy_of(client) for _ in range(20)]
+    assert not any(copy.locked("key") for copy in copies)
+    assert client.status().connections <= 4
+    del copies
+    until(lambda: client.status().connections == 2)
+
+
+def test_closing_a_copy_does_not_fail_the_others(client: fairlock.Client) -> None:
+    closed, waiting = copy_of(client), copy_of(client)
+    with ThreadPoolExecutor() as pool, client.lock("key") as blocker:
+        acquire = pool.submit(waiting.acquire, "key")
+        until(lambda: client.inspect("key").waiters == 1)
+        with closed.lock("own") as lock:
+            closed.close()
+            closed.close()
+            lock.renew()
+        with pytest.raises(fairlock.ClientClosed):
+            closed.locked("key")
+        blocker.release()
+        assert acquire.result().release()
+
+
+def test_closing_the_last_copy_fails_pending_calls(client: fairlock.Client) -> None:
+    first, last = copy_of(client), copy_of(client)
+    with ThreadPoolExecutor() as pool, client.lock("key"):
+        acquire = pool.submit(last.acquire, "key", wait=30)
+        until(lambda: client.inspect("key").waiters == 1)
+        first.close()
+        last.close()
+        assert isinstance(acquire.exception(), fairlock.ClientClosed)
+    assert not copy_of(last).locked("key")
+
+
+def test_threads_open_and_close_copies(client: fairlock.Client) -> None:
+    def task(number: int) -> None:
+        with copy_of(client) as copy, copy.lock(f"key:{number}"):
+            pass
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(task, range(200)))
+
+
+def test_async_copies(address: str) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as original, copy_of(original) as kept:
+            async with copy_of(original) as closed:
+                assert closed._handle is kept._handle
+            assert not await kept.locked("key")
+            with pytest.raises(fairlock.ClientClosed):
+                await closed.locked("key")
+
+    asyncio.run(main())
+
+
+def test_copy_reads_the_current_environment(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with fairlock.Client(address) as original, copy_of(original) as earlier:
+        monkeypatch.setenv("FAIRLOCK_NAMESPACE", "app:")
+        with copy_of(original) as later, later.lock("key"):
+            assert earlier.locked("app:key")
