@@ -1,7 +1,9 @@
 //! The events that a client logs.
 
+use crate::debug::AsText;
 use crate::text::escape_line;
 use fairlock_protocol::Token;
+use std::fmt;
 use std::time::Duration;
 
 /// The severity of a [`LogRecord`].
@@ -16,7 +18,7 @@ pub enum LogLevel {
 }
 
 /// An event passed to `ClientBuilder::on_log`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogRecord {
     /// The severity.
@@ -77,5 +79,20 @@ impl LogRecord {
             LogLevel::Debug => capacity / 2,
             LogLevel::Info | LogLevel::Warn => capacity,
         }
+    }
+}
+
+impl fmt::Debug for LogRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogRecord")
+            .field("level", &self.level)
+            .field("event", &self.event)
+            .field("key", &self.key.as_deref().map(AsText))
+            .field("server", &self.server)
+            .field("message", &self.message)
+            .field("token", &self.token)
+            .field("duration", &self.duration)
+            .field("outcome", &self.outcome)
+            .finish()
     }
 }
