@@ -11,7 +11,7 @@
 
 use crate::pool::connection::{AttemptError, Connection};
 use crate::pool::{MIN_RECONNECT_DELAY, Pool, Transition};
-use crate::time::{Micros, SECOND, Timestamp, seconds};
+use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::Request;
 
 /// How long a call waits for a dial before it starts another one.
@@ -26,8 +26,8 @@ pub(crate) fn replace_silent_dial(pool: &mut Pool, now: Timestamp) {
     let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL / 2, now);
     if first.address == second.address && is_silent(first) && is_silent(second) {
         let slot = usize::from(first.id.generation < second.id.generation);
-        let silence = seconds(now - pool[slot].attempt_started_at);
-        let message = format!("no response for {silence:.1}s");
+        // The age of this dial would understate how long the server has been silent.
+        let message = "no response to a connection attempt".to_owned();
         // The calls that wait for this slot continue with its next dial.
         pool.fail(slot, AttemptError::Other(message), now);
         pool.connect(slot, now);

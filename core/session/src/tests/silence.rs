@@ -32,6 +32,21 @@ fn frozen_server_is_not_contention() {
     }
 }
 
+#[test]
+fn error_does_not_understate_silence() {
+    // Either connection may have been replaced last when the call fails.
+    for retry_for in (2000..8000).step_by(500) {
+        let mut h = retrying_for(retry_for);
+        h.accept_all();
+        let call = h.acquire("k", Wait::Forever);
+        let message = failure(&mut h, call).0.to_string();
+        if let Some((_, rest)) = message.split_once("no response for ") {
+            let silence: f64 = rest.split('s').next().unwrap().parse().unwrap();
+            assert!(silence >= 10.0, "{message}");
+        }
+    }
+}
+
 /// Runs for `time` on a path that delays the replies to pings and renewals by `round_trip`, and on
 /// which no dial succeeds. Returns the other requests.
 fn run_slowly(h: &mut Harness, round_trip: Micros, time: Micros) -> Vec<String> {
