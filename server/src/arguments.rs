@@ -153,7 +153,7 @@ node.";
 
 const RUN_HELP: &str = "\
 COMMAND runs with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
-With several keys, FAIRLOCK_TOKENS has their tokens in argument order. \
+With --also, FAIRLOCK_TOKENS has the token of KEY, followed by the others in argument order. \
 The job consists of COMMAND and its descendants, except those that call setsid. \
 Signals are forwarded to COMMAND, and a terminating one to the rest of the job once COMMAND has \
 exited. The lock is released when the whole job has exited. \
@@ -353,7 +353,8 @@ impl From<ElectArgs> for RunArgs {
             close: false,
             on_lost: OnLost::Stop,
             lost_code: exit::LOST,
-            keys: vec![elect.key],
+            also: Vec::new(),
+            key: elect.key,
             command: elect.command,
         }
     }
@@ -381,7 +382,7 @@ pub(crate) struct RunArgs {
     /// Renew the lease while COMMAND runs; requires a lease of at least 1 second [default: on]
     #[arg(long, overrides_with = "no_keep_alive")]
     keep_alive: bool,
-    /// Do not renew the lease; COMMAND must finish within 7/8 of it [default: off]
+    /// Do not renew; COMMAND must end within 7/8 of the lease [default: off]
     #[arg(long)]
     no_keep_alive: bool,
     /// Stop renewing the lease this long after the grant [default: no limit]
@@ -397,15 +398,24 @@ pub(crate) struct RunArgs {
     /// Exit code if the lock is lost
     #[arg(long, value_name = "CODE", default_value_t = exit::LOST, allow_hyphen_values = true)]
     pub(crate) lost_code: u8,
-    /// Lock key; several keys are locked together, in sorted order
-    #[arg(value_parser = key_parser(), value_name = "KEY", required = true)]
-    pub(crate) keys: Vec<KeyArg>,
+    /// Lock this key too, in one lock set; can be repeated [default: none]
+    // Further positional keys would swallow the start of a command that lacks its `--`.
+    #[arg(long, value_name = "KEY", value_parser = key_parser())]
+    also: Vec<KeyArg>,
+    /// Lock key
+    #[arg(value_parser = key_parser())]
+    key: KeyArg,
     /// Command to run, with its arguments
     #[arg(last = true, required = true, value_names = ["COMMAND", "ARG"])]
     pub(crate) command: Vec<OsString>,
 }
 
 impl RunArgs {
+    /// Returns the positional key, followed by those of `--also`.
+    pub(crate) fn keys(&self) -> Vec<KeyArg> {
+        [std::slice::from_ref(&self.key), &self.also].concat()
+    }
+
     pub(crate) fn keep_alive(&self) -> bool {
         !self.no_keep_alive
     }
@@ -684,7 +694,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Par
     }
 }
 
-/// Names the replacement for an option of flock(1) that `run` lacks.
+/// Names the replacement for a form of flock(1) that `run` lacks.
 fn flock_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
     if arguments[0] != "run" || error.kind() != ErrorKind::UnknownArgument {
         return None;
@@ -695,12 +705,12 @@ fn flock_hint(arguments: &[OsString], error: &clap::Error) -> Option<String> {
         "-u" | "--unlock" => "use `fairlock release KEY TOKEN`",
         "-F" | "--no-fork" => "omit it, because `run` must keep running to renew the lease",
         "--verbose" => "use `fairlock inspect KEY` to see the holder",
-        // Clap would suggest `-- -l` for `run KEY ls -l`, which locks `ls`.
-        _ if option.len() == 2 && !arguments.contains(&"--".into()) => {
-            "put `--` before the command: `fairlock run KEY -- COMMAND`"
+        _ if !option.starts_with('-') => {
+            "put `--` before the command: `fairlock run KEY [--also KEY]... -- COMMAND`"
         }
         _ => return None,
     };
+    let option = crate::text::redact(&option);
     Some(format!("unexpected argument '{option}'; {advice}"))
 }
 
@@ -874,7 +884,9 @@ mod tests {
         for (line, expected) in [
             ("acquire --leese 1 k", "'--lease'"),
             ("acquier k", "'acquire'"),
-            ("run k true", "<KEY>... -- <COMMAND>"),
+            ("run k", "<KEY> -- <COMMAND>"),
+            ("run a b -- true", "[--also KEY]"),
+            ("run k user:password@host", "'***@host'"),
             ("--watch status", "'status --watch'"),
             ("--servers a:1 stauts", "'status'"),
             ("run -w 0 k -- true", "-n to fail immediately, or --wait 0"),

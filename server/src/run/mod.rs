@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
         )));
     }
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
-    for key in &arguments.keys {
+    for key in arguments.keys() {
         arguments
             .acquire
             .check_self_deadlock(&client, key.bytes(), &arguments.mode)?;

@@ -107,7 +107,7 @@ impl Supervisor {
         let done = self.inbox.sender();
         let pending = self.arguments.acquire.submit(
             &self.client,
-            &self.arguments.keys,
+            &self.arguments.keys(),
             &self.arguments.mode,
             self.arguments.renewal(),
             self.arguments.disconnect.release_after_disconnect,
@@ -120,7 +120,7 @@ impl Supervisor {
     fn report_wait(&mut self) {
         let is_due = self.wait_notice_at.take_if(|time| *time <= now());
         if is_due.is_some() && self.pending.is_some() {
-            connect::report_wait(&self.client, &self.arguments.keys);
+            connect::report_wait(&self.client, &self.arguments.keys());
         }
     }
 
@@ -253,7 +253,7 @@ impl Supervisor {
 
     fn report_loss(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.loss_reported, true) {
-            let key = connect::any_of(&self.arguments.keys);
+            let key = connect::any_of(&self.arguments.keys());
             report(format_args!("lost lock {key}: {reason}"));
         }
     }
@@ -293,12 +293,8 @@ impl Supervisor {
         if let Some(reason) = lock.lost_reason() {
             return Some(self.lost_before_start(reason));
         }
-        let RunArgs {
-            keys,
-            command,
-            close,
-            ..
-        } = &self.arguments;
+        let RunArgs { command, close, .. } = &self.arguments;
+        let keys = self.arguments.keys();
         let tokens: Vec<_> = keys
             .iter()
             .filter_map(|key| Some(lock.token_for(key.bytes())?.to_string()))

@@ -95,8 +95,12 @@ fn rejects_invalid_arguments() {
         &["status", "--servers=fairlock://a", "--tls"],
         "fairlocks://",
     );
-    invalid(&["run", "k"], "<KEY>... -- <COMMAND>");
-    invalid(&["run", "k", "true"], "<KEY>... -- <COMMAND>");
+    invalid(&["run", "k"], "<KEY> -- <COMMAND>");
+    for line in ["run k true", "run k df -h", "run k ssh host -- true"] {
+        let args: Vec<_> = line.split(' ').collect();
+        invalid(&args, "fairlock run KEY [--also KEY]... -- COMMAND");
+    }
+    invalid(&["run", "k", "--also", "", "--", "true"], "--also");
     invalid(&["run", "", "--", "true"], "KEY");
     invalid(
         &["run", "--lease", "0.5", "k", "--", "true"],

@@ -46,9 +46,16 @@ fn semaphore_lists_holders_and_weights() {
 fn losing_one_key_stops_command() {
     let server = Server::start();
     let script = "echo $FAIRLOCK_TOKENS; exec sleep 60";
-    let mut run = Process::start(
-        server.fairlock(["run", "--lease", "3", "b", "a", "--", "sh", "-c", script]),
-    );
+    let mut run = Process::start(server.fairlock([
+        "run",
+        "--lease=3",
+        "--also=a",
+        "b",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]));
     let tokens = run.line();
     let (b, a) = tokens.trim().split_once(' ').expect("two tokens");
     assert_eq!(inspect(&server, "a")["token"], a);
@@ -61,7 +68,7 @@ fn losing_one_key_stops_command() {
 fn nested_upgrade_is_a_deadlock() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
-    let outcome = server.run(&["run", "--shared", "a", "b", "--", binary, "acquire", "b"]);
+    let outcome = server.run(&["run", "-s", "a", "--also=b", "--", binary, "acquire", "b"]);
     assert_eq!(outcome.code, 64, "{outcome:?}");
 }
 
