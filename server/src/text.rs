@@ -1,7 +1,7 @@
 //! Terminal output: escaping of untrusted text, and aligned tables.
 
 pub(crate) use fairlock::__internal::format_duration as duration;
-use fairlock::__internal::{escape_line, is_printable};
+use fairlock::__internal::{escape_line, is_printable, shorten};
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
@@ -72,24 +72,20 @@ pub(crate) fn sanitize(text: &str) -> String {
 }
 
 /// Prepares an argument for an error message: masks the parts of an address that may contain a
-/// password (user information and query), and truncates long input.
+/// password (user information and query), and shortens long input.
 pub(crate) fn redact(input: &str) -> String {
-    const MAX_CHARS: usize = 60;
     let start = input.rfind('@');
     let end = input.find('?');
     let Some(host) = input.get(start.unwrap_or(0)..end.unwrap_or(input.len())) else {
         return "***".to_owned();
     };
-    let mut output = [
+    let output = [
         start.map_or("", |_| "***"),
         host,
         end.map_or("", |_| "?***"),
     ]
     .concat();
-    if let Some((index, _)) = output.char_indices().nth(MAX_CHARS) {
-        output.replace_range(index.., "...");
-    }
-    output
+    shorten(&output)
 }
 
 /// Returns printable text unchanged, and percent-encodes anything else.

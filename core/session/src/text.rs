@@ -39,6 +39,17 @@ fn replace_unprintable(text: &str, escape: impl Fn(char, &mut String)) -> String
     output
 }
 
+/// Omits the middle of a text of more than 60 characters. Keys often differ only at the end.
+pub fn shorten(text: &str) -> String {
+    const HEAD: usize = 20;
+    const TAIL: usize = 40;
+    let mut chars: Vec<char> = text.chars().collect();
+    if chars.len() > HEAD + TAIL {
+        chars.splice(HEAD..chars.len() - TAIL, ['…']);
+    }
+    chars.into_iter().collect()
+}
+
 /// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.
 pub fn format_duration(time: Duration) -> String {
     match time.as_secs() {

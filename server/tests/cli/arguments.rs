@@ -6,7 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 #[test]
 fn errors_truncate_long_arguments() {
-    let long = "k\u{e9}".repeat(2000);
+    let long = "k\u{e9}".repeat(2000) + "/end";
     let option = format!("--{long}");
     for (args, needle) in [
         (&["inspect", &long][..], "key must be at most 512 bytes"),
@@ -20,6 +20,7 @@ fn errors_truncate_long_arguments() {
         assert_eq!(outcome.code, 64, "{outcome:?}");
         assert!(outcome.err.contains(needle), "{outcome:?}");
         assert!(outcome.err.contains("k\u{e9}k"), "{outcome:?}");
+        assert!(outcome.err.contains("/end"), "{outcome:?}");
         assert!(outcome.err.chars().count() < 300, "{outcome:?}");
     }
 }

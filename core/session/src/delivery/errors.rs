@@ -4,19 +4,14 @@ use crate::ConnectionError;
 use crate::error::{Error, ErrorKind, LostReason};
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, Connection};
+use crate::text::shorten;
 use crate::time::{Micros, Timestamp, micros, seconds};
 use crate::types::HeldLock;
 use fairlock_protocol::{Key, Millis};
 
-/// Keys and reply lines are truncated to this length in messages.
-const MAX_QUOTED_BYTES: usize = 60;
-
+/// Quotes a key or a reply line, and shortens it if it is long.
 pub(crate) fn quote(bytes: &[u8]) -> String {
-    let mut text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_QUOTED_BYTES)]);
-    if bytes.len() > MAX_QUOTED_BYTES {
-        text += "…";
-    }
-    format!("{text:?}")
+    format!("{:?}", shorten(&String::from_utf8_lossy(bytes)))
 }
 
 pub(crate) fn quote_key(key: &Key) -> String {
@@ -180,9 +175,13 @@ mod tests {
     use super::quote;
 
     #[test]
-    fn long_keys_are_truncated() {
+    fn long_keys_keep_both_ends() {
         assert_eq!(quote(b"order:42"), "\"order:42\"");
         assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
-        assert_eq!(quote(&[b'x'; 512]), format!("\"{}…\"", "x".repeat(60)));
+        for filler in ["x", "é"] {
+            let key = format!("/srv/{}/7.csv", filler.repeat(200));
+            let expected = format!("\"/srv/{}…{}/7.csv\"", filler.repeat(15), filler.repeat(34));
+            assert_eq!(quote(key.as_bytes()), expected);
+        }
     }
 }
