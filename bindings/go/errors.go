@@ -57,8 +57,8 @@ type Error struct {
 	Code string
 	// Reason is set for [ErrLockLost].
 	Reason LostReason
-	// Holder is the oldest holder of the key for [ErrWaitTimeout]. It is nil if the server did not
-	// name one.
+	// Holder is the key's holder for [ErrWaitTimeout], chosen as in [KeyState]. It is nil if the
+	// server did not name one.
 	Holder *Holder
 	// Position is the request's last position in the queue, from 1. It is 0 if it is unknown.
 	Position int

@@ -57,7 +57,8 @@ type Waiter struct {
 
 // KeyState is the result of [Client.Inspect].
 type KeyState struct {
-	// Holder is the oldest holder, or nil if the key is free.
+	// Holder is the oldest holder, or the newest if the oldest is outranked. It is nil if the key
+	// is free.
 	Holder *Holder
 	// Waiters is the length of the queue. A free key has one only while it is reserved for a waiter
 	// that is reconnecting.
@@ -126,8 +127,9 @@ func (c *Client) Waiters(
 	return r.waiters, r.count, r.err
 }
 
-// Locks yields the oldest holder of each held key that starts with prefix, in unspecified order.
-// It fetches them in pages, so the result is not a snapshot. An error ends the sequence.
+// Locks yields one holder, chosen as in [KeyState], of each held key that starts with prefix, in
+// unspecified order. It fetches them in pages, so the result is not a snapshot. An error ends the
+// sequence.
 func (c *Client) Locks(ctx context.Context, prefix string) iter.Seq2[Holder, error] {
 	return func(yield func(Holder, error) bool) {
 		var page result

@@ -784,9 +784,9 @@ const char *fairlock_last_code(void);
 enum fairlock_lost_reason fairlock_last_lost_reason(void);
 
 /**
- * Returns the oldest holder of the key if this thread's last error is FAIRLOCK_WAIT_TIMEOUT or
- * FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client may not inspect the key,
- * the key had no holder, or a grant arrived too late.
+ * Returns the key's holder, as fairlock_inspect() chooses it, if this thread's last error is
+ * FAIRLOCK_WAIT_TIMEOUT or FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client
+ * may not inspect the key, the key had no holder, or a grant arrived too late.
  *
  * The struct belongs to the thread, and is valid until its next error or until it starts to exit.
  */
@@ -1184,8 +1184,8 @@ enum fairlock_status fairlock_observe_async(const struct fairlock_client *client
                                             void *data);
 
 /**
- * Queries the state of a key. fairlock_result_lock() returns its oldest holder at index 0, and
- * fairlock_result_count() returns the length of its queue.
+ * Queries the state of a key. fairlock_result_lock() returns its oldest holder at index 0, or
+ * the newest if the oldest is outranked. fairlock_result_count() returns the length of its queue.
  *
  * Errors: the "Request errors" at the top of this header.
  */

@@ -32,8 +32,8 @@ fn rows(limit: u32) -> u32 {
     if limit == 0 { DEFAULT_ROWS } else { limit }
 }
 
-/// Queries the state of a key. fairlock_result_lock() returns its oldest holder at index 0, and
-/// fairlock_result_count() returns the length of its queue.
+/// Queries the state of a key. fairlock_result_lock() returns its oldest holder at index 0, or
+/// the newest if the oldest is outranked. fairlock_result_count() returns the length of its queue.
 ///
 /// Errors: the "Request errors" at the top of this header.
 #[unsafe(no_mangle)]

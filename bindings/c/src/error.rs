@@ -183,9 +183,9 @@ pub extern "C" fn fairlock_last_lost_reason() -> fairlock_lost_reason {
     REASON.get()
 }
 
-/// Returns the oldest holder of the key if this thread's last error is FAIRLOCK_WAIT_TIMEOUT or
-/// FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client may not inspect the key,
-/// the key had no holder, or a grant arrived too late.
+/// Returns the key's holder, as fairlock_inspect() chooses it, if this thread's last error is
+/// FAIRLOCK_WAIT_TIMEOUT or FAIRLOCK_WOULD_BLOCK. Returns NULL after other errors, or if the client
+/// may not inspect the key, the key had no holder, or a grant arrived too late.
 ///
 /// The struct belongs to the thread, and is valid until its next error or until it starts to exit.
 #[unsafe(no_mangle)]

@@ -323,7 +323,7 @@ impl Client {
         })
     }
 
-    /// Returns the oldest holder of `key`, if any, and the length of its queue.
+    /// Returns one holder of `key`, if any, and the length of its queue. See [`KeyState`].
     ///
     /// # Errors
     ///
@@ -411,8 +411,8 @@ impl Client {
 
     /// Lists up to `limit` held locks (1 to 100,000) whose keys start with `prefix`.
     ///
-    /// Each key is listed with its oldest holder. An empty prefix matches all keys. Pass a page's
-    /// `next` as `after` to get the next page.
+    /// Each key is listed with one holder, chosen as in [`KeyState`]. An empty prefix matches all
+    /// keys. Pass a page's `next` as `after` to get the next page.
     ///
     /// # Errors
     ///

@@ -44,7 +44,7 @@ class WaitTimeout(Error, TimeoutError):
 
     @property
     def holder(self) -> HeldLock | None:
-        """The oldest holder of the key when the wait ended. Its `age` is how long it has held it.
+        """The key's holder when the wait ended, chosen as in `KeyState`.
 
         It is `None` if the client may not inspect the key, the key had no holder, or a grant
         arrived too late.

@@ -77,7 +77,8 @@ class Leader:
 class KeyState:
     """The result of `Client.inspect`. The holder's fields are `None` if the key is free.
 
-    With several holders, they describe the oldest. `Client.holders` lists them all.
+    With several holders, they describe the oldest, or the newest if the oldest is outranked.
+    `Client.holders` lists them all.
     """
 
     held: bool

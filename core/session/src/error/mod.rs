@@ -192,7 +192,8 @@ impl Error {
         }
     }
 
-    /// For [`ErrorKind::WaitTimeout`], returns the oldest holder of the key when the wait ended.
+    /// For [`ErrorKind::WaitTimeout`], returns the key's holder when the wait ended, chosen as in
+    /// [`KeyState`](crate::KeyState).
     ///
     /// This is `None` if the client may not inspect the key, the key had no holder, or a grant
     /// arrived too late. See "Locks" in `docs/semantics.md`.

@@ -213,7 +213,7 @@ public final class FairlockClient implements AutoCloseable {
     return calls.locked(Bytes.of(key)).join();
   }
 
-  /** Returns the oldest holder of {@code key} and the number of waiters. */
+  /** Returns one holder of {@code key} and the number of waiters. See {@link KeyState}. */
   public KeyState inspect(String key) {
     return calls.inspect(Bytes.of(key)).join();
   }

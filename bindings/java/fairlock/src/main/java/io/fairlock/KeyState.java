@@ -5,7 +5,7 @@ import org.jspecify.annotations.Nullable;
 /**
  * The state of a key.
  *
- * @param holder its oldest holder, or null if it is free
+ * @param holder its oldest holder (the newest if the oldest is outranked), or null if it is free
  * @param waiters the length of its queue
  */
 public record KeyState(@Nullable HeldLock holder, long waiters) {

@@ -23,8 +23,8 @@ public final class WaitTimeoutException extends FairlockException {
   }
 
   /**
-   * Returns the oldest holder of the key when the wait ended. It is absent if the client may not
-   * inspect the key, the key had no holder, or a grant arrived too late.
+   * Returns the key's holder when the wait ended, chosen as in {@link KeyState}. It is absent if
+   * the client may not inspect the key, the key had no holder, or a grant arrived too late.
    */
   public Optional<HeldLock> holder() {
     return Optional.ofNullable(holder);
