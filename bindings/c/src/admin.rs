@@ -8,7 +8,7 @@ use crate::result::{
     fairlock_held_lock, fairlock_leader, fairlock_node_status, fairlock_result, fairlock_waiter,
 };
 use crate::types::fairlock_status;
-use fairlock::__internal::DEFAULT_ROWS;
+use fairlock::__internal::{DEFAULT_ROWS, ErrorExt};
 use fairlock::{KeyState, LostReason};
 use std::ffi::{c_int, c_void};
 use std::ptr;

@@ -3,7 +3,7 @@
 use crate::result::{fairlock_held_lock, fairlock_result};
 use crate::types::fairlock_lost_reason;
 use crate::types::fairlock_status::{self, *};
-use fairlock::__internal::without_cancellation;
+use fairlock::__internal::{ErrorExt, without_cancellation};
 use fairlock::{ErrorKind, HeldLock, ServerError};
 use std::any::Any;
 use std::cell::{Cell, RefCell};

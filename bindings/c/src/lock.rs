@@ -10,7 +10,7 @@ use crate::types::{
     fairlock_done_callback, fairlock_lost_callback, fairlock_lost_reason, fairlock_status, millis,
     nul_terminated,
 };
-use fairlock::__internal::Block;
+use fairlock::__internal::{Block, ErrorExt};
 use fairlock::{Call, Lock, LockEnd, LostReason, Token};
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;

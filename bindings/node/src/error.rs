@@ -1,6 +1,7 @@
 //! Maps Rust errors to the codes from which `lib/errors.js` selects an error class.
 
 use crate::types::{HeldLock, to_bytes};
+use fairlock::__internal::ErrorExt;
 use fairlock::__internal::server::{SETTINGS, SettingKind};
 use fairlock::{Error, ErrorKind, ServerError};
 use napi::JsError;

@@ -4,6 +4,7 @@ use crate::convert::to_duration;
 use crate::error::{ErrorInfo, Result};
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
+use fairlock::__internal::ErrorExt;
 use fairlock::Lock;
 use napi::Either;
 use napi_derive::napi;

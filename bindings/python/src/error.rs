@@ -2,6 +2,7 @@
 
 use crate::convert;
 use crate::globals::globals;
+use fairlock::__internal::ErrorExt;
 use fairlock::{ErrorKind, ServerError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

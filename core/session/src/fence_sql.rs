@@ -4,7 +4,7 @@
 //! They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
 
 use crate::delivery::errors::quote_key;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorExt, ErrorKind};
 use fairlock_protocol::{Key, Token};
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The options of an acquire: their defaults, their validation and the command that they select.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorExt};
 use crate::io::{AcquireRequest, Command, Renewal};
 use crate::option_name::option;
 use crate::validate;

@@ -1,6 +1,6 @@
 //! Validates arguments and converts them to protocol types.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorExt};
 use fairlock_protocol::{Millis, Value, Wait, limits};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
 use crate::sys::fork;
 use crate::worker::COMPLETIONS;
-use fairlock_session::{CallId, CallOutcome, Command, Error};
+use fairlock_session::{CallId, CallOutcome, Command, Error, ErrorExt};
 use futures_channel::oneshot;
 use std::fmt;
 use std::pin::Pin;

@@ -7,8 +7,8 @@ use crate::net::Dialer;
 use crate::net::tls::{ClientFiles, ClientTls, Connector};
 use crate::reload::Loaded;
 use crate::secret_file::read_secrets;
-use fairlock_session::Error;
 use fairlock_session::config::{ClientConfig, SecretSource, default_name};
+use fairlock_session::{Error, ErrorExt};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 

@@ -9,7 +9,8 @@ use crate::sys::clock;
 use crate::sys::fork::PerProcess;
 use fairlock_protocol::{ClientId, Key, Token};
 use fairlock_session::{
-    CallId, Command, Error, ErrorKind, FenceSql, LockId, LockStatus, Session, SqlDialect, Timestamp,
+    CallId, Command, Error, ErrorExt, ErrorKind, FenceSql, LockId, LockStatus, Session, SqlDialect,
+    Timestamp,
 };
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

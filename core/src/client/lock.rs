@@ -5,8 +5,8 @@ use super::callback;
 use super::handle::{Handle, LockHandle};
 use fairlock_protocol::{Key, Token};
 use fairlock_session::{
-    CallOutcome, Command, Error, FenceSql, LockEnd, LockId, LockStatus, LostReason, SqlDialect,
-    validate,
+    CallOutcome, Command, Error, ErrorExt, FenceSql, LockEnd, LockId, LockStatus, LostReason,
+    SqlDialect, validate,
 };
 use std::borrow::Cow;
 use std::fmt;

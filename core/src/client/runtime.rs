@@ -6,7 +6,7 @@
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
 use crate::worker;
-use fairlock_session::{Error, ErrorKind};
+use fairlock_session::{Error, ErrorExt, ErrorKind};
 use futures_channel::oneshot;
 use std::cell::Cell;
 use std::io;

@@ -1,8 +1,8 @@
 //! Scopes, detached locks, namespaces, and what the bindings do at collection and exit.
 
 use crate::support::{client, server};
-use fairlock::__internal::Block;
 use fairlock::__internal::queue::ClientGroup;
+use fairlock::__internal::{Block, ErrorExt};
 use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
 use fairlock_test_support::{TIMEOUT, eventually};
 use std::sync::mpsc;

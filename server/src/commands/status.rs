@@ -6,7 +6,7 @@ use crate::arguments::{ConnectionOptions, StatusArgs};
 use crate::exit::{self, Failure};
 use crate::sys::terminal;
 use crate::text::{self, TextTable};
-use fairlock::__internal::escape_line;
+use fairlock::__internal::{ErrorExt, escape_line};
 use fairlock::{CancelHandle, Client, Error, Role};
 use serde::Serialize;
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use crate::options::{self, count, duration};
 use crate::{driver, host, report};
 use fairlock_protocol::{Key, Millis, Token, Wait};
 use fairlock_session::{
-    Command, Error, LogLevel, LogRecord, Namespace, SqlDialect, Target, validate,
+    Command, Error, ErrorExt, LogLevel, LogRecord, Namespace, SqlDialect, Target, validate,
 };
 use std::time::Duration;
 

@@ -9,8 +9,8 @@ use fairlock_session::config::{
 };
 use fairlock_session::option_name::spell_options_with;
 use fairlock_session::{
-    ClientEvent, ConnectionError, Error, FollowRedirects, Namespace, PoolConnectionId, Session,
-    Timestamp,
+    ClientEvent, ConnectionError, Error, ErrorExt, FollowRedirects, Namespace, PoolConnectionId,
+    Session, Timestamp,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

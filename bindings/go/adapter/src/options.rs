@@ -1,7 +1,7 @@
 //! The options and keys of the next acquire, which Go passes one at a time.
 
 use crate::memory::Input;
-use fairlock_session::{AcquireOptions, Error};
+use fairlock_session::{AcquireOptions, Error, ErrorExt};
 use std::cell::RefCell;
 use std::time::Duration;
 

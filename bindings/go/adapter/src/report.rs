@@ -5,8 +5,8 @@ use crate::memory::{lend, lend_optional};
 use crate::options::go_name;
 use fairlock_protocol::{Mode, Token};
 use fairlock_session::{
-    CallOutcome, Error, ErrorKind, HeldLock, KeyState, LogLevel, LogRecord, LostReason, Status,
-    Waiter,
+    CallOutcome, Error, ErrorExt, ErrorKind, HeldLock, KeyState, LogLevel, LogRecord, LostReason,
+    Status, Waiter,
 };
 use std::time::Duration;
 

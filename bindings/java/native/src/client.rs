@@ -6,7 +6,7 @@ use crate::queue::{self, Outcome, QUEUE};
 use crate::table::Table;
 use crate::wire::{Decoder, Reply};
 use fairlock::__internal::queue::CompletionId;
-use fairlock::__internal::{AcquireOptions, ClientOptions, spell_options_with};
+use fairlock::__internal::{AcquireOptions, ClientOptions, ErrorExt, spell_options_with};
 use fairlock::{Acquire, Client, Error, ErrorKind, FollowRedirects, Lock};
 
 static CLIENTS: Table<Client> = Table::new();

@@ -1,6 +1,7 @@
 //! Maps Rust errors to the kinds from which `Reply.java` selects an exception class.
 
 use crate::wire::{Encode, encode_as};
+use fairlock::__internal::ErrorExt;
 use fairlock::{Error, ErrorKind, ServerError};
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;

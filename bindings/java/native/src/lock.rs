@@ -5,6 +5,7 @@
 use crate::error::{Failure, Result};
 use crate::queue::{self, Outcome, QUEUE};
 use crate::wire::{Decoder, Reply};
+use fairlock::__internal::ErrorExt;
 use fairlock::__internal::queue::CompletionId;
 use fairlock::{Error, Lock};
 use std::time::Duration;

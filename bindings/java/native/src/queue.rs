@@ -4,6 +4,7 @@ use crate::error::Failure;
 use crate::log;
 use crate::table::access;
 use crate::wire::{Encode, Reply};
+use fairlock::__internal::ErrorExt;
 use fairlock::__internal::queue::{CompletionId, CompletionQueue, LockNumber, UndeliveredLock};
 use fairlock::{Call, Error, ErrorKind, Lock};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! Server addresses.
 
-use crate::error::Error;
+use crate::error::{Error, ErrorExt};
 use fairlock_protocol::limits;
 use std::fmt;
 use std::net::Ipv6Addr;

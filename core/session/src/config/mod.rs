@@ -7,7 +7,7 @@ mod url;
 pub use secrets::{MAX_SECRETS, parse_secrets, secret_lines};
 pub use url::{ServerList, parse_servers};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorExt};
 use crate::io::SessionConfig;
 use crate::namespace::Namespace;
 use crate::option_name::option;

@@ -3,7 +3,7 @@
 //! General URL parsers reject a list of hosts. Errors never quote text that could be a password.
 
 use super::address::Address;
-use crate::error::Error;
+use crate::error::{Error, ErrorExt};
 use percent_encoding::percent_decode_str;
 
 /// A parsed server list. Not `Debug`, because it contains the secret.

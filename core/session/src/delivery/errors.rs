@@ -1,7 +1,7 @@
 //! Builds the errors that calls fail with.
 
 use crate::ConnectionError;
-use crate::error::{Error, ErrorKind, LostReason};
+use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, Connection};
 use crate::text::shorten;

@@ -1,13 +1,15 @@
 //! The error type of the client.
 
 mod connection;
+mod ext;
 
 pub use connection::ConnectionError;
+pub use ext::ErrorExt;
 
 use crate::delivery::errors::quote;
 use crate::text::escape_line;
 use crate::types::HeldLock;
-use fairlock_protocol::{ErrorCode, Key};
+use fairlock_protocol::ErrorCode;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -219,61 +221,14 @@ impl Error {
         self.0.position
     }
 
-    /// If the client could use no server, returns the first one's failure, without its address.
-    #[doc(hidden)]
-    pub fn server_failure(&self) -> Option<&str> {
-        self.0.server_failure.as_deref()
-    }
-
-    #[doc(hidden)]
-    pub fn as_invalid_duration(&self) -> Option<&InvalidDuration> {
-        self.0.invalid_duration.as_ref()
-    }
-
-    #[doc(hidden)]
-    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self(Box::new(ErrorDetails {
-            kind,
-            // A message may quote a server, and applications print it.
-            message: escape_line(&message.into()),
-            key: None,
-            wire_code: None,
-            holder: None,
-            position: None,
-            server_failure: None,
-            invalid_duration: None,
-            source: None,
-        }))
-    }
-
-    #[doc(hidden)]
-    pub fn lost(reason: LostReason, key: &[u8]) -> Self {
-        Self::lost_because(reason, reason.description(), key)
-    }
-
     pub(crate) fn lost_because(reason: LostReason, cause: &str, key: &[u8]) -> Self {
         let message = format!("lock lost: {cause} (key {})", quote(key));
         Self::new(ErrorKind::LockLost { reason }, message).with_key(key)
     }
 
-    /// Returns the reason of an [`ErrorKind::LockLost`].
-    #[doc(hidden)]
-    pub fn lost_reason(&self) -> Option<LostReason> {
-        match self.0.kind {
-            ErrorKind::LockLost { reason } => Some(reason),
-            _ => None,
-        }
-    }
-
     /// Appends a clause to the message.
     pub(crate) fn with_remark(mut self, remark: impl fmt::Display) -> Self {
         self.0.message += &format!("; {remark}");
-        self
-    }
-
-    #[doc(hidden)]
-    pub fn with_key(mut self, key: impl Into<Vec<u8>>) -> Self {
-        self.0.key = Some(key.into());
         self
     }
 
@@ -287,22 +242,9 @@ impl Error {
         self
     }
 
-    /// Sets the key, unless the error already names one.
-    #[doc(hidden)]
-    pub fn or_key(mut self, key: Option<&Key>) -> Self {
-        self.0.key = self.0.key.or_else(|| key.map(Key::decode));
-        self
-    }
-
     pub(crate) fn keys_mut(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
         let ErrorDetails { key, holder, .. } = &mut *self.0;
         (key.iter_mut()).chain(holder.as_mut().map(|holder| &mut holder.key_bytes))
-    }
-
-    #[doc(hidden)]
-    pub fn with_source(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
-        self.0.source = Some(Arc::new(source));
-        self
     }
 
     /// Converts an `E` reply.
@@ -310,11 +252,6 @@ impl Error {
         let mut error = Self::new(ErrorKind::from_wire_code(code), message);
         error.0.wire_code = Some(escape_line(code));
         error
-    }
-
-    #[doc(hidden)]
-    pub fn invalid_argument(message: impl Into<String>) -> Self {
-        Self::new(ErrorKind::InvalidArgument, message)
     }
 
     pub(crate) fn invalid_key(key: &[u8], max: usize) -> Self {
@@ -335,22 +272,6 @@ impl Error {
         let mut error = Self::invalid_argument(details.message(option, format_args!("{value:?}")));
         error.0.invalid_duration = Some(details);
         error
-    }
-
-    #[doc(hidden)]
-    pub fn closed() -> Self {
-        Self::new(ErrorKind::Closed, "client is closed")
-    }
-
-    #[doc(hidden)]
-    pub fn forked() -> Self {
-        let message = "a forked child cannot use its parent's locks or pending calls";
-        Self::new(ErrorKind::Forked, message)
-    }
-
-    #[doc(hidden)]
-    pub fn cancelled() -> Self {
-        Self::new(ErrorKind::Cancelled, "operation cancelled")
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod join;
 pub(crate) mod lease;
 pub(crate) mod replay_log;
 
-use crate::error::{Error, LostReason};
+use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{
     AcquireRequest, CallId, CallOutcome, ClientEvent, KeyHash, LockId, LockStatus, OperationId,
     Renewal,

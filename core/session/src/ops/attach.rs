@@ -7,7 +7,7 @@
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::retry::{Retry, RetryConfig};
-use crate::error::{Error, LostReason};
+use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome};
 use crate::locks::TrackedLock;
 use crate::locks::lease::Lease;

@@ -3,7 +3,7 @@
 use crate::delivery::errors::quote_key;
 use crate::delivery::exchange::{Exchange, RouteState, Trigger};
 use crate::delivery::router::Router;
-use crate::error::{Error, ErrorKind, LostReason};
+use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::locks::join::Joins;
 use crate::locks::lease::Lease;

@@ -5,7 +5,7 @@ use super::cancel::CancelOp;
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
-use crate::error::{Error, LostReason};
+use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::locks::replay_log::{REPLAY_WINDOW, Replay};
 use crate::locks::{LockState, TrackedLock};

@@ -9,7 +9,7 @@
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::retransmit::Retransmit;
-use crate::error::{Error, ErrorKind, LostReason};
+use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
 use crate::locks::lease::Lease;
 use crate::locks::{LockState, TrackedLock};

@@ -10,7 +10,7 @@ use crate::delivery::errors;
 use crate::delivery::exchange::Trigger;
 use crate::delivery::retry::RetryConfig;
 use crate::delivery::router::Router;
-use crate::error::{Error, LostReason};
+use crate::error::{Error, ErrorExt, LostReason};
 use crate::fence_sql::{self, FenceRow, FenceSql, SqlDialect};
 use crate::io::{
     CallId, CallOutcome, ClientEvent, Command, LockId, LockStatus, PoolConnectionId, SessionConfig,

@@ -1,6 +1,7 @@
 //! Closing, draining and exit.
 
 use super::*;
+use crate::ErrorExt;
 
 #[test]
 fn close_fails_calls_that_name_no_lock() {

@@ -1,6 +1,7 @@
 //! Lock sets and observers.
 
 use super::*;
+use crate::ErrorExt;
 
 impl Harness {
     /// Requests the set `a`, `b` with a 3 s lease and a 4 s wait.

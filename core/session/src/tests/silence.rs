@@ -1,6 +1,7 @@
 //! Frozen servers, slow paths, silent connections and unanswered dials.
 
 use super::*;
+use crate::ErrorExt;
 use std::collections::VecDeque;
 
 fn retrying_for(millis: u64) -> Harness {

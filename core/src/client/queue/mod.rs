@@ -13,7 +13,7 @@ use super::call::{Call, CancelHandle};
 use super::lock::Lock;
 use crate::sys::fork::{self, PerProcess};
 use crate::sys::thread;
-use fairlock_session::{Error, ErrorKind, LogLevel, LogRecord};
+use fairlock_session::{Error, ErrorExt, ErrorKind, LogLevel, LogRecord};
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::mem;
