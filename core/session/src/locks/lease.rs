@@ -46,8 +46,8 @@ impl Lease {
 pub(crate) struct LockLease {
     /// The latest lease of the acquire's length. Automatic renewal follows it.
     regular: Lease,
-    /// The lease of any length that is reported lost last. A longer one may expire later.
-    last: Lease,
+    /// The lease that decides when the lock is reported lost. A longer one may expire later.
+    deciding: Lease,
     expires_at: Timestamp,
 }
 
@@ -55,7 +55,7 @@ impl LockLease {
     pub(crate) fn new(lease: Lease) -> LockLease {
         LockLease {
             regular: lease,
-            last: lease,
+            deciding: lease,
             expires_at: lease.expires_at(),
         }
     }
@@ -67,7 +67,7 @@ impl LockLease {
 
     /// Returns that length or, if it is shorter, the length of the lease that keeps the lock.
     pub(crate) fn shortest_length(self) -> Millis {
-        self.regular.length.min(self.last.length)
+        self.regular.length.min(self.deciding.length)
     }
 
     pub(crate) fn expires_at(self) -> Timestamp {
@@ -79,7 +79,7 @@ impl LockLease {
     }
 
     pub(crate) fn lost_at(self) -> Timestamp {
-        self.last.lost_at()
+        self.deciding.lost_at()
     }
 
     pub(crate) fn is_fresh(self, now: Timestamp) -> bool {
@@ -97,8 +97,8 @@ impl LockLease {
         if renewed.length >= length {
             self.regular.extend(Lease { length, ..renewed });
         }
-        if renewed.lost_at() > self.last.lost_at() {
-            self.last = renewed;
+        if renewed.lost_at() > self.deciding.lost_at() {
+            self.deciding = renewed;
         }
         self.expires_at = self.expires_at.max(renewed.expires_at());
     }
