@@ -157,7 +157,10 @@ impl LockOptions {
             tokens.any(|text| values::token(text) == Ok(holder.token))
         });
         let weights = enclosing.iter().map(|holder| holder.mode.weight());
-        let needed: u64 = (weights.chain([mode.weight.unwrap_or(1)]).map(u64::from)).sum();
+        let needed: u64 = weights
+            .chain([mode.weight.unwrap_or(1)])
+            .map(u64::from)
+            .sum();
         let blocks_us = |holder: &HeldLock| match holder.mode {
             Mode::Shared => !mode.shared,
             Mode::Permit(_) => mode.limit.is_some_and(|limit| needed > limit.into()),

@@ -236,7 +236,11 @@ impl Client {
 /// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
 fn unpack_options(packed: &[f64], value: Option<Key<'_>>) -> Result<AcquireOptions> {
     let mut pairs = packed.chunks_exact(2);
-    let mut next = || (pairs.next()).and_then(|pair| (pair[0] != 0.0).then_some(pair[1]));
+    let mut next = || {
+        pairs
+            .next()
+            .and_then(|pair| (pair[0] != 0.0).then_some(pair[1]))
+    };
     let count = |name, value: Option<f64>| value.map(|value| to_count(name, value)).transpose();
     Ok(AcquireOptions {
         lease: duration("leaseMs", next())?,
@@ -277,7 +281,9 @@ impl TryFrom<ClientOptions> for __internal::ClientOptions {
             }),
             name: options.name.map(String::into_bytes),
             namespace: options.namespace.map(String::into_bytes),
-            secret: (options.secret).map(|secret| owned_key_bytes(&secret).to_vec()),
+            secret: options
+                .secret
+                .map(|secret| owned_key_bytes(&secret).to_vec()),
             secret_file: options.secret_file.map(PathBuf::from),
             connect_timeout: duration("connectTimeoutMs", options.connect_timeout_ms)?,
             retry_for: duration("retryForMs", options.retry_for_ms)?,

@@ -124,7 +124,9 @@ impl CompletionQueue {
         if count > 1 {
             fairlock::__internal::cork();
         }
-        let wanted = (batch.into_iter()).filter_map(|(id, value)| Some((id as CallId, value?)));
+        let wanted = batch
+            .into_iter()
+            .filter_map(|(id, value)| Some((id as CallId, value?)));
         let logs = has_logs.then(|| (LOG_ID, CallValue::new(|| ())));
         let mut array = env.create_array(3 * count as u32)?;
         for (index, (id, value)) in (0..).step_by(3).zip(wanted.chain(logs)) {

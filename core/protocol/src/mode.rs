@@ -108,7 +108,8 @@ impl Mode {
             (None, Some(limit)) => {
                 let limit =
                     positive(limit).ok_or("limit must be an integer from 1 to 4294967295")?;
-                (weight.map_or(Some(1), positive))
+                weight
+                    .map_or(Some(1), positive)
                     .and_then(|weight| Permits::new(weight, limit))
                     .map(Mode::Permit)
                     .ok_or("weight must be an integer from 1 to limit")

@@ -36,7 +36,9 @@ impl Backoff {
     /// Determines the outcome of a nomination.
     pub(crate) fn update(&mut self, is_leader: bool) {
         let limit = self.failure_timeout * 2;
-        let ended = (self.nominated_at).take_if(|time| is_leader || time.elapsed() >= limit);
+        let ended = self
+            .nominated_at
+            .take_if(|time| is_leader || time.elapsed() >= limit);
         if ended.is_some() && !is_leader {
             self.extend();
         }

@@ -74,7 +74,9 @@ impl Files {
     /// Returns the write error that stopped the replica, if any, and otherwise `error`. Openraft
     /// reports a write error as debug text, or only by its consequences.
     pub(crate) fn root_cause(&self, error: io::Error) -> io::Error {
-        (self.failure.get()).map_or(error, |text| io::Error::other(text.clone()))
+        self.failure
+            .get()
+            .map_or(error, |text| io::Error::other(text.clone()))
     }
 
     /// Passes the log's records to `visit`, and returns the number of the next frame. If there are

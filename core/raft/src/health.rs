@@ -86,7 +86,9 @@ impl Probes {
         // During a membership change, a quorum needs a majority of both the old and the new voters.
         let configs = membership.get_joint_config();
         !configs.is_empty()
-            && (configs.iter()).all(|ids| ids.iter().filter(is_reached).count() * 2 > ids.len())
+            && configs
+                .iter()
+                .all(|ids| ids.iter().filter(is_reached).count() * 2 > ids.len())
     }
 
     /// Returns whether this node was removed after `membership`, the last one that it received.
@@ -119,7 +121,9 @@ impl Probes {
             if other.replaces(own) {
                 self.replaced_by = Some(report.advertise.clone());
             } else if own.replaces(other)
-                && (self.warned_at).is_none_or(|time| time.elapsed() >= WARNING_INTERVAL)
+                && self
+                    .warned_at
+                    .is_none_or(|time| time.elapsed() >= WARNING_INTERVAL)
             {
                 self.warned_at = Some(Instant::now());
                 tracing::warn!(

@@ -125,7 +125,8 @@ impl RaftLog {
     fn read(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Vec<Entry> {
         let (contents, mut bytes) = (lock(&self.contents), 0);
         let mut entries = Vec::new();
-        for (index, stored) in (contents.entries).range((range.start_bound(), Bound::Unbounded)) {
+        let from_start = (range.start_bound(), Bound::Unbounded);
+        for (index, stored) in contents.entries.range(from_start) {
             bytes += entry_size(&stored.entry);
             if !range.contains(index) || (bytes > max_bytes && !entries.is_empty()) {
                 break;

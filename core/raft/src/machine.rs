@@ -194,7 +194,9 @@ impl Machine {
             .into_iter()
             .flat_map(|stored| &stored.snapshot.chunks);
         let snapshot_bytes: usize = chunks.map(|chunk| chunk.len()).sum();
-        let is_idle = (state.changed_at).is_some_and(|time| time.elapsed() >= IDLE_TIME);
+        let is_idle = state
+            .changed_at
+            .is_some_and(|time| time.elapsed() >= IDLE_TIME);
         let may_shrink = state.changed_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
             && state.log_bytes + snapshot_bytes > min_bytes;
         if catching_up {

@@ -209,7 +209,9 @@ pub(crate) type SharedCall = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 
 impl Network {
     pub(crate) fn has_probe_connection(&self, id: u64) -> bool {
-        (lock(&self.probe_queues).get(&id)).is_some_and(|queue| !queue.is_closed())
+        lock(&self.probe_queues)
+            .get(&id)
+            .is_some_and(|queue| !queue.is_closed())
     }
 
     /// Sends a request on a member's probe connection. Returns `None` if there is none, or it fails.

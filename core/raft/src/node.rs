@@ -369,7 +369,9 @@ impl RaftNode {
             let advertise = match contact {
                 Some(contact) => &contact.advertise,
                 None if is_self => &self.config().advertise,
-                None => (probes.report(id)).map_or(&member.advertise, |report| &report.advertise),
+                None => probes
+                    .report(id)
+                    .map_or(&member.advertise, |report| &report.advertise),
             };
             let role = if contact.is_some() || (is_self && quorum.leads) {
                 MemberRole::Leader

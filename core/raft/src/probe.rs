@@ -27,7 +27,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Probes the current members. Returns only if a recovery has replaced the cluster.
 pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
     let (mut tasks, config) = (JoinSet::new(), node.config());
-    if (node.network.cluster.get()).is_some_and(|cluster| cluster.generation > 0) {
+    let cluster = node.network.cluster.get();
+    if cluster.is_some_and(|cluster| cluster.generation > 0) {
         for address in config.peers.iter().filter(|peer| **peer != config.address) {
             tasks.spawn(announce_recovery(node.clone(), address.clone()));
         }

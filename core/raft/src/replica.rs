@@ -433,8 +433,14 @@ impl Replica {
                 .copied()
                 .unwrap_or_else(Instant::now)
         };
-        let is_willing = |id| (lock(&node.probes).report(id)).is_some_and(|peer| !peer.backing_off);
-        self.synced_since = (status.members.iter())
+        let is_willing = |id| {
+            lock(&node.probes)
+                .report(id)
+                .is_some_and(|peer| !peer.backing_off)
+        };
+        self.synced_since = status
+            .members
+            .iter()
             .filter(|member| member.is_voter() && member.is_synced() && !member.is_self)
             .filter(|member| is_willing(member.id))
             .map(|member| (member.id, since(member.id)))

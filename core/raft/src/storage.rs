@@ -73,7 +73,8 @@ impl LogContents {
             Write::Vote(vote) => self.vote = Some(vote.into()),
             Write::Entry(entry, written) => {
                 let entry = Entry::from(entry);
-                (self.entries).insert(entry.log_id.index, StoredEntry { entry, written });
+                self.entries
+                    .insert(entry.log_id.index, StoredEntry { entry, written });
             }
             Write::Truncate(index) => drop(self.entries.split_off(&index)),
             Write::Purge(last) => {
@@ -112,7 +113,10 @@ impl RecoveredMachine {
         let snapshot = read_snapshot(files)?;
         // Entries are purged only after a snapshot that covers them is durable. A gap therefore
         // means that the snapshot was replaced with an older copy.
-        if log.purged > (snapshot.as_ref()).and_then(|(_, snapshot)| snapshot.meta.last_log_id) {
+        let covered = snapshot
+            .as_ref()
+            .and_then(|(_, snapshot)| snapshot.meta.last_log_id);
+        if log.purged > covered {
             return Err(damaged(SNAPSHOT, "is older than the log"));
         }
         let time = |stored: &StoredEntry| (stored.entry.log_id, to_instant(stored.written));

@@ -55,7 +55,9 @@ impl Survivor {
         Ok(Self {
             address: log.address,
             cluster_id: log.cluster.map(|cluster| cluster.id),
-            last_entry: (meta.last_log_id).map_or((0, 0), |id| (id.leader_id.term, id.index)),
+            last_entry: meta
+                .last_log_id
+                .map_or((0, 0), |id| (id.leader_id.term, id.index)),
             voters: voters.iter().map(|member| member.address.clone()).collect(),
             history,
         })

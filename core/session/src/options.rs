@@ -85,7 +85,9 @@ impl AcquireOptions {
             return Err(Error::invalid_duration("lease", lease, expected));
         }
         let optional = |name, value: Option<Duration>| {
-            (value.map(|value| validate::duration(name, value))).transpose()
+            value
+                .map(|value| validate::duration(name, value))
+                .transpose()
         };
         let request = AcquireRequest {
             mode: self.mode(is_campaign)?,

@@ -807,7 +807,9 @@ impl ClientBuilder {
             Some(variables) => variables.get(name).map(Into::into),
             None => std::env::var_os(name),
         };
-        let client = (self.options).resolve(Env(&variable), cfg!(feature = "tls"))?;
+        let client = self
+            .options
+            .resolve(Env(&variable), cfg!(feature = "tls"))?;
         LoadedConfig::new(client, self.on_log, self.log_locks)
     }
 }

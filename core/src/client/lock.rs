@@ -359,7 +359,9 @@ impl Lock {
     /// # }
     /// ```
     pub fn on_lost(&self, callback: impl FnOnce(LostReason) + Send + 'static) {
-        (self.0.handle).on_lost(self.0.id, callback::on_lost(callback));
+        self.0
+            .handle
+            .on_lost(self.0.id, callback::on_lost(callback));
     }
 
     /// Stops renewing the lock and returns its token, without releasing it.

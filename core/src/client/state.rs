@@ -143,7 +143,9 @@ impl ClientState {
         Self {
             session,
             dialer: Arc::new(config.dialer()),
-            secret_file: (config.secret_file.clone())
+            secret_file: config
+                .secret_file
+                .clone()
                 .map(|(path, loaded)| (path, Arc::new(Reloader::new(loaded)))),
             reload_timeout: (config.client.connect_timeout / 4).min(Duration::from_secs(1)),
             on_log: on_log.unwrap_or_else(|| callback::on_log(log::trace)),
@@ -287,7 +289,10 @@ impl ClientState {
     }
 
     fn log_reload_errors(&mut self) {
-        let secret = (self.secret_file.as_ref()).and_then(|(_, secret)| secret.status()?.error);
+        let secret = self
+            .secret_file
+            .as_ref()
+            .and_then(|(_, secret)| secret.status()?.error);
         for error in secret.into_iter().chain(self.dialer.reload_error()) {
             let message = format!("{error}; using the previous contents");
             let record = LogRecord::new(LogLevel::Warn, "reload_failed", &message);

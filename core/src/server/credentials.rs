@@ -225,7 +225,9 @@ fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), Str
 fn server_secrets(shared: &Reloader<Vec<Secret>>, peers: &Reloader<Vec<Secret>>) -> ServerSecrets {
     let shared = shared.get().into_iter().map(|secret| ("secret", secret));
     let peers = peers.get().into_iter();
-    (shared.chain(peers.map(|secret| ("cluster_secret", secret)))).collect()
+    shared
+        .chain(peers.map(|secret| ("cluster_secret", secret)))
+        .collect()
 }
 
 fn read(path: &Path) -> Result<Vec<Secret>, ServerError> {

@@ -176,7 +176,9 @@ fn node_config(
     let mut cluster = settings.cluster_config()?;
     cluster.first_counter = clock::first_token_counter();
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
-    let max_memory = (settings.max_memory).map_or_else(default_max_memory, |size| size.0);
+    let max_memory = settings
+        .max_memory
+        .map_or_else(default_max_memory, |size| size.0);
     let total_output = (max_memory / 4).clamp(settings.max_output_buffer.0, MAX_OUTPUT_BUFFER);
     Ok(Config {
         engine: EngineConfig {
@@ -196,7 +198,8 @@ fn node_config(
         idle_timeout: Millis::at_least(settings.idle_timeout),
         max_connections: listener::connection_limit(settings, cluster.membership.peers().count()),
         max_output_buffer: settings.max_output_buffer.0,
-        max_output_buffer_total: (settings.max_output_buffer_total)
+        max_output_buffer_total: settings
+            .max_output_buffer_total
             .map_or(total_output, |size| size.0),
         cluster,
         raft: settings.cluster_mode == ClusterMode::Raft,

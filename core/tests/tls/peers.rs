@@ -122,7 +122,9 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
         names: vec!["elsewhere".into()],
         ..CertOptions::default()
     });
-    (fixture.dir).write("ca.pem", &(read("ca.pem") + &read("new-ca.pem")));
+    fixture
+        .dir
+        .write("ca.pem", &(read("ca.pem") + &read("new-ca.pem")));
     assert_refused("elsewhere");
     issue(CertOptions::default());
     eventually("the reload", || errors().is_empty());
@@ -168,7 +170,12 @@ fn refuses_a_short_peer_secret() {
     let node = start(&use_file).unwrap();
     fixture.dir.write("peer-secrets", both);
     node.reload();
-    let error = || (view(&node).reload_status().into_iter()).find_map(|(_, file)| file.error);
+    let error = || {
+        view(&node)
+            .reload_status()
+            .into_iter()
+            .find_map(|(_, file)| file.error)
+    };
     eventually("the refusal", || error().is_some());
     assert_refused(error().unwrap(), "peer-secrets");
 }

@@ -248,7 +248,10 @@ impl Workload {
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
             // The replies to other calls would keep a connection from ever appearing stalled.
-            let is_quiet = (self.calls.values()).any(|call| matches!(call, Call::FreeKey(..)));
+            let is_quiet = self
+                .calls
+                .values()
+                .any(|call| matches!(call, Call::FreeKey(..)));
             if is_quiet || (cx.light_load && !one_in(&mut cx.rng, 6)) {
                 return;
             }
@@ -338,7 +341,9 @@ impl Workload {
     }
 
     fn is_observing(&self) -> bool {
-        (self.calls.values()).any(|call| matches!(call, Call::Observe(_)))
+        self.calls
+            .values()
+            .any(|call| matches!(call, Call::Observe(_)))
     }
 
     fn observe(&self, cx: &mut Context) -> (Command, Call) {

@@ -106,7 +106,10 @@ extern "C" fn open(
     };
     report_settings(&config);
     let id = ClientId(id.into_bytes().try_into().expect("an ID has 16 bytes"));
-    let name = (config.name.clone()).unwrap_or_else(|| default_name(hostname.into_bytes(), pid));
+    let name = config
+        .name
+        .clone()
+        .unwrap_or_else(|| default_name(hostname.into_bytes(), pid));
     let secret = match &config.secret {
         Some(SecretSource::Fixed(secret)) => Some(secret.clone()),
         _ => None,

@@ -101,7 +101,9 @@ pub(crate) fn poll() -> Reply {
     let wait = READY.wait_timeout_while(access(&IS_READY), POLL_TIMEOUT, |is_ready| !*is_ready);
     *wait.unwrap_or_else(PoisonError::into_inner).0 = false;
     let cancelled = || Error::new(ErrorKind::Cancelled, "call was cancelled").into();
-    let batch: Vec<_> = (QUEUE.drain().into_iter())
+    let batch: Vec<_> = QUEUE
+        .drain()
+        .into_iter()
         .map(|(id, outcome)| (id, outcome.unwrap_or_else(cancelled).deliver().0))
         .collect();
     Reply::of(batch)

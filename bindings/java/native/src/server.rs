@@ -45,7 +45,9 @@ fn settings(mut options: Decoder<'_>) -> Result<Settings> {
     spell_options_with(option_name);
     let mut settings = Settings::default();
     while let Some(name) = options.option() {
-        (settings.set(name, options.text())).map_err(ServerError::from)?;
+        settings
+            .set(name, options.text())
+            .map_err(ServerError::from)?;
     }
     settings.check().map_err(ServerError::from)?;
     Ok(settings)

@@ -191,7 +191,8 @@ impl File for MemoryFile {
     fn sync(&mut self) -> io::Result<()> {
         self.0.execute(|state| {
             let inode = &mut state.inodes[self.1];
-            if (state.failing_file).is_some_and(|name| inode.name.starts_with(name)) {
+            let failing = state.failing_file;
+            if failing.is_some_and(|name| inode.name.starts_with(name)) {
                 return Err(io::Error::other("disk is full"));
             }
             inode.synced.clone_from(&inode.data);

@@ -62,7 +62,9 @@ fn meta() -> SnapshotMeta {
 
 fn payload(records: &[Record]) -> Bytes {
     let mut payload = Vec::new();
-    (records.iter()).for_each(|record| record.encode(&mut payload));
+    records
+        .iter()
+        .for_each(|record| record.encode(&mut payload));
     payload.into()
 }
 
@@ -78,7 +80,9 @@ fn commands() -> [LogCommand; 2] {
 fn entries() -> Vec<Entry> {
     let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())];
     assert_eq!(support::variant_count::<wire::WirePayload>(), 3);
-    let payloads = (payloads.into_iter()).chain(commands().map(EntryPayload::Normal));
+    let payloads = payloads
+        .into_iter()
+        .chain(commands().map(EntryPayload::Normal));
     let entry = |(log_id, payload)| Entry { log_id, payload };
     (10..).map(log_id).zip(payloads).map(entry).collect()
 }

@@ -29,7 +29,11 @@ fn snapshot(index: u64) -> Snapshot {
 fn describe(storage: &Storage) -> String {
     let (id, log) = (storage.id, &storage.log);
     let entries = Vec::from_iter(log.entries.values().map(|stored| &stored.entry));
-    let snapshot = (storage.machine.snapshot.as_ref()).map(|(_, it)| (&it.meta, &it.snapshot));
+    let snapshot = storage
+        .machine
+        .snapshot
+        .as_ref()
+        .map(|(_, it)| (&it.meta, &it.snapshot));
     format!(
         "{id} {:?} {:?} {entries:?} {snapshot:?}",
         log.vote, log.purged
@@ -39,7 +43,10 @@ fn describe(storage: &Storage) -> String {
 /// Runs a node's life with a restart and two compactions. Reports the state after each step.
 fn run(disk: &Arc<MemoryDisk>, mut completed: impl FnMut(&Storage)) -> io::Result<()> {
     let append = |storage: &mut Storage, writes: &[Write]| {
-        (writes.iter().cloned()).for_each(|write| storage.log.apply(write));
+        writes
+            .iter()
+            .cloned()
+            .for_each(|write| storage.log.apply(write));
         storage.writer.append(writes)
     };
     for start in [0, 4] {

@@ -15,7 +15,9 @@ fn recover(world: &mut World, index: usize, term: u32) -> Vec<u64> {
     let chunks = TestHost::default().compact(&survivor.history).unwrap();
     let files = world.nodes[index].files.clone();
     let storage = Storage::recover(files, &survivor.address, world.rng.u64(..)).unwrap();
-    (storage.create_cluster(survivor.cluster_id.unwrap(), term, chunks)).unwrap();
+    storage
+        .create_cluster(survivor.cluster_id.unwrap(), term, chunks)
+        .unwrap();
     restore(&survivor.history)
 }
 
@@ -33,7 +35,9 @@ async fn any_member_can_start_a_new_cluster() {
     for survivor in [0, 2, 3] {
         let mut world = World::running(3, survivor as u64).await;
         // A member that cannot dial is never promoted.
-        (lock(&world.network).dial_times).insert(3, Duration::from_secs(3600));
+        lock(&world.network)
+            .dial_times
+            .insert(3, Duration::from_secs(3600));
         world.add_node();
         world.start(3);
         world

@@ -202,7 +202,9 @@ fn resolve_secret(
         explicit => explicit,
     };
     validate::length("secret", secret.as_deref(), limits::SECRET_BYTES)?;
-    Ok((secret.map(SecretSource::Fixed)).or(file.map(SecretSource::File)))
+    Ok(secret
+        .map(SecretSource::Fixed)
+        .or(file.map(SecretSource::File)))
 }
 
 /// The TLS part of [`ClientOptions`].

@@ -85,7 +85,9 @@ impl Retry {
 
     /// Returns when `retry_for` ends, if the outage starts now or has already started.
     fn ends_at(&self, now: Timestamp) -> Timestamp {
-        let start = (self.outage).map_or(now, |outage| outage.detected_at.unwrap_or(outage.since));
+        let start = self
+            .outage
+            .map_or(now, |outage| outage.detected_at.unwrap_or(outage.since));
         let end = start + self.config.retry_for;
         self.wait_deadline.map_or(end, |deadline| end.min(deadline))
     }

@@ -244,7 +244,8 @@ impl Error {
 
     pub(crate) fn keys_mut(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
         let ErrorDetails { key, holder, .. } = &mut *self.0;
-        (key.iter_mut()).chain(holder.as_mut().map(|holder| &mut holder.key_bytes))
+        key.iter_mut()
+            .chain(holder.as_mut().map(|holder| &mut holder.key_bytes))
     }
 
     /// Converts an `E` reply.

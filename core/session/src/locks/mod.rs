@@ -166,7 +166,9 @@ impl TrackedLock {
     /// Like [`Self::lost_at`], if the connection breaks at `now` or has already broken.
     pub(crate) fn valid_until(&self, now: Timestamp) -> Timestamp {
         let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
-        (self.lease.lost_at()).min(limit.map_or(Timestamp::NEVER, Lease::lost_at))
+        self.lease
+            .lost_at()
+            .min(limit.map_or(Timestamp::NEVER, Lease::lost_at))
     }
 
     pub(crate) fn status(&self, now: Timestamp) -> LockStatus {
@@ -174,7 +176,10 @@ impl TrackedLock {
         let remaining = if held {
             // The connection could break right now.
             let limit = self.after_disconnect(self.disconnected_at.unwrap_or(now));
-            (self.lease.expires_at()).min(limit.map_or(Timestamp::NEVER, Lease::expires_at)) - now
+            self.lease
+                .expires_at()
+                .min(limit.map_or(Timestamp::NEVER, Lease::expires_at))
+                - now
         } else {
             0
         };
@@ -333,7 +338,9 @@ impl TrackedLocks {
     }
 
     pub(crate) fn is_any_releasing(&self) -> bool {
-        (self.locks.values()).any(|lock| lock.state == LockState::Releasing)
+        self.locks
+            .values()
+            .any(|lock| lock.state == LockState::Releasing)
     }
 
     pub(crate) fn contains_token(&self, token: Token) -> bool {

@@ -41,7 +41,7 @@ impl CancelOp {
             confirmed_at,
             ..CancelOp::new(key, tag, cx.now)
         };
-        (cx.router.tag_owner(tag)).unwrap_or_else(|| cancel.spawn(cx))
+        cx.router.tag_owner(tag).unwrap_or_else(|| cancel.spawn(cx))
     }
 
     fn new(key: Key, tag: Tag, now: Timestamp) -> CancelOp {

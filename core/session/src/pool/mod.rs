@@ -546,7 +546,10 @@ impl Pool {
     pub(crate) fn overtaken_by(&self, ping: Transmission) -> Vec<PoolConnectionId> {
         let faster = &self[ping.connection.slot];
         let is_overtaken = |c: &&Connection| {
-            (c.stream.liveness.stalled_at()).is_some_and(|at| at <= ping.sent_at)
+            c.stream
+                .liveness
+                .stalled_at()
+                .is_some_and(|at| at <= ping.sent_at)
                 && self.can_stand_in(faster, c)
                 && (faster.is_healthy() || !c.is_healthy())
         };

@@ -121,7 +121,7 @@ impl Session {
     /// tells a caller that cancels at its own deadline why the call took so long.
     pub fn outage(&self) -> Option<Error> {
         let pool = &self.cx.router.pool;
-        (pool.has_outage(self.cx.now))
+        pool.has_outage(self.cx.now)
             .then(|| errors::connection_failed(pool, self.cx.now - self.retry.retry_for))
     }
 
@@ -351,7 +351,10 @@ impl Session {
     /// Returns the next event. `Connect` and `Close` events come before the others.
     pub fn poll_event(&mut self) -> Option<ClientEvent> {
         let cx = &mut self.cx;
-        let mut event = (cx.router.pool.poll_event())
+        let mut event = cx
+            .router
+            .pool
+            .poll_event()
             .or_else(|| cx.events.pop_front())
             .or_else(|| cx.locks.poll_event());
         if let Some(event) = &mut event {

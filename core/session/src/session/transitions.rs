@@ -163,7 +163,11 @@ fn resend(operations: Vec<OperationId>, cx: &mut OpContext) {
 ///
 /// Without `may_probe`, this sends nothing unless a node is known to answer.
 pub(crate) fn resend_overdue(may_probe: bool, cx: &mut OpContext) {
-    let is_probing = || (cx.replay.probe).is_some_and(|id| cx.scheduler.exchange(id).is_some());
+    let is_probing = || {
+        cx.replay
+            .probe
+            .is_some_and(|id| cx.scheduler.exchange(id).is_some())
+    };
     if cx.replay.has_overdue() && cx.router.pool.is_any_up() && !is_probing() {
         for request in cx.replay.take_overdue(may_probe) {
             cx.replay.probe = Some(start_replay(request, None, cx));

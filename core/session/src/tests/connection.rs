@@ -277,7 +277,10 @@ fn grant_to_resent_request_is_released_only_if_another_token_follows() {
         assert_eq!(h.all_lines(), []);
         h.reply(1, &format!("A k {token} #1.1"));
         assert_eq!(h.grant(call).token.get(), token);
-        let released = (h.all_lines().iter()).any(|(_, line)| line.starts_with("R k 100 "));
+        let released = h
+            .all_lines()
+            .iter()
+            .any(|(_, line)| line.starts_with("R k 100 "));
         assert_eq!(released, token != 100);
     }
 }

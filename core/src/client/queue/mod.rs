@@ -149,7 +149,8 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 
     /// Returns whether there are log records, and all completions that accompany them are queued.
     pub fn has_logs(&self) -> bool {
-        (self.state()).is_some_and(|state| state.log_holds == 0 && !state.logs.is_empty())
+        self.state()
+            .is_some_and(|state| state.log_holds == 0 && !state.logs.is_empty())
     }
 
     /// Removes the oldest log record.

@@ -94,10 +94,13 @@ fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), Serve
         let survivor = Survivor::read(&path).map_err(&error)?;
         let history = &survivor.history;
         table = restore(history).map_err(|source| error(io::Error::other(source)))?;
-        let written = (history.payloads.last()).map_or(history.snapshot_time, |last| last.time);
+        let written = history
+            .payloads
+            .last()
+            .map_or(history.snapshot_time, |last| last.time);
         raft = Some((survivor.voters, written.elapsed()));
         // A member that has received no locks yet already knows the ID.
-        cluster_id = (table.cluster_id()).and(survivor.cluster_id.map(ClusterId));
+        cluster_id = table.cluster_id().and(survivor.cluster_id.map(ClusterId));
         (node, last_entry, stored_term) = (Some(survivor.address), survivor.last_entry, 0);
     } else {
         let recovered;

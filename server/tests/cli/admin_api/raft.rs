@@ -31,7 +31,9 @@ fn shows_members_and_quorum() {
     eventually("a synced follower", || third.get("/readyz").status == 200);
     assert!(run("member list").out.contains(" leader "));
     eventually("three synced voters", || {
-        (run("status").out).contains("raft: 3 of 3 voters synced, quorum 2")
+        run("status")
+            .out
+            .contains("raft: 3 of 3 voters synced, quorum 2")
     });
     assert_eq!(second.json("/status.json")["raft"]["voters"], 3);
     let status = first.json("/status.json");

@@ -79,7 +79,10 @@ impl Executor<'_> {
         };
         Ok(Behaviour {
             listener,
-            tls: (node.settings.get("tls")).map(|name| self.certificates().server_config(name)),
+            tls: node
+                .settings
+                .get("tls")
+                .map(|name| self.certificates().server_config(name)),
             hello,
             pings: !is_manual("pings"),
             verifications: !is_manual("verifications"),

@@ -35,7 +35,9 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             continue;
         }
         if content == "skip-bindings" {
-            let bindings = (LANGUAGES.into_iter()).filter(|name| !["rust", "go"].contains(name));
+            let bindings = LANGUAGES
+                .into_iter()
+                .filter(|name| !["rust", "go"].contains(name));
             scenario.skip.extend(bindings.map(str::to_owned));
             continue;
         }

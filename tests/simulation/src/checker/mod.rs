@@ -542,7 +542,9 @@ impl Checker {
 
     /// Returns a release, of this client or of any, that no node has read yet.
     pub(crate) fn unsent_release(&self, client: Option<usize>) -> Option<&Hold> {
-        (self.unsent_releases.iter()).find(|hold| client.is_none_or(|client| hold.client == client))
+        self.unsent_releases
+            .iter()
+            .find(|hold| client.is_none_or(|client| hold.client == client))
     }
 
     fn release_read(&mut self, now: Micros, token: Token) {

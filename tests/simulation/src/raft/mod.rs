@@ -365,7 +365,10 @@ impl RaftModel {
     }
 
     fn catch_up(&mut self, follower: usize, leader: usize) {
-        let [to, from] = (self.replicas.get_disjoint_mut([follower, leader])).expect("two nodes");
+        let [to, from] = self
+            .replicas
+            .get_disjoint_mut([follower, leader])
+            .expect("two nodes");
         let time = to.time(self.now);
         if to.copy.applied() < from.copy.snapshot_index() {
             self.coverage.hit(Case::SnapshotResync);
@@ -491,7 +494,9 @@ impl RaftModel {
                 && network.is_online(self.now, Host::Node(node))
         };
         let [from, to] = [node, peer].map(Host::Node);
-        let delay = (network.impairment(from, to)).saturating_add(network.impairment(to, from));
+        let delay = network
+            .impairment(from, to)
+            .saturating_add(network.impairment(to, from));
         (node != peer && works(node) && works(peer) && delay < self.failure_timeout())
             .then_some(delay)
     }

@@ -56,7 +56,10 @@ impl Guest {
 
     fn call(&self, verb: &str, op: &str, arguments: &str) -> String {
         let (sender, result) = mpsc::channel();
-        (self.pending.lock().expect("not poisoned")).insert(op.to_owned(), sender);
+        self.pending
+            .lock()
+            .expect("not poisoned")
+            .insert(op.to_owned(), sender);
         let line = format!("1 {verb} {op} {arguments}\n");
         let mut input = self.input.lock().expect("not poisoned");
         input.write_all(line.as_bytes()).expect("a running driver");
@@ -109,7 +112,8 @@ struct GuestLock {
 impl GuestLock {
     fn call(&self, verb: &str, arguments: &str) -> String {
         let worker = self.worker;
-        (self.guest).call(verb, &format!("{worker}x"), &format!("{worker}{arguments}"))
+        self.guest
+            .call(verb, &format!("{worker}x"), &format!("{worker}{arguments}"))
     }
 }
 
@@ -151,5 +155,7 @@ fn rust_spelling(error: &str) -> String {
     let words = error
         .split([' ', '_'])
         .filter_map(|word| word.split_at_checked(1));
-    (words.map(|(first, rest)| first.to_uppercase() + rest)).collect()
+    words
+        .map(|(first, rest)| first.to_uppercase() + rest)
+        .collect()
 }

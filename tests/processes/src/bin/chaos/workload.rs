@@ -295,7 +295,9 @@ pub(crate) trait Held {
 impl Held for Lock {
     fn tokens(&self) -> Vec<(String, u64)> {
         let text = |key| String::from_utf8_lossy(key).into_owned();
-        (self.tokens().map(|(key, token)| (text(key), token.get()))).collect()
+        self.tokens()
+            .map(|(key, token)| (text(key), token.get()))
+            .collect()
     }
 
     fn lease(&self) -> Duration {
