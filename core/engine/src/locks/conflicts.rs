@@ -134,9 +134,7 @@ impl Engine {
     /// Returns whether a grant's client has moved on to a later attempt, or only a restart of all
     /// leases, here or on the other node, has kept the grant from expiring.
     fn is_abandoned(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
-        let request = self.table.request_id(slot);
-        let latest_attempt = request.and_then(|id| self.table.finished_attempt(id));
-        latest_attempt > Some(self.table.request(slot).attempt)
+        self.has_later_attempt(slot)
             || self.table.deadline_without_restart(slot) <= now
             || self.conflicts.revived.contains(&token)
     }

@@ -152,20 +152,35 @@ impl Engine {
     /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
     /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
     pub(super) fn serve_queue(&mut self, now: Time, lock: LockSlot) {
+        let mut dropped = 0;
         while let Some(slot) = self.table.grantable_waiter(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
-            match self.grant_to_waiter(now, slot) {
-                Ok(grant) => self.reply(connection, slot, WaitOutcome::Granted(grant)),
-                Err(reason) => {
-                    self.reply(connection, slot, WaitOutcome::Rejected(reason));
-                    self.remove_request(now, slot, EndedBy::Node);
+            if self.has_later_attempt(slot) {
+                // The client has left this connection, and may never see or release a grant.
+                self.remove_request(now, slot, EndedBy::Node);
+                dropped += 1;
+            } else {
+                match self.grant_to_waiter(now, slot) {
+                    Ok(grant) => self.reply(connection, slot, WaitOutcome::Granted(grant)),
+                    Err(reason) => {
+                        self.reply(connection, slot, WaitOutcome::Rejected(reason));
+                        self.remove_request(now, slot, EndedBy::Node);
+                    }
                 }
             }
-            if self.completions.len() >= self.config.cleanup_batch_size as usize {
+            if self.completions.len() + dropped >= self.config.cleanup_batch_size as usize {
                 return self.serve_queue_later(lock);
             }
         }
+    }
+
+    /// Returns whether a merge has shown that the client has retried a request on the other node
+    /// (Clustering 17).
+    pub(super) fn has_later_attempt(&self, slot: RequestSlot) -> bool {
+        let request = self.table.request_id(slot);
+        let latest = request.and_then(|id| self.table.finished_attempt(id));
+        latest > Some(self.table.request(slot).attempt)
     }
 
     pub(super) fn serve_queue_later(&mut self, lock: LockSlot) {

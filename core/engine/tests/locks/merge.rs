@@ -69,6 +69,28 @@ fn grant_replaces_abandoned_waiter() {
     assert_eq!(f.row("k").waiters, 0);
 }
 
+/// The client has retried on the other side, and has received and released the key there.
+#[test]
+fn abandoned_waiter_gets_no_grant() {
+    let (mut f, [a, b, c]) = setup();
+    let held = f.hold(a, "k");
+    f.queue(b, "k", tag(1, 0));
+    f.queue(c, "k", tag(1, 0));
+    let later_attempt = Record::DedupInserted {
+        request: RequestId {
+            client: ClientId([2; 16]),
+            number: 1,
+        },
+        user: user(2),
+        attempt: 1,
+        age: Millis(0),
+    };
+    f.engine.merge(f.now, later_attempt);
+    assert!(f.release("k", held));
+    f.expect_grant(c);
+    assert_eq!(f.row("k").waiters, 0);
+}
+
 #[test]
 fn only_release_leaves_tombstone() {
     let (mut f, [a]) = setup();
