@@ -25,7 +25,7 @@ use crate::Address;
 use crate::io::PoolSlot;
 use crate::pool::connection::{Connection, Greeting, Transmission};
 use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
-use fairlock_protocol::Role;
+use fairlock_protocol::{Opcode, Role};
 use std::cmp::Reverse;
 
 /// How long the own node has at least to answer the ping of rule 2, in addition to two round trips.
@@ -92,8 +92,9 @@ pub(crate) struct ActiveNode {
     /// The latest own node. Unlike `named`, this outlives its connections.
     last_used: Option<Address>,
     check: Option<PingCheck>,
-    /// When the first request was sent that the own node has declined since the last result.
-    declining_since: Option<Timestamp>,
+    /// The kind and the send time of the first request that the own node has declined, until it
+    /// serves such requests again.
+    first_declined: Option<(Opcode, Timestamp)>,
     failovers: u64,
     needs_verification: bool,
     /// Whether the own node has changed since the last log record.
@@ -349,16 +350,28 @@ impl ActiveNode {
     pub(crate) fn tolerate_decline(
         &mut self,
         connections: &[Connection],
+        opcode: Opcode,
         request: Transmission,
         now: Timestamp,
     ) -> bool {
-        self.is_patient_with(connections, request.connection.slot)
-            && now < *self.declining_since.get_or_insert(request.sent_at) + DECLINE_TIMEOUT
+        if !self.is_patient_with(connections, request.connection.slot) {
+            return false;
+        }
+        let (_, since) = *self.first_declined.get_or_insert((opcode, request.sent_at));
+        now < since + DECLINE_TIMEOUT
     }
 
     /// Records that the node at `slot` has served a request.
-    pub(crate) fn handle_result(&mut self, connections: &mut [Connection], slot: PoolSlot) {
-        self.declining_since = None;
+    pub(crate) fn handle_result(
+        &mut self,
+        connections: &mut [Connection],
+        slot: PoolSlot,
+        opcode: Opcode,
+    ) {
+        // A node whose journal has failed still serves queries and releases (Durability 6).
+        let grants = matches!(opcode, Opcode::Acquire | Opcode::Renew);
+        self.first_declined
+            .take_if(|(declined, _)| grants || *declined == opcode);
         set_suspect(connections, slot, false);
     }
 

@@ -479,10 +479,15 @@ impl Pool {
     }
 
     /// Handles the reply `unavailable` to `request`.
-    pub(crate) fn handle_unavailable(&mut self, request: Transmission, now: Timestamp) {
+    pub(crate) fn handle_unavailable(
+        &mut self,
+        opcode: Opcode,
+        request: Transmission,
+        now: Timestamp,
+    ) {
         if !self
             .active
-            .tolerate_decline(&self.connections, request, now)
+            .tolerate_decline(&self.connections, opcode, request, now)
         {
             self.suspect(request.connection.slot, now);
         }
@@ -499,8 +504,9 @@ impl Pool {
     }
 
     /// Records that the node at `slot` has served a request.
-    pub(crate) fn clear_suspicion(&mut self, slot: PoolSlot) {
-        self.active.handle_result(&mut self.connections, slot);
+    pub(crate) fn clear_suspicion(&mut self, slot: PoolSlot, opcode: Opcode) {
+        self.active
+            .handle_result(&mut self.connections, slot, opcode);
     }
 
     /// Returns the ping that a pong answers, unless a later one has been sent.

@@ -211,7 +211,7 @@ impl InboundReply<'_> {
         let now = cx.now;
         // The node serves, even if another one has answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
-            cx.router.pool.clear_suspicion(self.slot);
+            cx.router.pool.clear_suspicion(self.slot, opcode);
         }
         let mut delivered = false;
         if let Some(tag) = tag
@@ -253,7 +253,7 @@ impl InboundReply<'_> {
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
             {
-                pool.handle_unavailable(request, now);
+                pool.handle_unavailable(exchange.opcode(), request, now);
                 pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
                 current.then_some(OpInput::Trigger(Trigger::Declined))
             }

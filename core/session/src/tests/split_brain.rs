@@ -339,3 +339,24 @@ fn late_reply_during_outage_of_standby_does_not_move_client() {
     h.reply(1, "N b:1");
     assert_eq!((h.next_route(), h.logged_failovers()), (0, 0));
 }
+
+/// A node whose journal has failed still answers queries.
+#[test]
+fn queries_do_not_keep_client_on_node_that_declines_grants() {
+    let mut h = split();
+    let start = h.now;
+    h.acquire("k", Wait::Forever);
+    while h.logged_failovers() == 0 {
+        assert!(h.now - start < 2_500 * MS);
+        let key = Key::encode(b"other").expect("a key");
+        h.submit(Command::Inspect { key });
+        h.advance_alive(100 * MS);
+        for line in h.lines(0) {
+            let reply = match line.starts_with('I') {
+                true => format!("I other free 0 {}", tag(&line)),
+                false => format!("E A k unavailable {} journal write failed", tag(&line)),
+            };
+            h.reply(0, &reply);
+        }
+    }
+}
