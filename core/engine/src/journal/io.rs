@@ -101,7 +101,7 @@ pub enum DiskQueue {
     Inline,
     /// Writes of the term file.
     Term,
-    /// Segment fsyncs.
+    /// Segment fsyncs, and the pruning of snapshots at startup.
     Sync,
     /// Snapshot writes and the removal of old files.
     Snapshot,

@@ -290,3 +290,19 @@ fn term_write_is_atomic_and_durable() {
         }
     }
 }
+
+#[test]
+fn pruning_that_times_out_and_then_fails_is_one_failure() {
+    let mut node = Harness::with_keys(Durability::Fsync, 5);
+    for _ in 0..3 {
+        node.restart();
+        node.promote();
+        node.run(&[DiskQueue::Snapshot]);
+    }
+    node.expire_timer();
+    node.run(&[]);
+    node.disk.set_fault(Some(Fault::SyncFails));
+    let completion = node.disk.finish(DiskQueue::Sync).unwrap();
+    node.journal.complete(node.now, completion);
+    assert_eq!(node.journal.errors(), 1);
+}
