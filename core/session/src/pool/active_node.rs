@@ -15,9 +15,10 @@
 //! 4. A node is *suspect* if it knows no active node, replies `unavailable`, or leaves a request
 //!    unanswered until its retransmission. Requests avoid it until it serves one, is named as
 //!    active, or a failover happens.
-//! 5. In priority mode, the client is *patient* with its own node: a late reply causes no suspicion,
-//!    and neither do brief declines. The exception is a client that has only a load balancer and no
-//!    standby to announce a failover. It must search for the active node itself.
+//! 5. In priority mode, the client is *patient* with its own node: a late reply causes no
+//!    suspicion, and neither do brief declines. These end once the node grants, renews or serves
+//!    the kind of request that it declined. The exception is a client that has only a load balancer
+//!    and no standby to announce a failover. It must search for the active node itself.
 //!
 //! After every change of node, and every reconnect, the client verifies its locks.
 
@@ -31,8 +32,9 @@ use std::cmp::Reverse;
 /// How long the own node has at least to answer the ping of rule 2, in addition to two round trips.
 /// This delays the failover from a frozen node.
 const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
-/// How long the client must also have waited for any reply. This allows for two TCP retransmissions.
-/// With the default `failure_timeout`, a frozen node has been silent for longer when it is replaced.
+/// How long the client must also have waited for any reply. This allows for two TCP
+/// retransmissions. With the default `failure_timeout`, a frozen node has been silent for longer
+/// when it is replaced.
 const MIN_SILENCE: Micros = 750 * MILLISECOND;
 /// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
 /// leaves a call part of the default `retry_for` to try the other nodes.

@@ -504,7 +504,7 @@ impl Pool {
     }
 
     /// Records that the node at `slot` has served a request.
-    pub(crate) fn clear_suspicion(&mut self, slot: PoolSlot, opcode: Opcode) {
+    pub(crate) fn handle_result(&mut self, slot: PoolSlot, opcode: Opcode) {
         self.active
             .handle_result(&mut self.connections, slot, opcode);
     }

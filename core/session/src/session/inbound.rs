@@ -211,7 +211,7 @@ impl InboundReply<'_> {
         let now = cx.now;
         // The node serves, even if another one has answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
-            cx.router.pool.clear_suspicion(self.slot, opcode);
+            cx.router.pool.handle_result(self.slot, opcode);
         }
         let mut delivered = false;
         if let Some(tag) = tag
