@@ -56,7 +56,7 @@ const plural = (value, one, many = `${one}s`) => `${count(value)} ${value === 1 
 function duration(seconds) {
   if (seconds === null) return '–'
   if (seconds < 0.001) return `${Math.round(seconds * 1e6)} µs`
-  if (seconds < 1) return `${(seconds * 1e3).toPrecision(3).replace(/\.0+$/, '')} ms`
+  if (seconds < 1) return `${Number((seconds * 1e3).toPrecision(3))} ms`
   if (seconds < 60) return `${seconds < 10 ? seconds.toFixed(1) : Math.floor(seconds)} s`
   const [s, m, h, d] = [
     seconds % 60,
