@@ -786,6 +786,12 @@ impl Checker {
         } else {
             Case::AttachRetried
         });
+        // The client counts the new lease from its request, so the commit has used up part of it.
+        let for_new_token = Pending {
+            token: Some(token),
+            ..request
+        };
+        self.losses.waited(now, for_new_token);
         self.ended(now, request, position);
         let result = self
             .attaches
