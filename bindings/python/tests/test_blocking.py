@@ -223,6 +223,9 @@ def test_results_convert_to_json(client: fairlock.Client) -> None:
         pages = [to_json(client.locks(limit=1))]
         while pages[-1]["next"] is not None:
             pages.append(to_json(client.locks(after=pages[-1]["next"], limit=1)))
+        assert all(page["next"].isascii() for page in pages[:-1])
+        with pytest.raises(ValueError, match="after must be the cursor of a page, got 'café'"):
+            client.locks(after="café")
         keys = [lock["key"] for page in pages for lock in page["locks"]]
         assert sorted(keys) == ["café", "\ufffd", "\ufffd"]
         binary = pickle.loads(pickle.dumps(client.holders(b"\xff").first[0]))
@@ -258,7 +261,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
     assert page.next is None
 
     keys: list[object] = []
-    after: str | bytes | None = None
+    after: str | None = None
     while True:
         page = client.locks(after=after, limit=1)
         keys += [lock.key_bytes for lock in page.locks]

@@ -188,7 +188,7 @@ class AsyncClient(BaseClient):
         self,
         prefix: Key | None = None,
         *,
-        after: Key | None = None,
+        after: str | None = None,
         limit: int = _native.DEFAULT_ROWS,
     ) -> LockPage:
         """Return a page of held locks whose keys start with `prefix`. See `Client.locks`."""

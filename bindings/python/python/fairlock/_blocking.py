@@ -312,7 +312,7 @@ class Client(BaseClient):
         self,
         prefix: Key | None = None,
         *,
-        after: Key | None = None,
+        after: str | None = None,
         limit: int = _native.DEFAULT_ROWS,
     ) -> LockPage:
         """Return up to `limit` held locks (default: 1000) whose keys start with `prefix`.

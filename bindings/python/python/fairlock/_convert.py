@@ -162,15 +162,22 @@ def addresses(value: str | Sequence[str], name: str) -> list[str]:
 
 
 def page_options(
-    prefix: Key | None, after: Key | None, rows: int
+    prefix: Key | None, after: str | None, rows: int
 ) -> tuple[bytes, bytes | None, int]:
-    if isinstance(after, str):
-        after = after.encode(errors="surrogateescape")  # See `lock_page`.
     return (
         b"" if prefix is None else encode(prefix, "prefix"),
-        None if after is None else encode(after, "after"),
+        None if after is None else _parse_cursor(after),
         limit(rows),
     )
+
+
+def _parse_cursor(after: str) -> bytes | None:
+    if not isinstance(after, str):
+        raise _type_error("after", "a str", after)
+    try:
+        return bytes.fromhex(after) or None
+    except ValueError:
+        raise ValueError(f"after must be the cursor of a page, got {after!r}") from None
 
 
 def callback(value: OnLost, name: str) -> OnLost:
@@ -219,6 +226,6 @@ def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
 
 
 def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
-    # Surrogate escapes keep a cursor exact, even after a round trip through JSON.
-    cursor = None if next_key is None else next_key.decode(errors="surrogateescape")
+    # A key need not be text, but the cursor must survive JSON and URLs.
+    cursor = None if next_key is None else next_key.hex()
     return LockPage([held_lock(row) for row in rows], cursor)

@@ -166,7 +166,7 @@ class LockPage:
     locks: list[HeldLock]
     """Held locks, in an order chosen by the server."""
     next: str | None
-    """The `after` argument for the next page, or `None` on the last page."""
+    """An opaque cursor to pass as `after` for the next page, or `None` on the last page."""
 
 
 @dataclass(frozen=True, slots=True)
