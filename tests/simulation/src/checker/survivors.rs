@@ -6,6 +6,7 @@
 use super::model::PerNode;
 use crate::history::FaultEvent;
 use crate::time::Micros;
+use fairlock_engine::locks::term_of;
 use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
 use std::collections::BTreeMap;
@@ -154,6 +155,12 @@ impl Survivors {
         let changes = &self.leases.get(&token)?.positions;
         let has_change = |end: &&Position| changes.iter().any(|change| includes(**end, *change));
         Some(self.journals.as_ref()?.iter().find(has_change)?.node)
+    }
+
+    /// Returns whether a hello with `token` keeps a starting `node` waiting (Clustering 3). One from
+    /// the last term of its journal does not, even if power loss has cut that term short.
+    pub(super) fn shows_newer_state(&self, token: Token, node: usize) -> bool {
+        term_of(token) > self.processes[node].recovered.term
     }
 
     /// Records that a node may have become active without the others' journals (Durability 7).
