@@ -153,6 +153,11 @@ impl Losses {
         }
     }
 
+    /// Returns whether every lease that a node has confirmed for the grant has ended.
+    pub(super) fn has_expired(&self, now: Micros, token: Token) -> bool {
+        self.grants[&token].expires_at <= now
+    }
+
     /// Returns why a client may have run out of time to confirm its grant.
     pub(super) fn timeout(
         &self,

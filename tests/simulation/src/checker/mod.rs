@@ -466,7 +466,12 @@ impl Checker {
                 .outranked
                 .get(&hold.token)
                 .copied()
-                .or_else(|| self.losses.denial(hold, &self.model, &self.service)),
+                .or_else(|| self.losses.denial(hold, &self.model, &self.service))
+                // After a pause, a client reads `stale` before it notices that the lease has ended.
+                .or_else(|| {
+                    let timeout = self.losses.timeout(now, hold, terms, &self.service);
+                    timeout.filter(|_| self.losses.has_expired(now, hold.token))
+                }),
             LostReason::Closed => terms.ends_with_client.then_some(Case::LostAtClose),
             _ => self.losses.timeout(now, hold, terms, &self.service),
         });
