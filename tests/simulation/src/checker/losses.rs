@@ -126,12 +126,12 @@ impl Losses {
         self.update(token, |grant| grant.denied_by = Some(node));
     }
 
-    /// Returns why a client may have been told that its token is stale.
+    /// Returns why a node may have replied `stale` to the holder.
     pub(super) fn denial(&self, hold: &Hold, model: &Model, service: &Service) -> Option<Case> {
         let grant = &self.grants[&hold.token];
         let keepers = || (0..model.nodes().len()).filter(|node| grant.keepers[*node]);
         let denier = grant.denied_by.filter(|_| !model.is_raft())?;
-        // The client may have left a node while the confirmation was under way.
+        // The client may have left a node while the confirmation was in flight.
         let earlier = grant.confirmed_at.saturating_sub(DETECTION_TIME);
         let is_split = model.allowed().divergence;
         let has_failed = |node| model.has_failed_since(node, grant.confirmed_at);
