@@ -74,6 +74,11 @@ impl Service {
                     self.is_available &= !is_recent(model.nodes()[node].started_at);
                 }
                 Some(ServingState::Redirecting) => self.served_at[node] = None,
+                // The clients follow a handoff to it, although it first awaits a merge.
+                Some(ServingState::Frozen { .. }) if self.served_at[node].is_none() => {
+                    self.served_at[node] = Some(now);
+                    self.is_available = false;
+                }
                 // Its successor announces the failover.
                 None if !self.had_rival[node] => self.served_at[node] = None,
                 // Its clients stay until it has refused or ignored them for a while (Clients 16).
