@@ -87,6 +87,13 @@ impl Losses {
         }
     }
 
+    /// A refused attach leaves no record, so a merge cannot tell that it was a later attempt.
+    pub(super) fn attach_refused(&mut self, request: Pending) {
+        if let Some(acquire) = request.acquire {
+            self.attempts.remove(&(acquire.id, request.node));
+        }
+    }
+
     /// Records a reply that grants or renews a lock for `lease`.
     pub(super) fn confirmed(&mut self, now: Micros, request: Pending, token: Token, lease: Millis) {
         self.update(token, |grant| {

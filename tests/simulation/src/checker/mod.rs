@@ -659,6 +659,7 @@ impl Checker {
             Reply::Attached {
                 token: Some(token), ..
             } => self.attached(now, request, token, position),
+            Reply::Attached { token: None, .. } => self.losses.attach_refused(request),
             Reply::Released { .. } => self.ended(now, request, position),
             Reply::Observed { key, leader, .. } => {
                 self.check_outranked(now, request.node, node);
