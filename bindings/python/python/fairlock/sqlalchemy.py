@@ -12,7 +12,7 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from enum import Enum, auto
+from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -121,9 +121,9 @@ def _claim(db: Session | Connection, statements: _sql.Statements) -> None:
 class _State(Enum):
     """The progress of a fenced transaction. It only moves forward."""
 
-    UNVERIFIED = auto()  # The block is running or has failed. A commit rolls back and raises.
-    VERIFIED = auto()  # The block has ended inside the transaction that checked the token.
-    COMMITTED = auto()  # `_Transaction` has sent COMMIT itself, and only cleanup remains.
+    UNVERIFIED = 1  # The block is running or has failed. A commit rolls back and raises.
+    VERIFIED = 2  # The block has ended inside the transaction that checked the token.
+    COMMITTED = 3  # `_Transaction` has sent COMMIT itself, and only cleanup remains.
 
 
 class _Transaction:
