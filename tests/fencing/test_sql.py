@@ -115,6 +115,8 @@ def test_largest_set_with_hostile_keys(db, reference, client):
 
 @pytest.mark.dialects("postgresql", "mysql")
 def test_other_keys_are_not_blocked(db, reference, key, background):
+    # While InnoDB purges the deleted rows of earlier tests, it can give the holder a gap lock.
+    db.sql("TRUNCATE TABLE fairlock_fence")
     holder = reference()
     holder.lock(key)
     holder.begin()
