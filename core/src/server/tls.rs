@@ -267,6 +267,9 @@ mod tests {
 
     /// Dials from one node to another, which have these secrets, and reads the ClientHello.
     async fn dial(from: &[&str], to: &[&str]) -> (Dial, ConnectOutcome) {
+        // The `ring` feature may be off. This fails if another test has installed the provider.
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = TempDir::new("hello");
         certificates::write_all(dir.path());
         let settings = Settings {
