@@ -3,8 +3,8 @@
 //! The statements contain only constants, integers and hexadecimal digits, so no key can inject SQL.
 //! They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
 
-use crate::delivery::errors::quote_key;
 use crate::error::{Error, ErrorExt, ErrorKind};
+use crate::text::quote_key;
 use fairlock_protocol::{Key, Token};
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Text for terminals and logs: escaping of input from the network, and durations.
 
+use fairlock_protocol::Key;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -50,6 +51,15 @@ pub fn shorten(text: &str) -> String {
     chars.into_iter().collect()
 }
 
+/// Quotes a key or a reply line, and shortens it if it is long.
+pub(crate) fn quote(bytes: &[u8]) -> String {
+    format!("{:?}", shorten(&String::from_utf8_lossy(bytes)))
+}
+
+pub(crate) fn quote_key(key: &Key) -> String {
+    quote(&key.decode())
+}
+
 /// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.
 pub fn format_duration(time: Duration) -> String {
     match time.as_secs() {
@@ -69,6 +79,17 @@ mod tests {
         let formatted = [4_290, 59_999, 185_000, 3_660_000, 198_000_000]
             .map(|millis| format_duration(Duration::from_millis(millis)));
         assert_eq!(formatted, ["4.2s", "59.9s", "3m05s", "1h01m", "2d07h"]);
+    }
+
+    #[test]
+    fn long_keys_keep_both_ends() {
+        assert_eq!(quote(b"order:42"), "\"order:42\"");
+        assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
+        for filler in ["x", "é"] {
+            let key = format!("/srv/{}/7.csv", filler.repeat(200));
+            let expected = format!("\"/srv/{}…{}/7.csv\"", filler.repeat(15), filler.repeat(34));
+            assert_eq!(quote(key.as_bytes()), expected);
+        }
     }
 
     #[test]

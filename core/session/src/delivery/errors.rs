@@ -4,19 +4,10 @@ use crate::ConnectionError;
 use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, Connection};
-use crate::text::shorten;
+use crate::text::quote_key;
 use crate::time::{Micros, Timestamp, micros, seconds};
 use crate::types::HeldLock;
 use fairlock_protocol::{Key, Millis};
-
-/// Quotes a key or a reply line, and shortens it if it is long.
-pub(crate) fn quote(bytes: &[u8]) -> String {
-    format!("{:?}", shorten(&String::from_utf8_lossy(bytes)))
-}
-
-pub(crate) fn quote_key(key: &Key) -> String {
-    quote(&key.decode())
-}
 
 /// Describes the locks that outlive the client, which was closed or whose process is exiting.
 pub(crate) fn still_held(keys: &[&Key]) -> String {
@@ -167,21 +158,5 @@ fn with_last_cause<'a>(
     match causes.max_by_key(|(at, _)| *at) {
         Some((_, source)) => error.with_source(source.clone()),
         None => error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quote;
-
-    #[test]
-    fn long_keys_keep_both_ends() {
-        assert_eq!(quote(b"order:42"), "\"order:42\"");
-        assert_eq!(quote(&[b'x'; 60]), format!("\"{}\"", "x".repeat(60)));
-        for filler in ["x", "é"] {
-            let key = format!("/srv/{}/7.csv", filler.repeat(200));
-            let expected = format!("\"/srv/{}…{}/7.csv\"", filler.repeat(15), filler.repeat(34));
-            assert_eq!(quote(key.as_bytes()), expected);
-        }
     }
 }

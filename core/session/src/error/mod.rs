@@ -6,8 +6,7 @@ mod ext;
 pub use connection::ConnectionError;
 pub use ext::ErrorExt;
 
-use crate::delivery::errors::quote;
-use crate::text::escape_line;
+use crate::text::{escape_line, quote};
 use crate::types::HeldLock;
 use fairlock_protocol::ErrorCode;
 use std::borrow::Cow;

@@ -1,6 +1,5 @@
 //! The interface of an operation's state machine, and the context that it runs in.
 
-use crate::delivery::errors::quote_key;
 use crate::delivery::exchange::{Exchange, RouteState, Trigger};
 use crate::delivery::router::Router;
 use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
@@ -12,6 +11,7 @@ use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
 use crate::ops::scheduler::{OpTask, Scheduler};
 use crate::pool::connection::Transmission;
+use crate::text::quote_key;
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;

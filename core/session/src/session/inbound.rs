@@ -12,6 +12,7 @@ use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, ConnectionState, Transmission};
 use crate::pool::hello::HelloIdentity;
 use crate::session::transitions;
+use crate::text::quote;
 use crate::time::Timestamp;
 use fairlock_protocol::{ErrorCode, Key, KeyRef, Opcode, Reply, Tag, limits, take_line};
 
@@ -280,7 +281,7 @@ fn find_exchange(tag: Tag, cx: &OpContext) -> Option<&Exchange> {
 }
 
 fn unexpected(line: &[u8]) -> AttemptError {
-    AttemptError::Protocol(format!("unexpected reply {}", errors::quote(line)))
+    AttemptError::Protocol(format!("unexpected reply {}", quote(line)))
 }
 
 fn rejected(code: &str, text: &str) -> AttemptError {
