@@ -33,7 +33,7 @@ impl ListCursor {
     }
 
     /// Passes up to `limit` rows to `emit`, and returns whether there may be more. A row
-    /// describes the key's oldest holder.
+    /// describes the key's oldest holder, or its newest if the oldest is outranked.
     ///
     /// The work per call is bounded, so a call can return true without emitting a row.
     pub fn next_rows(

@@ -14,6 +14,7 @@ impl LockTable {
         now: Time,
         start: &MergePosition,
     ) -> impl Iterator<Item = (MergePosition, Option<Record>)> {
+        // The parts that precede `start` begin beyond their last slot, so they are empty.
         let (first_request, first_entry, tombstone) = match start {
             MergePosition::Request(slot) => (slot.number(), 0, &SnapshotPosition::START),
             MergePosition::Dedup(slot) => (u32::MAX, slot.number(), &SnapshotPosition::START),
