@@ -202,7 +202,8 @@ impl Supervisor {
                 let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
-                (self.lock, self.granted_at) = (Some(lock), now());
+                self.lock = Some(lock);
+                self.granted_at = now();
                 RunEvent::Granted { expiry }
             }
             Err(error) => {

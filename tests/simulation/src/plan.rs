@@ -182,7 +182,8 @@ impl Plan {
     }
 
     fn with_raft(mut self, nodes: usize) -> Self {
-        (self.nodes, self.extra_peer) = (nodes, false);
+        self.nodes = nodes;
+        self.extra_peer = false;
         (self.config.raft, self.config.cluster.sync_standbys) = (true, 0);
         // The Raft log replaces the journal.
         self.journal.durability = Durability::Ephemeral;

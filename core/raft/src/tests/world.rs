@@ -155,12 +155,15 @@ impl Application {
         match event {
             RaftEvent::Reset(_) | RaftEvent::Apply(_) => panic!("the log decoded a payload"),
             RaftEvent::BecameLeader { epoch } => {
-                (self.epoch, self.epochs) = (Some(epoch), self.epochs + 1)
+                self.epoch = Some(epoch);
+                self.epochs += 1;
             }
             RaftEvent::Committed => self.proposing = false,
             RaftEvent::Freeze => self.freezing = true,
             RaftEvent::SteppedDown => {
-                (self.epoch, self.proposing, self.freezing) = (None, false, false)
+                self.epoch = None;
+                self.proposing = false;
+                self.freezing = false;
             }
             RaftEvent::Status(status) => self.status = status,
             RaftEvent::MembershipChanged(result) => self.changed = Some(result),

@@ -107,7 +107,8 @@ impl LogCopy {
         for time in self.times.iter_mut().chain([&mut self.snapshot_time]) {
             time.0 = time.0.saturating_sub(clock_step);
         }
-        (self.applied, self.delivered) = (self.snapshot_index, None);
+        self.applied = self.snapshot_index;
+        self.delivered = None;
     }
 
     pub(super) fn apply_until(&mut self, now: Time, index: usize) {
@@ -136,7 +137,8 @@ impl LogCopy {
         if due {
             self.snapshot = encode(&self.restore(log), now);
             self.times.drain(..batches.len());
-            (self.snapshot_index, self.snapshot_time) = (self.applied, now);
+            self.snapshot_index = self.applied;
+            self.snapshot_time = now;
         }
         due
     }

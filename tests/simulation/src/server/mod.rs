@@ -282,7 +282,9 @@ impl Server {
 
     fn exit(&mut self, cx: &mut Context, exit: Exit) {
         self.record_coverage(&mut cx.coverage);
-        (self.process, self.paused, self.next_step) = (None, false, NEVER);
+        self.process = None;
+        self.paused = false;
+        self.next_step = NEVER;
         self.demoted_at = None;
         let (crash, case) = match exit {
             Exit::Stopped => (None, Case::GracefulStop),

@@ -131,7 +131,8 @@ impl Harness {
         other.engine.demote();
         other.promote();
         (0..keys).for_each(|key| other.toggle(key));
-        (self.engine, self.position) = (other.engine, other.position);
+        self.engine = other.engine;
+        self.position = other.position;
         self.history
             .insert(self.position, grants(self.engine.table()));
         self.journal.replace(self.position);
