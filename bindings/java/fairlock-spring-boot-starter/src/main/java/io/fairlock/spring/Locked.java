@@ -47,6 +47,7 @@ public @interface Locked {
    * The key, as a SpEL expression in which arguments are {@code #name} or {@code #p0}. A collection
    * or an array throws {@link IllegalArgumentException}; use {@link FairlockClient#lockAll} for
    * several keys. Refer to an object by its ID, because its {@code toString} may not identify it.
+   * Names need the compiler's {@code -parameters} option, which Spring Boot's build plugins set.
    */
   String key();
 

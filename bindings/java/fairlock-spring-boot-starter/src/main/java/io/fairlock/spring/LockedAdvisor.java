@@ -9,6 +9,7 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Flow;
@@ -82,7 +83,8 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     MethodInterceptor advice =
         call -> {
           if (settings(call).throwOnLost && Transactions.isActive()) {
-            CommitCheck.register(CurrentLock.FRAME.get().lock());
+            // `invoke` encloses this advice, so it has set the frame.
+            CommitCheck.register(Objects.requireNonNull(CurrentLock.FRAME.get()).lock());
           }
           return call.proceed();
         };
