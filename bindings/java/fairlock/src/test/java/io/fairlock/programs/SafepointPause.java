@@ -3,6 +3,7 @@ package io.fairlock.programs;
 import io.fairlock.FairlockClient;
 import io.fairlock.LockOptions;
 import java.time.Duration;
+import java.util.concurrent.CountDownLatch;
 
 /** Holds a lock while a garbage collection stops every Java thread for three leases. */
 public final class SafepointPause {
@@ -27,8 +28,16 @@ public final class SafepointPause {
 
   /** Returns the milliseconds for which the collection waited for its safepoint. */
   private static long pause(int rounds) throws InterruptedException {
-    var spinner = new Thread(() -> sink = spin(rounds));
+    var started = new CountDownLatch(1);
+    var spinner =
+        new Thread(
+            () -> {
+              started.countDown();
+              sink = spin(rounds);
+            });
     spinner.start();
+    started.await();
+    // The loop cannot announce that it has begun, because a call would be a safepoint.
     Thread.sleep(50);
     long start = System.nanoTime();
     System.gc();
