@@ -148,14 +148,14 @@ const numberCell = (text) => ({ className: 'number', text })
 
 // ---- Charts
 // The samples survive a reload. Storage can be disabled or full, which costs only that.
-const history = []
+const samples = []
 try {
-  history.push(...JSON.parse(sessionStorage.samples))
+  samples.push(...JSON.parse(sessionStorage.samples))
 } catch {
   /* none saved */
 }
 addEventListener('pagehide', () => {
-  const samples = history.map(({ version, uptime, held, waiting, totals, histograms }) => ({
+  const saved = samples.map(({ version, uptime, held, waiting, totals, histograms }) => ({
     version,
     uptime,
     held,
@@ -164,21 +164,21 @@ addEventListener('pagehide', () => {
     histograms,
   }))
   try {
-    sessionStorage.samples = JSON.stringify(samples)
+    sessionStorage.samples = JSON.stringify(saved)
   } catch {
     /* not saved */
   }
 })
 const since = (seconds) => {
-  const last = history[history.length - 1]
-  return history.find((state) => last.uptime - state.uptime <= seconds) ?? last
+  const last = samples[samples.length - 1]
+  return samples.find((state) => last.uptime - state.uptime <= seconds) ?? last
 }
 function perSecond(select) {
-  return history
+  return samples
     .slice(1)
     .map(
       (state, at) =>
-        (select(state) - select(history[at])) / Math.max(state.uptime - history[at].uptime, 0.001),
+        (select(state) - select(samples[at])) / Math.max(state.uptime - samples[at].uptime, 0.001),
     )
 }
 // Estimates a quantile between two histogram snapshots by linear interpolation.
@@ -196,8 +196,8 @@ function quantile(before, after, fraction) {
   return null
 }
 const latencySeries = (select) =>
-  history.map((state, at) => {
-    const from = history
+  samples.map((state, at) => {
+    const from = samples
       .slice(0, at + 1)
       .find((earlier) => state.uptime - earlier.uptime <= WINDOW_S)
     return {
@@ -218,14 +218,14 @@ const TILES = [
     name: 'Keys held',
     value: (now) => now.held,
     show: count,
-    line: () => history.map((state) => state.held),
+    line: () => samples.map((state) => state.held),
     note: (now) => (now.role === 'standby' ? 'replicated' : plural(now.connections, 'connection')),
   },
   {
     name: 'Requests waiting',
     value: (now) => now.waiting,
     show: count,
-    line: () => history.map((state) => state.waiting),
+    line: () => samples.map((state) => state.waiting),
     note: (now) =>
       now.role === 'standby'
         ? 'replicated'
@@ -260,7 +260,7 @@ const TILES = [
 let waits, releaseToGrant
 const last = (list) => list[list.length - 1] ?? null
 function averaged(select) {
-  const now = last(history),
+  const now = last(samples),
     then = since(10)
   return now === then ? 0 : (select(now) - select(then)) / (now.uptime - then.uptime)
 }
@@ -292,11 +292,11 @@ function draw(tile, values) {
 
 function show(now) {
   // Start again after a restart of the server, or after a gap that would fill the chart.
-  const elapsed = now.uptime - last(history)?.uptime
-  if (!(elapsed >= 0 && elapsed < POINTS) || now.version !== last(history).version)
-    history.length = 0
-  history.push(now)
-  if (history.length > POINTS) history.shift()
+  const elapsed = now.uptime - last(samples)?.uptime
+  if (!(elapsed >= 0 && elapsed < POINTS) || now.version !== last(samples).version)
+    samples.length = 0
+  samples.push(now)
+  if (samples.length > POINTS) samples.shift()
   const role = byId('role')
   role.hidden = false
   role.className = `pill ${outage(now) ? 'down' : now.role}`
@@ -516,9 +516,16 @@ const byKey = new Intl.Collator('en', { numeric: true })
 async function find(after) {
   const { prefix, rows } = view
   byId('more').hidden = true
-  const page = await fetchJson(
-    `locks.json?limit=200&prefix=${encodeURIComponent(prefix)}${after ? `&${keyQuery('after', after)}` : ''}`,
-  )
+  const cursor = after ? `&${keyQuery('after', after)}` : ''
+  let page
+  try {
+    page = await fetchJson(`locks.json?limit=200&prefix=${encodeURIComponent(prefix)}${cursor}`)
+  } catch (error) {
+    if (rows !== view.rows) return
+    updateTable(byId('locks'), rows.map(lockCells), 'No results.')
+    setText(byId('found'), `The search failed (${error.message}). Search again to retry.`)
+    return
+  }
   if (rows !== view.rows) return
   rows.push(...page.locks)
   rows.sort((a, b) => byKey.compare(keyText(a), keyText(b)))
