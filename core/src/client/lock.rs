@@ -19,7 +19,7 @@ use std::time::Duration;
 /// It is not tied to a thread, task or connection.
 ///
 /// Dropping it releases the lock without blocking. Use [`release`](Self::release) to wait for the
-/// server's confirmation.
+/// server's confirmation, or [`Client::close`](crate::Client::close) before the process exits.
 ///
 /// A lock can be lost. The client reports lease expiry when an eighth of the lease remains, and so
 /// before the key is granted again, unless this process is paused. After a forced release, lost
