@@ -3,7 +3,7 @@
 use crate::support::{client, server};
 use fairlock::__internal::Block;
 use fairlock::{Client, ErrorKind, KeyState, Lock};
-use fairlock_test_support::{TIMEOUT, assert_exits_cleanly, eventually, forked};
+use fairlock_test_support::{Proxy, TIMEOUT, assert_exits_cleanly, eventually, forked};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Barrier, mpsc};
 use std::time::{Duration, Instant};
@@ -218,8 +218,11 @@ fn queue_length(client: &Client, key: &str) -> u64 {
 fn dropped_lock_is_released_before_exit() {
     let server = server();
     let observer = client(&server);
+    // An exit with unread replies resets the connections. Without the proxy, the server would
+    // discard any releases that it has received but not yet executed (Clients 12).
+    let proxy = Proxy::start(server.address());
     forked(|| {
-        let client = client(&server);
+        let client = Client::new(proxy.address().to_string()).unwrap();
         let locks: Vec<_> = (0..20).map(|n| hold(&client, &n.to_string())).collect();
         drop(locks);
         std::mem::forget(client);

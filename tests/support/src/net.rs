@@ -19,6 +19,7 @@ pub fn free_address() -> SocketAddr {
 }
 
 /// Forwards connections to a server, and breaks them on demand. It needs no privileges.
+/// A reset reaches the other side as a half-close.
 pub struct Proxy {
     address: SocketAddr,
     clients: Receiver<TcpStream>,
@@ -32,7 +33,9 @@ impl Proxy {
         let address = listener.local_addr().expect("local address");
         let (accepted, clients) = channel();
         let clone = |socket: &TcpStream| socket.try_clone().expect("clone socket");
+        let (started, running) = channel();
         std::thread::spawn(move || {
+            let _ = started.send(());
             for client in listener.incoming().flatten() {
                 if accepted.send(clone(&client)).is_err() {
                     return;
@@ -45,6 +48,8 @@ impl Proxy {
                 }
             }
         });
+        // A child that is forked while a thread starts can hang.
+        running.recv().expect("the proxy's thread");
         Proxy { address, clients }
     }
 
@@ -64,6 +69,8 @@ impl Proxy {
 fn forward(mut from: TcpStream, mut to: TcpStream) {
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut from, &mut to);
-        let _ = to.shutdown(Shutdown::Both);
+        let _ = to.shutdown(Shutdown::Write);
+        // Closing with unread input would reset the connection.
+        let _ = std::io::copy(&mut from, &mut std::io::sink());
     });
 }
