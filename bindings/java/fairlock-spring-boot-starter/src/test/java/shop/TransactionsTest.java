@@ -428,6 +428,21 @@ class TransactionsTest {
     assertFalse(client.locked("order:1"));
   }
 
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void repeatedCallsInOneTransactionReleaseTheLock(boolean rollBack) {
+    plain.executeWithoutResult(
+        status -> {
+          for (int i = 0; i < 3; i++) {
+            orders.run(1, () -> {});
+          }
+          if (rollBack) {
+            status.setRollbackOnly();
+          }
+        });
+    assertFalse(client.locked("order:1"));
+  }
+
   @Test
   void lockedRunsOnTheThreadOfAsync() throws Exception {
     var holds = new CompletableFuture<Integer>();

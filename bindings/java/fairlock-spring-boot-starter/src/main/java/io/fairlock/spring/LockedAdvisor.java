@@ -254,7 +254,14 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     }
   }
 
-  private record UntilCompletion(Hold hold) implements TransactionSynchronization {
+  /** This cannot be a record: Spring ignores equal synchronizations, and each hold must unlock. */
+  private static final class UntilCompletion implements TransactionSynchronization {
+    private final Hold hold;
+
+    private UntilCompletion(Hold hold) {
+      this.hold = hold;
+    }
+
     static void register(Hold hold) {
       TransactionSynchronizationManager.registerSynchronization(new UntilCompletion(hold));
       if (hold.throwOnLost) {
