@@ -601,6 +601,7 @@ class TransactionsTest {
   void loseTheLock() {
     assertTrue(client.forceRelease("order:1"));
     while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
+      assertFalse(Thread.interrupted(), "timed out waiting for the loss");
       Thread.yield();
     }
   }
