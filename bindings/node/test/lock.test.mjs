@@ -3,7 +3,6 @@
 import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { once } from 'node:events'
 import test from 'node:test'
 import { inspect } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
@@ -167,7 +166,7 @@ test('waiters are served in FIFO order', async (t) => {
   const calls = []
   for (let position = 1; position <= 10; position++) {
     calls.push(
-      client.withLock(key, (lock) => {
+      client.withLock(key, () => {
         order.push(position)
       }),
     )
@@ -326,7 +325,7 @@ test('renew extends the lease', async (t) => {
   assert.equal(await lock.release(), true)
 })
 
-test('expiry is reported once, before the next grant', async (t) => {
+test('an expired lock is not held at the next grant, and is reported once', async (t) => {
   const client = newClient(t, server)
   const key = newKey()
   const events = []
@@ -547,7 +546,7 @@ test('GC of a released lock affects no other lock', async (t) => {
 })
 
 test('a held lock keeps its client alive', async (t) => {
-  let lock = await (async () =>
+  const lock = await (async () =>
     new Client(server.address).acquire(newKey(), { leaseMs: 1_000, keepAlive: true }))()
   for (let round = 0; round < 5; round++) {
     collectGarbage()
@@ -555,7 +554,6 @@ test('a held lock keeps its client alive', async (t) => {
   }
   assert.equal(lock.held, true)
   assert.equal(await lock.release(), true)
-  lock = undefined
 })
 
 test('a pending call keeps its client alive', async (t) => {
