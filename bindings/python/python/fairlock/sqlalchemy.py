@@ -96,7 +96,10 @@ async def _fenced_async(db: Any, lock: Lock | AsyncLock) -> AsyncIterator[Any]:
 
 
 def _claim(db: Session | Connection, statements: _sql.Statements) -> None:
-    """Switch the driver to autocommit, because SQLAlchemy would not restore a `Connection`."""
+    """Claim the key in autocommit mode.
+
+    The mode is set on the driver, because SQLAlchemy would not restore that of a `Connection`.
+    """
     with db.begin(), ExitStack() as stack:
         connection = db.connection() if isinstance(db, Session) else db
         driver: Any = connection.connection.dbapi_connection
@@ -190,7 +193,7 @@ class _Transaction:
             raise
 
     def _hide_error_after_commit(self, _: object, error: BaseException | None, __: object) -> bool:
-        """An error would make the caller repeat the write."""
+        """Suppress an error after COMMIT, which would make the caller repeat the write."""
         return self._state is _State.COMMITTED and isinstance(error, Exception)
 
 
