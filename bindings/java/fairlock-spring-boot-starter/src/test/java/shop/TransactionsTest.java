@@ -58,6 +58,7 @@ import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -111,6 +112,12 @@ class TransactionsTest {
     @Transactional
     @Locked(key = "'order:1'", throwOnLost = false)
     public void runInTransactionIgnoringLoss(Runnable body) {
+      body.run();
+    }
+
+    @Transactional(propagation = Propagation.REQUIRES_NEW)
+    @Locked(key = "'order:1'")
+    public void runInNewTransaction(Runnable body) {
       body.run();
     }
 
@@ -313,19 +320,24 @@ class TransactionsTest {
   @Test
   void lockedRunsInACallbackOfACompletedTransaction() {
     var ran = new CompletableFuture<Void>();
-    var callback =
-        new TransactionSynchronization() {
-          @Override
-          public void afterCompletion(int status) {
-            orders.run(1, () -> ran.complete(null));
-          }
-        };
     plain.executeWithoutResult(
         status -> {
           account();
-          TransactionSynchronizationManager.registerSynchronization(callback);
+          afterCompletion(() -> orders.run(1, () -> ran.complete(null)));
         });
     assertTrue(ran.isDone());
+  }
+
+  @Test
+  void everyCallbackCanLockAndWriteInANewTransaction() {
+    plain.executeWithoutResult(
+        status -> {
+          account();
+          for (int i = 0; i < 3; i++) {
+            afterCompletion(() -> orders.runInNewTransaction(() -> account().balance++));
+          }
+        });
+    assertEquals(3, balance());
   }
 
   @Test
@@ -578,6 +590,17 @@ class TransactionsTest {
     assertEquals(2, warnings.size());
     assertTrue(warnings.get(0).contains("@Locked"));
     assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
+  }
+
+  /** Runs {@code action} when Spring would run a {@code @TransactionalEventListener}. */
+  static void afterCompletion(Runnable action) {
+    TransactionSynchronizationManager.registerSynchronization(
+        new TransactionSynchronization() {
+          @Override
+          public void afterCompletion(int status) {
+            action.run();
+          }
+        });
   }
 
   static void assertRefused(Executable call) {

@@ -1,5 +1,6 @@
 package io.fairlock.spring;
 
+import org.springframework.transaction.support.ResourceHolderSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
@@ -23,8 +24,23 @@ final class Transactions {
   /** Returns whether any {@code @Transactional} scope is open, or is running its callbacks. */
   static boolean isInScope() {
     return HAS_TRANSACTIONS
-        && (TransactionSynchronizationManager.isActualTransactionActive()
-            || TransactionSynchronizationManager.isSynchronizationActive());
+        && (TransactionSynchronizationManager.isSynchronizationActive() || isCompleting());
+  }
+
+  /** Returns whether a transaction accepts no more callbacks, but is still bound to the thread. */
+  static boolean isCompleting() {
+    if (!HAS_TRANSACTIONS || TransactionSynchronizationManager.isSynchronizationActive()) {
+      return false;
+    }
+    // A callback that runs its own transaction clears the flag, but restores the resources.
+    return TransactionSynchronizationManager.isActualTransactionActive()
+        || TransactionSynchronizationManager.getResourceMap().values().stream()
+            .anyMatch(Transactions::belongsToTransaction);
+  }
+
+  private static boolean belongsToTransaction(Object resource) {
+    return resource instanceof ResourceHolderSupport holder
+        && holder.isSynchronizedWithTransaction();
   }
 
   static boolean isPresent(String name) {
