@@ -592,6 +592,22 @@ class TransactionsTest {
     assertTrue(warnings.get(1).contains("spring.jpa.open-in-view=false"));
   }
 
+  @Test
+  void warnsOfALockAfterTheCommit() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("callback.db")) {
+      logger.setFilter(record -> record.getThrown() != null && !warnings.add(record.getMessage()));
+      Runnable lock = () -> fresh.getBean(Orders.class).runInTransaction(() -> {});
+      var transactions = fresh.getBean(TransactionTemplate.class);
+      transactions.executeWithoutResult(status -> afterCompletion(lock));
+    } finally {
+      logger.setFilter(null);
+    }
+    assertEquals(1, warnings.size());
+    assertTrue(warnings.get(0).contains("REQUIRES_NEW"));
+  }
+
   /** Runs {@code action} when Spring would run a {@code @TransactionalEventListener}. */
   static void afterCompletion(Runnable action) {
     TransactionSynchronizationManager.registerSynchronization(

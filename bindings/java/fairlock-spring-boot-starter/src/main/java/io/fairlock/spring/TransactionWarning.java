@@ -11,12 +11,13 @@ final class TransactionWarning implements Runnable {
 
   @Override
   public void run() {
-    if (Transactions.isActive()) {
+    if (Transactions.isActive() || Transactions.isCompleting()) {
       warn(
           warnedOfTransaction,
           "a lock is being acquired inside a transaction, which can lose updates by reading before"
               + " the acquire or committing after the release; lock first, for example with @Locked"
-              + " on the outermost @Transactional method, or use FencedTransactionTemplate");
+              + " on the outermost @Transactional method, or use FencedTransactionTemplate; in a"
+              + " listener that runs after the commit, write only with REQUIRES_NEW");
     } else if (OpenInView.mayHaveEntities()) {
       warn(
           warnedOfEntityManager,
