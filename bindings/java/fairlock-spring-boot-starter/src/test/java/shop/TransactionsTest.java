@@ -520,6 +520,24 @@ class TransactionsTest {
   }
 
   @Test
+  void lossInACallbackBeforeTheCommitRollsBack() {
+    var callback =
+        new TransactionSynchronization() {
+          @Override
+          public void beforeCommit(boolean readOnly) {
+            account().balance++;
+            orders.run(1, () -> loseTheLock());
+          }
+        };
+    assertThrows(
+        LockLostException.class,
+        () ->
+            plain.executeWithoutResult(
+                status -> TransactionSynchronizationManager.registerSynchronization(callback)));
+    assertEquals(0, balance());
+  }
+
+  @Test
   void unknownVariableIsNotAKey() {
     assertThrows(IllegalArgumentException.class, () -> orders.misspelled(1));
   }

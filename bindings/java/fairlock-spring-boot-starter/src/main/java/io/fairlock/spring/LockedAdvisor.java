@@ -156,7 +156,12 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     CurrentLock.Frame outer = CurrentLock.FRAME.get();
     CurrentLock.FRAME.set(new CurrentLock.Frame(key, hold.lock, outer));
     try (Hold released = deferred ? null : hold) {
-      return call.proceed();
+      Object result = call.proceed();
+      if (deferred && settings.throwOnLost) {
+        // This throws after a loss. Spring skips a CommitCheck that is registered as it commits.
+        hold.lock.token();
+      }
+      return result;
     } finally {
       CurrentLock.FRAME.set(outer);
     }
