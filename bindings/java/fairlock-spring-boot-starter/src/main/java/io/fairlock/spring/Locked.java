@@ -59,7 +59,8 @@ public @interface Locked {
 
   /**
    * Whether a lost lock throws {@link LockLostException} when the method returns, and rolls back
-   * its own or a caller's transaction. Turn this off if all writes are fenced: they are valid once
+   * its own or a caller's transaction. It does not roll back a transaction that the method's body
+   * starts, so fence that one. Turn this off if all writes are fenced: they are valid once
    * committed, and a caller that retried would repeat them.
    */
   boolean throwOnLost() default true;
