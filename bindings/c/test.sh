@@ -15,7 +15,7 @@ cd "$(dirname "$0")" || exit
 . ../../packaging/common.sh
 
 valgrind=
-# The suppressions need symbols, and release builds are stripped.
+# The suppressions name functions, which a release build may inline.
 [ "${1:-}" != --valgrind ] || { valgrind=yes FAIRLOCK_PROFILE=dev && shift; }
 filter=${1:-.}
 
