@@ -108,6 +108,7 @@ networkPolicy:
 serviceMonitor:
   enabled: false
   labels: {}
+  # Above 30s, raise `for` of FairlockSplitBrain to three intervals in prometheusRule.overrides.
   interval: 15s
   # The key in auth.existingSecret that Prometheus sends. It holds one line of `admin_secret`, which
   # has several during a rotation.

@@ -87,8 +87,13 @@
     {{- fail (printf "%d of %d pods are no quorum: remove fewer members at a time" $replicas $running) }}
   {{- end }}
 
-  {{- /* Kubernetes may update parallel pods, last to first, without checking the earlier ones. */}}
   {{- if ne (get $annotations "fairlock/pod-checksum") (include "fairlock.pod" . | sha256sum) }}
+    {{- /* The only pod that stays would restart while a removed one may still grant locks. */}}
+    {{- if and (eq $replicas 1) (gt $running 1) }}
+      {{- fail (printf "this upgrade would stop all pods at once, and can lose locks: first upgrade with only replicas=1 and peerCount=%s" (get $annotations "fairlock/peer-count")) }}
+    {{- end }}
+
+    {{- /* Kubernetes may update parallel pods, last to first, without checking the earlier ones. */}}
     {{- $down := "" }}
     {{- range $ordinal := until (min $running $replicas | int) }}
       {{- $pod := printf "%s-%d" $name $ordinal }}
