@@ -76,7 +76,6 @@ jobs:
       - uses: taiki-e/install-action@cargo-deny
       - run: cargo deny check advisories
 
-  # tests/run needs Linux, but these crates do no I/O.
   macos:
     runs-on: macos-15
     timeout-minutes: 45
@@ -85,4 +84,4 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache-key: macos
-      - run: cargo test -p fairlock-protocol -p fairlock-engine -p fairlock-session
+      - run: tests/run

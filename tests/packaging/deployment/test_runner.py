@@ -1,5 +1,7 @@
 """Test that tests/run reports every failure, with stubs in place of its suites."""
 
+import os
+
 import pytest
 
 from conftest import ROOT, run
@@ -48,3 +50,23 @@ def test_skip_does_not_excuse_another_empty_suite(tmp_path, monkeypatch):
     skips = 'echo reason >>"$FAIRLOCK_SKIPPED"'
     result = run_stubs(tmp_path, monkeypatch, "go style", go=skips, style="true")
     assert "1 reason\n" in result.stdout and "broken: style\n" in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("cargo", "smoke", "code", "total"),
+    [
+        (PASSES, PASSES, 0, "2 passed, 0 failed"),
+        ("false", PASSES, 1, "0 passed, 1 failed"),
+        (PASSES, 'echo "1 passed, 2 failed"; false', 1, "2 passed, 2 failed"),
+    ],
+)
+def test_macos_runs_the_portable_tests(tmp_path, monkeypatch, cargo, smoke, code, total):
+    programs = {"uname": "echo Darwin", "cargo": f"[ $1 = build ] || {cargo}", "python3": smoke}
+    for name, body in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    result = run_stubs(tmp_path, monkeypatch, "")
+    assert result.returncode == code, result.stderr
+    assert "not run: " in result.stdout and result.stdout.endswith(f"\n{total}\n")
+    assert run_stubs(tmp_path, monkeypatch, "go").returncode == 69

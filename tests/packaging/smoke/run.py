@@ -98,16 +98,15 @@ class Case(unittest.TestCase):
         excluded = ("FAIRLOCK_", "XDG_STATE_HOME", "STATE_DIRECTORY")
         self.env = {name: os.environ[name] for name in os.environ if not name.startswith(excluded)}
 
-    def spawn(self, *command, cwd=None, **env):
-        process = Process(
-            command, Path(tempfile.mkdtemp(dir=self.dir)), cwd=cwd, env=self.env | env
-        )
+    def spawn(self, *command, cwd=None, detach=False, **env):
+        logs = Path(tempfile.mkdtemp(dir=self.dir))
+        process = Process(command, logs, cwd=cwd, env=self.env | env, start_new_session=detach)
         self.addCleanup(process.crash)
         return process
 
-    def start(self, *arguments):
+    def start(self, *arguments, detach=False):
         home = {"LOCALAPPDATA" if WINDOWS else "HOME": str(self.dir)}
-        return self.spawn(OPTIONS.fairlock, *arguments, **home)
+        return self.spawn(OPTIONS.fairlock, *arguments, detach=detach, **home)
 
     def cli(self, *arguments, code=0):
         return self.start(*arguments).finish(code)
@@ -184,7 +183,8 @@ class Run(Case):
         with socket.create_server(("127.0.0.1", 0)) as listener:
             listener.settimeout(TIMEOUT)
             command = [sys.executable, "-c", PROCESS_TREE, str(listener.getsockname()[1]), mode]
-            run = self.start("run", *options, "k", "--", *command)
+            # On macOS, `run` follows orphans only if it has no terminal.
+            run = self.start("run", *options, "k", "--", *command, detach=True)
             grandchild, _ = listener.accept()
         self.addCleanup(grandchild.close)
         grandchild.settimeout(TIMEOUT)
