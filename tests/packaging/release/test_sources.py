@@ -1,5 +1,6 @@
 """Builds the source packages. The builds share CARGO_TARGET_DIR."""
 
+import re
 import shutil
 
 import pytest
@@ -35,6 +36,18 @@ def test_npm_from_clone():
     npm_install(ROOT / "bindings/node")
     smoke(output / "fairlock", "node", "node")
     assert run("npx", "--offline", "fairlock", "--version").startswith("fairlock ")
+
+
+def test_npm_commands_of_the_readme(tmp_path, monkeypatch):
+    # npm 12 runs no install scripts by default.
+    monkeypatch.setenv("npm_config_ignore_scripts", "true")
+    monkeypatch.setenv("npm_config_offline", "true")
+    output = ROOT / "bindings/node/build"
+    shutil.rmtree(output, ignore_errors=True)
+    (tmp_path / "package.json").write_text("{}")
+    for command in re.findall("`(npm .*?)`", (ROOT / "README.md").read_text()):
+        run(*(word.replace("~/fairlock", str(ROOT)) for word in command.split()))
+    smoke(output / "fairlock", "node", "node")
 
 
 def test_crates(dist, tmp_path):
