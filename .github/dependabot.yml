@@ -11,6 +11,10 @@ updates:
     groups:
       cargo:
         patterns: ["*"]
+        exclude-patterns: ["openraft*"]
+      # A separate pull request, because each update needs the check that Cargo.toml describes.
+      openraft:
+        patterns: ["openraft*"]
 
   - package-ecosystem: pip
     directories:

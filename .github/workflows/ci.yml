@@ -32,11 +32,11 @@ jobs:
           - suites: processes chaos deployment recipes fencing
             root: true
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.suites }}
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - uses: taiki-e/install-action@nextest
       - name: Remove the runner's MySQL, which conflicts with MariaDB
         if: contains(matrix.suites, 'fencing')
@@ -49,7 +49,7 @@ jobs:
       - if: ${{ !cancelled() && matrix.root }}
         run: sudo chown -R "$USER" target ~/.cargo
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ strategy.job-index }}
           path: target/test-logs
@@ -62,7 +62,7 @@ jobs:
       matrix:
         runner: [macos-15, windows-2025, ubuntu-24.04-arm]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.runner }}

@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # The release workflow has checked this, unless the release was made by hand.
       - run: packaging/check-placeholders
       - run: gh release download "$GITHUB_REF_NAME" --pattern 'fairlock-go-*.tar.gz' --pattern SHA256SUMS

@@ -36,14 +36,14 @@ jobs:
     env:
       SEED: ${{ inputs.seed }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade test builds the latest tag.
           fetch-depth: 0
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.suites }}
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - uses: taiki-e/install-action@nextest
       - name: Remove the runner's MySQL, which conflicts with MariaDB
         if: contains(matrix.suites, 'sqlx')
@@ -58,7 +58,7 @@ jobs:
       - if: ${{ !cancelled() && matrix.root }}
         run: sudo chown -R "$USER" target ~/.cargo /dev/shm
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ strategy.job-index }}
           path: |
@@ -71,7 +71,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
       - uses: taiki-e/install-action@cargo-deny
       - run: cargo deny check advisories
@@ -80,7 +80,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
         with:
           cache-key: macos

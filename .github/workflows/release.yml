@@ -20,7 +20,7 @@ jobs:
     outputs:
       version: ${{ steps.manifest.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: manifest
         run: sed -n 's/^version = "\(.*\)"/version=\1/p' Cargo.toml >>"$GITHUB_OUTPUT"
       - if: github.event_name == 'push'
@@ -45,13 +45,13 @@ jobs:
           - { target: aarch64-apple-darwin, runner: macos-15, tests: artifacts }
           - { target: x86_64-pc-windows-msvc, runner: windows-2025, tests: artifacts }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
       - run: rustup target add ${{ matrix.target }}
       - run: rustup component add llvm-tools
         if: runner.os == 'Linux'
       - run: packaging/build --target ${{ matrix.target }} ${{ runner.os == 'Linux' && '--pgo' || '' }} server c npm wheel wheel-ft jni
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: part-${{ matrix.target }}
           path: |
@@ -77,7 +77,7 @@ jobs:
       ARCH: ${{ matrix.arch }}
       VERSION: ${{ needs.check.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
       - run: docker build --file packaging/Dockerfile --tag fairlock:base .
       - name: Add the licenses of the dependencies
@@ -91,7 +91,7 @@ jobs:
           docker run --detach --name server --env FAIRLOCK_INSECURE=true "fairlock:$VERSION"
           docker exec server /usr/bin/fairlock acquire --retry-for 30 smoke
       - run: docker save "fairlock:$VERSION" | gzip >"fairlock-image-$VERSION-$ARCH.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: part-image-${{ matrix.arch }}
           path: fairlock-image-*.tar.gz
@@ -103,10 +103,10 @@ jobs:
     env:
       VERSION: ${{ needs.check.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/download-artifact@v4
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/download-artifact@v8
         with:
           pattern: part-*
           path: dist
@@ -118,7 +118,7 @@ jobs:
           mv "target/fairlock-$VERSION.tgz" "dist/fairlock-chart-$VERSION.tar.gz"
       # The jar gets the libraries of all targets, and SHA256SUMS lists every file.
       - run: packaging/build jar go universal && rm -r dist/jni
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: dist
@@ -130,9 +130,9 @@ jobs:
     timeout-minutes: 30
     strategy: *targets
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: dist
@@ -147,8 +147,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: dist

@@ -17,20 +17,21 @@ runs:
         rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt \
           --target wasm32-unknown-unknown --no-self-update
         rustup default 1.95.0
-    - uses: actions/setup-python@v5
+    - uses: actions/setup-python@v7
       with:
         # The last version is the default.
         python-version: |
           3.14t
           3.11
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v7
       with:
+        # The oldest supported version. The nightly suites also test the newest.
         node-version: 20
-    - uses: actions/setup-go@v5
+    - uses: actions/setup-go@v7
       with:
         go-version-file: bindings/go/go.mod
         cache: false
-    - uses: actions/setup-java@v4
+    - uses: actions/setup-java@v6
       with:
         distribution: temurin
         # The last version is the default.
