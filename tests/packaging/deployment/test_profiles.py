@@ -20,6 +20,6 @@ def test_nothing_that_macos_loads_is_stripped(profile, package, target, monkeypa
     options = [f"--profile={profile}", package, f"--target={target}"]
     done = run("cargo", "build", "-Zunstable-options", "--unit-graph", *options, cwd=ROOT)
     assert done.returncode == 0, done.stderr
-    units = [unit for unit in json.loads(done.stdout)["units"] if unit["mode"] == "build"]
-    native = [unit for unit in units if unit["platform"] != "wasm32-unknown-unknown"]
-    assert {str(unit["profile"]["strip"]) for unit in native} == {"{'resolved': 'None'}"}
+    units = json.loads(done.stdout)["units"]
+    loaded = [unit for unit in units if {"proc-macro", "cdylib"} & set(unit["target"]["kind"])]
+    assert {str(unit["profile"]["strip"]) for unit in loaded} == {"{'resolved': 'None'}"}
