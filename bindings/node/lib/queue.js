@@ -144,8 +144,8 @@ function call(start, signal, convert = (value) => value) {
 async function fail(error) {
   // V8 builds that trace from the promises that await this one. The call's promise subscribes in a
   // microtask that is queued after the first `await`, so the error must wait for a second one.
-  await null
-  await null
+  await null // oxlint-disable-line no-unnecessary-await
+  await null // oxlint-disable-line no-unnecessary-await
   throw fromNative(error)
 }
 

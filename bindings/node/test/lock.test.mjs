@@ -257,7 +257,7 @@ test('withLock releases and propagates the result', async (t) => {
   assert.equal((await client.inspect(key)).held, false)
 })
 
-test('Symbol.asyncDispose releases and closes', async (t) => {
+test('Symbol.asyncDispose releases and closes', async () => {
   const client = new Client(server.address)
   const key = newKey()
   const lock = await client.acquire(key)
@@ -545,7 +545,7 @@ test('GC of a released lock affects no other lock', async (t) => {
   for (const lock of later) assert.equal(await lock.release(), true)
 })
 
-test('a held lock keeps its client alive', async (t) => {
+test('a held lock keeps its client alive', async () => {
   const lock = await (async () =>
     new Client(server.address).acquire(newKey(), { leaseMs: 1_000, keepAlive: true }))()
   for (let round = 0; round < 5; round++) {
