@@ -442,7 +442,7 @@ def test_change_between_blocks_is_refused_without_advising_a_commit(session, loc
 
 
 @pytest.mark.parametrize("dialect", ["mariadb"])
-def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, session, lock):
+def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, session, lock, caplog):
     @sa.event.listens_for(engine, "before_cursor_execute")
     def fail_reset(_connection, _cursor, statement, *_):
         if statement == lock.fence_sql("mysql").reset:
@@ -452,6 +452,32 @@ def test_sqlalchemy_reports_a_commit_although_the_reset_fails(db, engine, sessio
         orm_deposit(session)
     assert db.totals() == {"deposits": 1, "lost": 0}
     assert session.scalar(sa.text(db.show_limit)) == db.sql(db.show_limit)
+    assert "after_commit hooks" in caplog.text
+
+
+@pytest.mark.parametrize("dialect", ["mariadb"])
+def test_sqlalchemy_reports_a_commit_although_the_connection_breaks(db, session, lock, caplog):
+    with fairlock.sqlalchemy.fenced(session, lock):
+        orm_deposit(session)
+        kill = f"KILL {session.scalar(sa.text('SELECT connection_id()'))}"
+        sa.event.listen(session.connection(), "commit", lambda _: db.sql(kill))
+    assert db.totals() == {"deposits": 1, "lost": 0}
+    assert "after_commit hooks" in caplog.text
+
+
+@each_mode
+@pytest.mark.parametrize("error", [ConnectionError, sa.exc.IntegrityError])
+def test_sqlalchemy_raises_the_error_of_an_after_commit_hook(db, engine, session, lock, error):
+    def enqueue(_):
+        if error is ConnectionError:
+            raise ConnectionError("the task queue is down")
+        with sa.create_engine(engine.url, poolclass=sa.NullPool).begin() as connection:
+            connection.exec_driver_sql(DUPLICATE)
+
+    with pytest.raises(error), fairlock.sqlalchemy.fenced(session, lock):
+        orm_deposit(session)
+        sa.event.listen(session, "after_commit", enqueue)
+    assert db.totals() == {"deposits": 1, "lost": 0}
 
 
 def test_session_on_a_connection_in_a_transaction_is_refused(engine, lock):
@@ -762,6 +788,13 @@ def test_django_on_commit_callback_leaks_no_limit(db, alias, lock):
         transaction.on_commit(callback, alias)
     assert db.totals()["deposits"] == 1
     assert query(connections[alias], db.show_limit) == db.sql(db.show_limit)
+
+
+def test_django_raises_the_error_of_an_on_commit_callback(db, alias, lock):
+    with pytest.raises(django.db.IntegrityError), fairlock.django.fenced(alias, lock):
+        deposit(connections[alias])
+        transaction.on_commit(lambda: query(connections[alias], DUPLICATE), alias)
+    assert db.totals()["deposits"] == 1
 
 
 def test_django_allows_the_transaction_of_a_test_case(db, alias, client, key, warned):

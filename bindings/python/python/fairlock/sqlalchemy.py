@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -17,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from sqlalchemy import Connection, RootTransaction, event
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from . import _sql
@@ -49,7 +51,8 @@ def fenced(db: Any, lock: Lock | AsyncLock) -> Any:
     task is cancelled during the commit, the commit may still succeed, and the next holder waits.
 
     The block commits as it ends. Inside it, `commit()` rolls back and raises `Error`, so use
-    `flush()` there.
+    `flush()` there. If the connection breaks after a confirmed commit, the error is only logged,
+    and the session's `after_commit` hooks do not run.
 
     It raises the errors of `fairlock.dbapi.fenced`, including `ValueError` if `db` is in a
     transaction. Any query begins one, so call `commit()` or `rollback()` before you acquire.
@@ -126,7 +129,8 @@ class _State(Enum):
 
     UNVERIFIED = 1  # The block is running or has failed. A commit rolls back and raises.
     VERIFIED = 2  # The block has ended inside the transaction that checked the token.
-    COMMITTED = 3  # `_Transaction` has sent COMMIT itself, and only cleanup remains.
+    COMMITTED = 3  # `_Transaction` has sent COMMIT itself, and is resetting the connection.
+    RESET = 4  # SQLAlchemy sends its own, empty COMMIT, and then runs the application's hooks.
 
 
 class _Transaction:
@@ -143,7 +147,7 @@ class _Transaction:
 
     def begin(self, cleanup: ExitStack) -> None:
         """Begin unless the driver does, and intercept commits and rollbacks until `cleanup`."""
-        cleanup.push(self._hide_error_after_commit)
+        cleanup.push(self._suppress_cleanup_error)
         if self._is_manual:
             # After BEGIN, a deadlock would return MySQL to autocommit.
             self._execute("SET autocommit = 0" if self._is_mysql else "BEGIN")
@@ -173,6 +177,8 @@ class _Transaction:
             self._connection.connection.rollback()
             raise self._statements.ended_early()
         self._end("COMMIT")
+        if self._state is _State.COMMITTED:
+            self._state = _State.RESET
 
     def _on_rollback(self, _: Connection) -> None:
         self._end("ROLLBACK")
@@ -192,9 +198,19 @@ class _Transaction:
             self._connection.invalidate()  # The transaction may still be open.
             raise
 
-    def _hide_error_after_commit(self, _: object, error: BaseException | None, __: object) -> bool:
-        """Suppress an error after COMMIT, which would make the caller repeat the write."""
-        return self._state is _State.COMMITTED and isinstance(error, Exception)
+    def _suppress_cleanup_error(self, _: object, error: BaseException | None, __: object) -> bool:
+        """Log a failed cleanup after COMMIT. Raising would make the caller repeat the write."""
+        reset_failed = self._state is _State.COMMITTED and isinstance(error, Exception)
+        if reset_failed or (self._state is _State.RESET and _is_disconnect_in_commit(error)):
+            logging.getLogger("fairlock").warning(
+                "connection failed after a commit, skipping after_commit hooks", exc_info=error
+            )
+            return True
+        return False
+
+
+def _is_disconnect_in_commit(error: BaseException | None) -> bool:
+    return isinstance(error, DBAPIError) and error.connection_invalidated and not error.statement
 
 
 def _needs_begin(connection: Connection) -> bool:
