@@ -3,6 +3,7 @@
 import asyncio
 import pickle
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TypeVar
 
 import pytest
@@ -79,3 +80,32 @@ def test_copy_reads_the_current_environment(address: str, monkeypatch: pytest.Mo
         monkeypatch.setenv("FAIRLOCK_NAMESPACE", "app:")
         with copy_of(original) as later, later.lock("key"):
             assert earlier.locked("app:key")
+
+
+@pytest.mark.parametrize("secret_file", ["login", None], ids=["argument", "environment"])
+def test_copy_reads_files_in_the_current_directory(
+    secret_file: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for secret in "right", "wrong":
+        (tmp_path / secret).mkdir()
+        (tmp_path / secret / "login").write_text(secret)
+    with fairlock.Server(secret="right") as server:
+        monkeypatch.chdir(tmp_path / "right")
+        if secret_file is None:
+            monkeypatch.setenv("FAIRLOCK_SECRET_FILE", "login")
+        original = fairlock.Client(server.address, secret_file=secret_file)
+        with original, copy_of(original) as earlier:
+            assert not earlier.locked("key")
+            monkeypatch.chdir(tmp_path / "wrong")
+            with copy_of(original) as later, pytest.raises(fairlock.Refused):
+                later.locked("key")
+
+
+@pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
+def test_copies_with_different_trust_stores_share_nothing(
+    client: fairlock.Client, variable: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with copy_of(client) as earlier:
+        monkeypatch.setenv(variable, "other")
+        with copy_of(client) as later:
+            assert later._handle is not earlier._handle

@@ -25,8 +25,11 @@ _prototypes: "weakref.WeakValueDictionary[object, BaseClient]" = weakref.WeakVal
 
 def _unpickle(cls: type["BaseClient"], options: dict[str, Any]) -> "BaseClient":
     """Return a copy that shares its connections, because Dask keeps one copy for each task."""
-    environment = {(name, os.getenv(name)) for name in os.environ if name.startswith("FAIRLOCK_")}
-    key = cls, repr(sorted(options.items())), frozenset(environment)
+    variables = [name for name in os.environ if name.startswith(("FAIRLOCK_", "SSL_CERT_"))]
+    settings = sorted((options | {name: os.getenv(name) for name in variables}).items())
+    # A relative path names another file in each working directory.
+    paths = [value for name, value in settings if value and name.lower().endswith("_file")]
+    key = cls, repr(settings), tuple(map(os.path.abspath, paths))
     if (prototype := _prototypes.get(key)) is None:
         prototype = _prototypes.setdefault(key, cls(**options))
     copy = object.__new__(cls)
@@ -247,7 +250,10 @@ class BaseLock(Scope):
 
     @property
     def held(self) -> bool:
-        """Whether the client believes that it holds the lock. Does not contact the server."""
+        """Whether the client believes that it holds the lock. Does not contact the server.
+
+        Release the lock even if this is false, because a lost lock can still block its key.
+        """
         return self._handle.held
 
     @property
