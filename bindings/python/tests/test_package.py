@@ -13,7 +13,7 @@ import pytest
 
 import fairlock
 from conftest import run
-from fairlock import _native
+from fairlock import _native, testing
 
 PACKAGE = pathlib.Path(__file__).parent.parent
 ROOT = PACKAGE.parent.parent
@@ -71,6 +71,22 @@ def misspellings(client: fairlock.Client, lock: fairlock.Lock) -> object:
         lock.wait_lost() == "relased",  # type: ignore[comparison-overlap]
         fairlock.LockLost().reason == "takne",  # type: ignore[comparison-overlap]
     )
+
+
+async def subclasses() -> None:
+    """Never called. `test_mypy_strict` fails if `with` yields the base class."""
+
+    class Client(fairlock.Client): ...
+
+    class AsyncClient(fairlock.AsyncClient): ...
+
+    class Server(fairlock.Server): ...
+
+    class Cluster(testing.Cluster): ...
+
+    with Client() as client, Server() as server, Cluster() as cluster:
+        async with AsyncClient() as async_client:
+            _: tuple[Client, AsyncClient, Server, Cluster] = client, async_client, server, cluster
 
 
 def test_exports_and_metadata() -> None:

@@ -16,6 +16,7 @@ from ._options import (
     CampaignOptions,
     Options,
     ScopeOptions,
+    Self,
     SemaphoreOptions,
     TryAcquireOptions,
     Unpack,
@@ -204,7 +205,7 @@ class AsyncClient(BaseClient):
         if self._leave():
             await run(self._core.close())
 
-    async def __aenter__(self) -> AsyncClient:
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:

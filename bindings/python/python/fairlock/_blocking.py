@@ -15,6 +15,7 @@ from ._options import (
     CampaignOptions,
     Options,
     ScopeOptions,
+    Self,
     SemaphoreOptions,
     TryAcquireOptions,
     Unpack,
@@ -341,7 +342,7 @@ class Client(BaseClient):
         if self._leave():
             run(self._core.close())
 
-    def __enter__(self) -> Client:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc_info: object) -> None:

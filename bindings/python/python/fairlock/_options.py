@@ -17,10 +17,13 @@ from . import _convert
 from ._types import Duration, Key, OnLost, StrPath
 
 if sys.version_info >= (3, 11):
+    from typing import Self as Self
     from typing import Unpack as Unpack
 elif TYPE_CHECKING:
+    from typing_extensions import Self as Self
     from typing_extensions import Unpack as Unpack
 else:
+    Self = Any
     Unpack = list  # At run time, it only has to accept a subscript.
 
 # Whether to log an acquire that starts now, and its release.

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from . import _convert, _native
+from ._options import Self
 from ._types import StrPath
 
 
@@ -70,7 +71,7 @@ class Server:
         """Stop immediately without a handoff, to simulate a crash. Idempotent."""
         self._handle.kill()
 
-    def __enter__(self) -> Server:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc_info: object) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from ._blocking import Client
 from ._errors import ConnectionFailed
+from ._options import Self
 from ._server import Server
 
 __all__ = ["Cluster"]
@@ -79,7 +80,7 @@ class Cluster:
             time.sleep(0.005)
         raise TimeoutError(f"no active node with {standbys} standbys after {timeout}s")
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
