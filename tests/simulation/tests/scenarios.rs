@@ -195,6 +195,81 @@ fn merged_release_waits_for_new_term() -> Result {
     Ok(())
 }
 
+fn isolate(world: &mut World, node: usize, others: impl IntoIterator<Item = usize>) {
+    for other in others {
+        world.inject(Fault::Cut(Host::Node(node), Host::Node(other)));
+        world.inject(Fault::Cut(Host::Node(other), Host::Node(node)));
+    }
+}
+
+#[test]
+fn standby_that_keeps_going_offline_does_not_keep_a_lease_alive() -> Result {
+    for (active, standby) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut plan = Plan::scripted(3);
+        plan.config.cluster.timing.preempt = false;
+        let world = &mut start(plan)?;
+        world.inject(Fault::Handoff(0, active));
+        world.run_for(3 * SECOND)?;
+        assert_eq!(world.serving(), [active]);
+        token(&world.request(active, "A key 30 -")?);
+
+        // A node with a higher priority stays active after the merge, which is a real failover.
+        let latest_end = match (active, standby) {
+            // Node 1 takes over at 4 s, and node 0 when node 1 is next offline.
+            (2, 1) => 45,
+            (_, 0) => 35,
+            _ => 31,
+        };
+        for second in 1..=60 {
+            world.run_for(SECOND)?;
+            match second % 10 {
+                3 => isolate(world, standby, (0..3).filter(|node| *node != standby)),
+                6 => {
+                    assert_eq!(world.serving().len(), 2);
+                    world.inject(Fault::Heal);
+                }
+                _ => {}
+            }
+            let winner = world
+                .node(world.serving().first().copied().unwrap_or(active))
+                .expect("running");
+            let is_held = winner.engine().table().held() == 1;
+            assert!(
+                if is_held {
+                    second < latest_end
+                } else {
+                    second >= 30
+                },
+                "active {active}, standby {standby}: held is {is_held} after {second} s"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn holder_must_restore_a_renewal_that_neither_side_of_a_merge_has() -> Result {
+    for restores in [false, true] {
+        let world = &mut start(Plan::scripted(3))?;
+        let token = token(&world.request(0, "A key 30 -")?);
+        world.run_for(SECOND)?;
+        isolate(world, 0, [1, 2]);
+        world.run_for(9 * SECOND)?;
+        isolate(world, 1, [2]);
+        let renewal = format!("K key {token} 30");
+        assert_eq!(world.request(1, &renewal)?, "K key ok");
+        world.inject(Fault::Crash(1, Crash::PowerLoss));
+        world.run_for(3 * SECOND)?;
+        if restores {
+            assert_eq!(world.request(2, &format!("K key {token} 27"))?, "K key ok");
+        }
+        heal(world)?;
+        world.run_for(20 * SECOND)?;
+        assert_eq!(release(world, 0, token)? == "R key ok", restores);
+    }
+    Ok(())
+}
+
 #[test]
 fn frozen_standby_is_not_synced() -> Result {
     let world = &mut start(Plan::scripted(3))?;

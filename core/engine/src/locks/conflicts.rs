@@ -131,8 +131,8 @@ impl Engine {
         None
     }
 
-    /// Returns whether a grant's client has moved on to a later attempt, or only a restart of all
-    /// leases, here or on the other node, has kept the grant from expiring.
+    /// Returns whether a grant's client has moved on to a later attempt, or the grant would have
+    /// ended here without a restart of all leases or a merge.
     fn is_abandoned(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
         self.has_later_attempt(slot)
             || self.table.deadline_without_restart(slot) <= now

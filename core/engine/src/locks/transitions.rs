@@ -226,7 +226,15 @@ impl Engine {
         let GrantId { token, slot } = grant;
         // A retained grant's deadline is the end of its `min_hold`, which no renewal may move.
         debug_assert!(self.table.holds(grant) && self.table.request(slot).retained.is_none());
-        if now.after(remaining) >= self.table.deadline(slot) {
+        let requested = now.after(remaining);
+        if requested >= self.table.deadline_without_restart(slot) {
+            // A merge ignores a restart of leases, so a renewal that relies on one must record it.
+            let deadline = self.table.deadline(slot);
+            let (lease, remaining) = if requested < deadline {
+                (self.table.request(slot).lease, deadline.since(now))
+            } else {
+                (lease, remaining)
+            };
             let (hash, key) = self.table.hashed_key(slot);
             self.commit_hashed(
                 now,

@@ -4,9 +4,9 @@
 //! log backwards, to the last entry that the active node has, and sends what those entries changed.
 //! The active node defers requests until then, so that wait does not depend on the table's size.
 //!
-//! The whole table follows, because the backlog may be incomplete and because restarted leases
-//! leave no record per grant. In both passes, a grant precedes the tombstone of its predecessor, so
-//! a release never frees a key that the sender has granted again.
+//! The whole table follows, because the backlog may be incomplete, and because the active node may
+//! have revoked a grant that is still in use. In both passes, a grant precedes the tombstone of its
+//! predecessor, so a release never frees a key that the sender has granted again.
 //!
 //! A peer of both nodes can relay the messages. Neither end notices a loss on the other's link, so
 //! an idle sender repeats empty parts, and any gap in the numbers restarts the merge.

@@ -399,6 +399,41 @@ fn lease_that_an_isolated_standby_restarted_is_no_rival() {
     }
 }
 
+/// The standby's copy is within its lease, so only the active node knows that the grant has ended.
+#[test]
+fn grant_that_a_disconnect_has_ended_is_no_rival() {
+    let mut pair = start_with_active(0, 1 << 20);
+    let [client, worker] = [(); 2].map(|()| pair.nodes[0].connect());
+    let oldest = pair.nodes[0].acquire(client, "A k 600 - limit=2");
+    pair.nodes[0].request(worker, &format!("H 1 id={:032}", 7));
+    let dead = pair.nodes[0].acquire(worker, "A k 60 - limit=2 release_after_disconnect=1");
+    pair.run(100);
+    pair.isolate(0);
+    pair.nodes[0].input(Input::Eof(worker));
+    pair.run(3000);
+    let newest = pair.nodes[0].acquire(client, "A k 600 - limit=2");
+    pair.blocked.clear();
+    pair.run(SETTLE);
+    let replies =
+        [oldest, dead, newest].map(|token| request(&mut pair.nodes[0], &format!("K k {token} 1")));
+    assert_eq!(replies, ["K k ok", "K k stale", "K k ok"]);
+}
+
+#[test]
+fn renewal_within_a_restarted_lease_survives_merge() {
+    let mut pair = start_with_active(0, 1 << 20);
+    let client = pair.nodes[0].connect();
+    let token = pair.nodes[0].acquire(client, "A k 20 -");
+    pair.run(15_000);
+    pair.isolate(0);
+    pair.run(3000);
+    let renewal = format!("K k {token} 10");
+    assert_eq!(request(&mut pair.nodes[1], &renewal), "K k ok");
+    pair.blocked.clear();
+    pair.run(9900);
+    assert_eq!(held(&pair.nodes[0]), [token]);
+}
+
 #[test]
 fn hello_has_time_in_role_while_peer_is_absent() {
     let active_for = |server: &mut Harness| {
