@@ -63,7 +63,7 @@ pub(crate) struct Exchange {
     pub(crate) state: RouteState,
     /// The number of consecutive redirects.
     pub(crate) redirects: u32,
-    /// Set when an attempt ends that the active node is known to have queued.
+    /// Set when an attempt ends that the active node is known to have queued or deferred.
     pub(crate) accepted: bool,
     /// The start of an acquire or attach whose result is to be logged.
     pub(crate) logged_since: Option<Timestamp>,

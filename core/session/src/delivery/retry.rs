@@ -3,7 +3,9 @@
 //! A call retries on the next connection, at once and later with a backoff. It fails once it has
 //! made one attempt per connection, *and* `retry_for` has passed, without reaching an active node
 //! (Clients 5). While no connection is established, the failed dials are the attempts. Both counts
-//! restart after a failover, and when the active node answers a ping that follows a retry.
+//! restart after a failover, and when the active node answers a ping that follows a retry. The
+//! backoff continues if that node then declines the request, because it also answers pings while it
+//! defers requests.
 //!
 //! A call that may wait is more patient in two ways:
 //!
@@ -58,6 +60,8 @@ pub(crate) struct Retry {
     /// For a call that may not wait, when to check whether its connection has stalled for too long.
     stall_check_at: Option<Timestamp>,
     outage: Option<Outage>,
+    /// The number of consecutive failed attempts, which determines the backoff.
+    failures: u32,
     /// The pool's failover count when it was last checked.
     failovers: u64,
 }
@@ -70,6 +74,7 @@ impl Retry {
             wait_deadline: None,
             stall_check_at: None,
             outage: None,
+            failures: 0,
             failovers: pool.failovers(),
         }
     }
@@ -121,7 +126,13 @@ impl Retry {
         now: Timestamp,
     ) -> Delivery {
         let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
-        if std::mem::take(&mut exchange.accepted) || failovers != self.failovers {
+        if std::mem::take(&mut exchange.accepted) {
+            match trigger {
+                Trigger::Declined => self.outage = None,
+                _ => self.reset(),
+            }
+        }
+        if failovers != self.failovers {
             self.reset();
         }
         match (trigger, exchange.state) {
@@ -166,21 +177,24 @@ impl Retry {
         let outage = self.outage(now);
         outage.failed_attempts = outage.failed_attempts.saturating_add(1);
         let connections = router.pool.connection_count();
-        let Some(extra) = outage.failed_attempts.checked_sub(connections) else {
-            return self.route(exchange, router, now);
-        };
-        if observed_at >= self.ends_at(now)
+        if outage.failed_attempts >= connections
+            && observed_at >= self.ends_at(now)
             && let Some(error) = self.give_up(&mut router.pool, now)
         {
             return Delivery::Fail(error);
         }
+        self.failures = self.failures.saturating_add(1);
+        let Some(extra) = self.failures.checked_sub(connections) else {
+            return self.route(exchange, router, now);
+        };
         exchange.back_off(extra + 1, now);
         Delivery::Wait
     }
 
-    /// Ends the outage, because the call has reached an active node.
+    /// Ends the outage and the backoff, because the call has reached an active node.
     pub(crate) fn reset(&mut self) {
         self.outage = None;
+        self.failures = 0;
     }
 
     pub(crate) fn connection_failed(&self, pool: &Pool, now: Timestamp) -> Error {

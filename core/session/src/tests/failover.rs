@@ -273,6 +273,57 @@ fn accepted_request_resets_redirect_count() {
     h.grant(call);
 }
 
+/// Plays an active node that defers each acquire for 1 ms, answers pings meanwhile, and then
+/// replies `unavailable`. Returns the number of acquires.
+fn defer_and_decline(h: &mut Harness, millis: u64) -> usize {
+    let mut count = 0;
+    for _ in 0..millis {
+        h.advance_alive(MS);
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                count += 1;
+                h.reply(slot, &format!("E A k unavailable {} deferred", tag(&line)));
+            }
+        }
+    }
+    count
+}
+
+#[test]
+fn pong_does_not_end_backoff_of_a_deferred_request() {
+    for wait in [wait_ms(50), Wait::No, Wait::Forever] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.acquire("k", wait);
+        let count = defer_and_decline(&mut h, 800);
+        assert!(count <= 12, "{wait:?} was sent {count} times");
+        h.advance_alive(200 * MS);
+        let (slot, line) = h.all_lines().pop().expect("a retry");
+        h.reply(slot, &format!("A k 100 {}", tag(&line)));
+        h.grant(call);
+    }
+}
+
+#[test]
+fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::Forever);
+    defer_and_decline(&mut h, 500);
+    h.advance_alive(4 * SECOND);
+    let declined_at = h.now;
+    while h.result(call).is_none() {
+        assert!(h.now < declined_at + 4 * SECOND, "still retrying");
+        for (slot, line) in h.all_lines() {
+            if line.starts_with('A') {
+                h.reply(slot, &format!("E A k unavailable {} failed", tag(&line)));
+            } else if line.starts_with('P') {
+                h.reply(slot, &line);
+            }
+        }
+        h.advance(MS);
+    }
+    assert!(h.now >= declined_at + 3 * SECOND);
+}
+
 #[test]
 fn failover_shortens_backoff() {
     let mut h = cluster();
