@@ -26,7 +26,7 @@ pub struct LogRecord {
     /// The kind of event: `connected`, `connect_failed`, `disconnected`, `reconnected`, `failover`,
     /// `outage`, `cluster_mismatch`, `cluster_changed`, `lock_lost`, `renew_failed`,
     /// `release_failed`, `detach_failed`, `locks_held`, `self_wait`, `holder_disconnected`,
-    /// `reload_failed` or `log_dropped`.
+    /// `long_wait`, `reload_failed` or `log_dropped`.
     ///
     /// `ClientBuilder::log_locks` adds `acquire` and `release`.
     pub event: &'static str,

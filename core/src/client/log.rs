@@ -19,8 +19,8 @@ fn has_subscriber() -> bool {
 
 pub(super) fn trace(record: &LogRecord) {
     let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
-    // A restarted program would otherwise seem to hang for the rest of its earlier lease.
-    if event == "holder_disconnected" && !has_subscriber() {
+    // The program would otherwise seem to hang without a reason.
+    if matches!(event, "holder_disconnected" | "long_wait") && !has_subscriber() {
         let _ = writeln!(io::stderr(), "fairlock: {message}");
     }
     let key = record.key.as_deref().map(String::from_utf8_lossy);

@@ -1,7 +1,7 @@
-//! Warns if a waiter's key has a disconnected holder (Disconnected holders 5). Always runs in the
-//! background.
+//! Warns if a waiter's key has a disconnected holder, or if an unlimited wait has become long
+//! (Disconnected holders 5). Always runs in the background.
 //!
-//! The warning is optional, so the request is sent once and every failure is ignored.
+//! The list of holders is optional, so the request is sent once and every failure is ignored.
 
 use super::query::held_lock;
 use crate::delivery::exchange::{Exchange, Trigger};
@@ -22,18 +22,26 @@ pub(super) struct HolderCheckOp {
     /// The acquire's connection, until the request is sent on it.
     slot: Option<PoolSlot>,
     deadline: Timestamp,
+    /// The length of a wait that deserves a warning even if every holder is connected.
+    long_wait: Option<Micros>,
+    oldest_holder: Option<String>,
 }
 
 impl HolderCheckOp {
-    /// Checks the holders that `acquire` is waiting for, unless a rate limit prevents it.
-    pub(super) fn start(key: &Key, acquire: &Exchange, cx: &mut OpContext) {
+    /// Checks the holders that `acquire` is waiting for. Returns false if the check was skipped.
+    pub(super) fn start(
+        key: &Key,
+        acquire: &Exchange,
+        long_wait: Option<Micros>,
+        cx: &mut OpContext,
+    ) -> bool {
         let Some(slot) = acquire.current().map(|sent| sent.connection.slot) else {
-            return;
+            return false;
         };
         if cx.now < cx.next_holder_check.max(cx.next_wait_warning)
             || cx.router.pool[slot].is_stalled()
         {
-            return;
+            return false;
         }
         cx.next_holder_check = cx.now + HOLDER_CHECK_INTERVAL;
         let check = HolderCheckOp {
@@ -41,9 +49,12 @@ impl HolderCheckOp {
             acquire: acquire.id,
             slot: Some(slot),
             deadline: cx.now + HOLDER_CHECK_TIMEOUT,
+            long_wait,
+            oldest_holder: None,
         };
         let exchange = cx.new_exchange(None, Opcode::Holders, Some(key));
         cx.start(exchange, check);
+        true
     }
 
     fn send(&self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
@@ -62,6 +73,18 @@ impl HolderCheckOp {
     fn is_waiting(&self, cx: &OpContext) -> bool {
         cx.scheduler.exchange(self.acquire).and_then(Exchange::key) == Some(&self.key)
     }
+
+    fn warn_of_long_wait(&self, cx: &mut OpContext) {
+        if let Some(waited) = self.long_wait
+            && self.is_waiting(cx)
+        {
+            let mut message = format!("still waiting after {}s for a lock", waited / SECOND);
+            if let Some(holder) = &self.oldest_holder {
+                message += &format!(" held by {holder}");
+            }
+            cx.warn_of_wait("long_wait", &self.key, message);
+        }
+    }
 }
 
 impl Operation for HolderCheckOp {
@@ -69,13 +92,17 @@ impl Operation for HolderCheckOp {
         match (input, self.slot.take()) {
             (OpInput::Trigger(Trigger::Ready), Some(slot)) => self.send(slot, exchange, cx),
             (OpInput::Row(Reply::HolderRow { holder, .. }), _) => {
+                let describe = || held_lock(holder).describe_holder();
+                self.oldest_holder.get_or_insert_with(describe);
                 if holder.state == GrantState::Disconnected && self.is_waiting(cx) {
-                    let holder = held_lock(holder).describe_holder();
-                    let message = format!("waiting for a lock held by {holder}");
+                    let message = format!("waiting for a lock held by {}", describe());
                     cx.warn_of_wait("holder_disconnected", &self.key, message);
                 }
             }
-            _ => cx.finish(exchange, Ok(CallOutcome::Done)),
+            _ => {
+                self.warn_of_long_wait(cx);
+                cx.finish(exchange, Ok(CallOutcome::Done));
+            }
         }
     }
 

@@ -65,7 +65,7 @@ pub(crate) struct OpContext {
     pub(crate) replay: ReplayLog,
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
-    /// The earliest time for another `self_wait` or `holder_disconnected` warning.
+    /// The earliest time for another `self_wait`, `long_wait` or `holder_disconnected` warning.
     pub(crate) next_wait_warning: Timestamp,
     /// The earliest time for another request that looks for a disconnected holder.
     pub(crate) next_holder_check: Timestamp,

@@ -161,6 +161,50 @@ fn wait_is_quiet_until_the_holder_disconnects() {
 }
 
 #[test]
+fn unlimited_wait_warns_once() {
+    for (states, holder) in [
+        (
+            &["held", "released"][..],
+            r#" held by "held" at b:1 for 8.0s"#,
+        ),
+        (&[], ""),
+    ] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.acquire("k", Wait::Forever);
+        holder_checks(&mut h, 40, states);
+        let warning = format!(r#"still waiting after 40s for a lock{holder} (key "k")"#);
+        assert_eq!(warnings(&mut h), [warning]);
+        assert_eq!(holder_checks(&mut h, 120, states), [120]);
+        assert_eq!(warnings(&mut h), [""; 0]);
+    }
+}
+
+#[test]
+fn rate_limit_postpones_the_warning_of_a_long_wait() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.hold("k", 600_000, false);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(self_waits_after(&mut h, 5), 1);
+    assert_eq!(holder_checks(&mut h, 75, &["held"]), [75]);
+    let events: Vec<_> = h.logs.iter().map(|log| log.event).collect();
+    assert_eq!(events, ["long_wait"]);
+}
+
+#[test]
+fn campaign_and_bounded_wait_for_live_holder_are_quiet() {
+    let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
+        unreachable!()
+    };
+    let bounded = acquire("k", 30_000, wait_ms(600_000));
+    for command in [Command::Campaign { key, options }, bounded] {
+        let mut h = Harness::connected(&["a:1"]);
+        h.submit(command);
+        assert_eq!(holder_checks(&mut h, 80, &["held"]), [5, 10, 20, 40, 80]);
+        assert_eq!(warnings(&mut h), [""; 0]);
+    }
+}
+
+#[test]
 fn campaign_warns_of_a_disconnected_leader() {
     let mut h = Harness::connected(&["a:1"]);
     let Command::Acquire { key, options } = acquire("k", 30_000, Wait::Forever) else {
