@@ -15,7 +15,9 @@ use std::time::{Duration, Instant};
 
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
+const TERMINAL_NOTICE_DELAY: Duration = Duration::from_secs(5);
+/// As for the `long_wait` warning of the libraries. Cron mails any output, so it must be rare.
+const UNATTENDED_NOTICE_DELAY: Duration = Duration::from_secs(40);
 
 impl ConnectionOptions {
     /// Builds a client, which connects in the background.
@@ -228,6 +230,14 @@ impl LockOptions {
         }
     }
 
+    /// Returns the delay before calling [`report_wait`], or `None` if this wait is not reported.
+    pub(crate) fn wait_notice_delay(&self, mode: &ModeOptions) -> Option<Duration> {
+        if io::stderr().is_terminal() {
+            return Some(TERMINAL_NOTICE_DELAY);
+        }
+        (self.wait() == Wait::Forever && !mode.is_campaign).then_some(UNATTENDED_NOTICE_DELAY)
+    }
+
     /// Prints why an acquire failed, unless `--timeout-code 0` makes that a success.
     pub(crate) fn report_failure(&self, failure: &Failure) {
         if failure.code != exit::NOT_ACQUIRED || self.timeout_code != exit::OK {
@@ -240,11 +250,6 @@ impl LockOptions {
 pub(crate) fn any_of(keys: &[KeyArg]) -> String {
     let keys: Vec<_> = keys.iter().map(|key| text::key(key.bytes())).collect();
     keys.join(" or ")
-}
-
-/// The delay before calling [`report_wait`], or `None` if stderr is not a terminal.
-pub(crate) fn wait_notice_delay() -> Option<Duration> {
-    io::stderr().is_terminal().then_some(WAIT_NOTICE_DELAY)
 }
 
 /// Prints the awaited key and, if the user may inspect it, the position and the oldest holder.

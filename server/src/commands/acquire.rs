@@ -57,7 +57,8 @@ fn acquire_interruptibly(
             .submit(&client, keys, mode, Renewal::Off, None, move |result| {
                 done.send(result)
             });
-    let mut notice_at = connect::wait_notice_delay().map(|time| Instant::now() + time);
+    let delay = arguments.acquire.wait_notice_delay(mode);
+    let mut notice_at = delay.map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));
         match inbox.next(timeout) {

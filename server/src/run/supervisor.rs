@@ -114,7 +114,11 @@ impl Supervisor {
             move |result| done.send(SupervisorMessage::Acquired(result)),
         );
         self.pending = Some(pending);
-        self.wait_notice_at = connect::wait_notice_delay().map(|time| now().plus(time));
+        let delay = self
+            .arguments
+            .acquire
+            .wait_notice_delay(&self.arguments.mode);
+        self.wait_notice_at = delay.map(|time| now().plus(time));
     }
 
     fn report_wait(&mut self) {

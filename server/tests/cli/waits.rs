@@ -1,6 +1,8 @@
-//! How a failed acquire is explained.
+//! How a failed or long acquire is explained.
 
 use crate::support::Server;
+use fairlock_test_support::Process;
+use std::time::Duration;
 
 #[test]
 fn failed_acquire_names_holder() {
@@ -19,5 +21,23 @@ fn failed_acquire_names_holder() {
         let outcome = server.run(&["run", option, "k", "--", "true"]);
         assert_eq!(outcome.code, 75);
         assert!(outcome.err.contains(expected), "{}", outcome.err);
+    }
+}
+
+#[test]
+fn unlimited_wait_names_holder_without_a_terminal() {
+    let server = Server::start();
+    server.run(&["--name", "worker-7", "acquire", "--lease=1h", "k"]);
+    let start = |line: &str| Process::start(server.fairlock(line.split(' ')));
+    let quiet = ["run --wait=1h k -- true", "elect k value -- true"].map(start);
+    let unlimited = ["run k -- true", "acquire k"].map(start);
+    // The notice comes later than the timeout of `wait_for_stderr`.
+    std::thread::sleep(Duration::from_secs(38));
+    for mut command in unlimited {
+        command.wait_for_stderr(r#"held by "worker-7""#);
+    }
+    server.run(&["release", "--force", "k"]);
+    for command in quiet {
+        assert_eq!(command.wait().err, "");
     }
 }
