@@ -140,7 +140,7 @@ pub(crate) fn enclosing_tokens() -> String {
 }
 
 impl LockOptions {
-    /// Rejects an unlimited wait for a lock that an enclosing `fairlock run` holds.
+    /// Rejects a wait for a lock that an enclosing `fairlock run` holds.
     pub(crate) fn check_self_deadlock(
         &self,
         client: &Client,
@@ -148,7 +148,7 @@ impl LockOptions {
         mode: &ModeOptions,
     ) -> Result<(), Failure> {
         let tokens = enclosing_tokens();
-        if self.wait() != Wait::Forever || tokens.is_empty() {
+        if self.wait() == Wait::No || tokens.is_empty() {
             return Ok(());
         }
         // Compare tokens, because the outer command may hold the same key on another cluster.
@@ -171,8 +171,8 @@ impl LockOptions {
         if enclosing.iter().any(blocks_us) {
             let key = text::key(key);
             return Err(Failure::usage(format_args!(
-                "deadlock: an enclosing `fairlock run` holds lock {key}; use --wait or \
-                 --no-wait, or unset FAIRLOCK_KEY if it does not wait for this command"
+                "deadlock: an enclosing `fairlock run` holds lock {key}; if it does not wait for \
+                 this command, unset FAIRLOCK_KEY"
             )));
         }
         Ok(())

@@ -633,7 +633,13 @@ fn detects_self_deadlock() {
         server.run(&["run", "k", "--", "sh", "-c", &text])
     };
     let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
-    for inner in ["run k -- true", "acquire k", &indirect] {
+    for inner in [
+        "run k -- true",
+        "run --wait 0.5 k -- true",
+        "acquire k",
+        "acquire --wait 0.5 k",
+        &indirect,
+    ] {
         let refused = inside(inner);
         assert_eq!(refused.out, "64\n", "{refused:?}");
         assert!(
@@ -641,11 +647,7 @@ fn detects_self_deadlock() {
             "{refused:?}"
         );
     }
-    for inner in [
-        "run --no-wait k -- true",
-        "run --wait 0.5 k -- true",
-        "acquire --wait 0.5 k",
-    ] {
+    for inner in ["run --no-wait k -- true", "acquire --no-wait k"] {
         let timed_out = inside(inner);
         assert_eq!(timed_out.out, "75\n", "{timed_out:?}");
     }
