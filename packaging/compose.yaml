@@ -27,7 +27,7 @@ x-node: &node
       hard: 131072
   secrets: [fairlock_secret, fairlock_cluster_secret]
   healthcheck:
-    test: ["CMD", "/usr/bin/fairlock", "status"]
+    test: ["CMD", "/usr/bin/fairlock", "inspect", "health"]
     interval: 5s
     timeout: 8s
     retries: 3

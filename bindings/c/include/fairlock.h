@@ -715,7 +715,7 @@ typedef struct fairlock_node_status {
    */
   int preemption_suspended;
   /**
-   * The misconfiguration or absent peers that keep the node from serving, or NULL.
+   * The node's misconfiguration, wait for absent peers or journal failure, or NULL.
    */
   const char *problem;
   /**

@@ -7,6 +7,7 @@ use crate::journal::{Journal, Recovered};
 use crate::locks::Engine;
 use crate::log::Log;
 use crate::replication::Replication;
+use crate::reply::JOURNAL_FAILING;
 use crate::time::Now;
 use fairlock_protocol::{ClusterId, Role};
 
@@ -78,6 +79,21 @@ impl Store {
     /// sealed or proposed.
     pub(crate) fn is_batch_full(&self) -> bool {
         self.engine.record_bytes() >= MAX_BATCH_BYTES
+    }
+
+    /// Describes what needs an operator's attention, for a status reply.
+    pub(crate) fn problem(&self) -> Option<String> {
+        if let Some(reason) = self.cluster.problem() {
+            return Some(reason);
+        }
+        let consequence = if self.journal.rejects_grants() {
+            "this node refuses grants and renewals"
+        } else {
+            "a restart of this node can lose its locks"
+        };
+        self.journal
+            .is_failed()
+            .then(|| format!("{JOURNAL_FAILING}, so {consequence}"))
     }
 
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {

@@ -213,7 +213,7 @@ fn query_error(error: Error) -> QueryError {
 
 fn problem_warning(response: &NodeResponse) -> Option<String> {
     let error = response.result.as_ref().ok()?.problem.as_ref()?;
-    Some(format!("{} is not serving: {error}", response.server))
+    Some(format!("{} has a problem: {error}", response.server))
 }
 
 /// Returns each cluster ID with the servers that report it.

@@ -3,10 +3,12 @@
 import fnmatch
 import os
 import re
+import resource
 import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from conftest import (
     BINARY,
@@ -114,14 +116,37 @@ def inside(image, *command):
     return ["chroot", f"--userspec={user}", str(image), *command]
 
 
+def health_check():
+    instructions, _ = dockerfile()
+    health = next(rest for word, rest in instructions if word == "HEALTHCHECK")
+    return re.search(r"CMD (\[.*\])", health)[1].strip("[]").replace('"', "").split(", ")
+
+
+@pytest.mark.parametrize("journal_sync", ["none", "batch"])
+def test_failed_journal_fails_status_but_no_healthcheck(tmp_path, start, journal_sync):
+    """Swarm restarts an unhealthy container, which would lose the locks of this node."""
+    address = f"{loopback()}:7420"
+    options = ["--listen", address, "--data-dir", tmp_path, "--journal-sync", journal_sync]
+    node = start(["serve", *options], {}).wait_until_listening()
+    env = {"FAIRLOCK_SERVERS": address}
+    succeed(BINARY, "acquire", "before", env=env)
+    resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (10, 10))
+    run(BINARY, "acquire", "--no-wait", "after", env=env)
+
+    status = run(BINARY, "status", env=env)
+    assert status.returncode == 1 and "journal writes are failing" in status.stderr
+    succeed(BINARY, *health_check()[1:], env=env)
+    for service in yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values():
+        assert service["healthcheck"]["test"] == ["CMD", *health_check()]
+
+
 def test_image_serves_and_passes_healthcheck(image, start):
     instructions, env = dockerfile()
     host = loopback()
     (image / "run/secret").write_text("open sesame\n")
     env |= {"FAIRLOCK_SECRET_FILE": "/run/secret", "FAIRLOCK_LISTEN": f"{host}:7420"}
     command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
-    health = next(rest for word, rest in instructions if word == "HEALTHCHECK")
-    health = re.search(r"CMD (\[.*\])", health)[1].strip("[]").replace('"', "").split(", ")
+    health = health_check()
     client_env = env | {"FAIRLOCK_SERVERS": f"{host}:7420"}
 
     assert run(*inside(image, *health), env=client_env).returncode == 69, "no server yet"

@@ -328,9 +328,12 @@ fn full_disk_discards_journal_until_repaired() {
         ready.contains("ready: active, but journal writes are failing"),
         "{ready}"
     );
+    assert!(http_get(&admin, "/healthz").ends_with("ok\n"));
+    assert!(client.request("S").contains(" problem=journal"));
     let after = client.acquire("A after 600 5");
     limit_file_size(&node, None);
     setup.wait_logged("journal writes resumed");
+    assert!(!client.request("S").contains(" problem="));
     assert!(http_get(&admin, "/metrics").contains("\nfairlock_journal_healthy 1\n"));
     assert!(http_get(&admin, "/readyz").ends_with("ready: active\n"));
     let last = client.acquire("A last 600 5");
@@ -373,6 +376,7 @@ fn full_disk_rejects_grants_in_batch_mode() {
     );
     assert!(waiter.read_line().starts_with("E A released unavailable"));
     setup.wait_logged("journal write failed, rejecting grants and renewals");
+    assert!(client.request("S").contains(" problem=journal"));
     // Rejected grants are revoked after the reconnect grace.
     for request in ["I first", "I released"] {
         until(&mut client, request, |reply| reply.contains(" free "));

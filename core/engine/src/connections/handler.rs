@@ -545,7 +545,7 @@ impl Handler {
         let node = self.node_address(cx);
         let stats = cx.store.engine.stats();
         let standbys = cx.store.cluster.standby_list();
-        let problem = cx.store.cluster.problem();
+        let problem = cx.store.problem();
         let problem = problem.as_deref().map(EscapedText::encode);
         let reply = Reply::Status(StatusReply {
             role: cx.store.cluster.role(),

@@ -84,7 +84,7 @@ fn rejects_conflicting_peer_lists() {
     let output = outcome(status);
     let text = output.err;
     assert_eq!(output.code, 1, "{text}");
-    assert!(text.contains("is not serving: rejected by peer"), "{text}");
+    assert!(text.contains("has a problem: rejected by peer"), "{text}");
     assert_stays_starting(&cluster, 2);
     cluster.until_synced_among(0, |index| index != 2);
     cluster.kill(2);
