@@ -83,7 +83,7 @@ async fn open(
     };
     let (disk, recovered) = open_disk(&settings, journal_dir)?;
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
-    log_warnings(&settings);
+    log_warnings(&settings, address);
 
     let view = ServerView::new(channels.sender.clone(), address, credentials.clone());
     let resources = Resources {
@@ -153,12 +153,29 @@ fn open_disk(
     Ok((disk, recovered))
 }
 
-fn log_warnings(settings: &Settings) {
+fn log_warnings(settings: &Settings, address: SocketAddr) {
     if !clock::is_wall_clock_plausible() {
         tracing::warn!("wall clock is past 2090, ignoring it for fencing tokens");
     }
     if settings.data_dir.is_none() {
         tracing::warn!("no data directory, a restart will lose all locks");
+    }
+    if !address.ip().is_loopback()
+        && let Some(risk) = missing_protection(settings)
+    {
+        tracing::warn!(%address, "listening beyond loopback without {risk}");
+    }
+}
+
+fn missing_protection(settings: &Settings) -> Option<&'static str> {
+    match (
+        settings.tls_cert.is_some(),
+        settings.authenticates_clients(),
+    ) {
+        (true, true) => None,
+        (true, false) => Some("authentication, anyone who can connect has full access"),
+        (false, true) => Some("TLS, secrets and requests are not encrypted"),
+        (false, false) => Some("TLS or authentication, anyone who can connect has full access"),
     }
 }
 

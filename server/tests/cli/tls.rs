@@ -1,7 +1,7 @@
 //! TLS options and certificate reloading.
 
 use crate::support::Server;
-use fairlock_test_support::{TempDir, certificates, eventually, outcome};
+use fairlock_test_support::{Process, TempDir, certificates, eventually, fairlock, outcome};
 use rustix::process::Signal;
 
 fn certificate_dir(name: &str) -> TempDir {
@@ -15,6 +15,34 @@ fn start(dir: &TempDir, extra_args: &[&str]) -> Server {
     let mut arguments = vec!["--tls-cert", &certificate, "--tls-key", &key];
     arguments.extend(extra_args);
     Server::start_with(&arguments, &[])
+}
+
+#[test]
+fn exposed_node_warns_of_missing_protection() {
+    let dir = certificate_dir("tls-exposed");
+    std::fs::write(dir.file("secret"), "open sesame").unwrap();
+    let tls = "--tls-cert server.pem --tls-key server.key";
+    for (options, missing) in [
+        ("127.0.0.1:0", None),
+        ("0.0.0.0:0 --insecure", Some("TLS or authentication")),
+        ("0.0.0.0:0 --secret-file secret", Some("TLS")),
+        (
+            &format!("0.0.0.0:0 {tls} --insecure"),
+            Some("authentication"),
+        ),
+        (&format!("0.0.0.0:0 {tls} --secret-file secret"), None),
+        (&format!("0.0.0.0:0 {tls} --tls-client-ca ca.pem"), None),
+    ] {
+        let mut command = fairlock(["--ephemeral", "--listen"]);
+        command.args(options.split(' ')).current_dir(dir.path());
+        let mut node = Process::start(command);
+        node.line_after("listening on ");
+        node.signal(Signal::TERM);
+        let log = node.wait().err;
+        let warnings = log.split("beyond loopback without ").skip(1);
+        let reported = Vec::from_iter(warnings.filter_map(|text| text.split(',').next()));
+        assert_eq!(reported, missing.as_slice(), "{options}: {log}");
+    }
 }
 
 #[test]

@@ -111,12 +111,15 @@ impl Settings {
         Ok(())
     }
 
-    fn check_listen(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
-        let protected = self.secret.is_some()
+    pub(in crate::server) fn authenticates_clients(&self) -> bool {
+        self.secret.is_some()
             || self.secret_file.is_some()
             || self.users_file.is_some()
             || self.requires_client_certificates()
-            || self.insecure;
+    }
+
+    fn check_listen(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
+        let protected = self.authenticates_clients() || self.insecure;
         if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
             let [file, users, ca] = ["secret_file", "users_file", "tls_client_ca"].map(option);
             return Err(self.invalid_listen(format!(
