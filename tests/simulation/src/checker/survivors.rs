@@ -4,9 +4,10 @@
 //! change once its own log has reached that position, whatever it does with its log afterwards.
 
 use super::model::PerNode;
+use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::time::Micros;
-use fairlock_engine::locks::term_of;
+use fairlock_engine::locks::{node_of, term_of};
 use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
 use std::collections::BTreeMap;
@@ -21,6 +22,10 @@ struct Process {
     /// Whether a node gave up waiting for it while it was stopping and refused connections.
     given_up: bool,
     lost_term_file: bool,
+    /// Whether power loss caused its last exit.
+    lost_power: bool,
+    /// The last term of each journal that it has recovered after power loss.
+    cut_terms: Vec<u32>,
 }
 
 #[derive(Default)]
@@ -55,11 +60,19 @@ impl Survivors {
 
     pub(super) fn fault(&mut self, event: FaultEvent) {
         match event {
-            FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
+            FaultEvent::Started { node, journal, .. } => {
+                let process = &mut self.processes[node];
+                process.recovered = journal;
+                if process.lost_power {
+                    process.cut_terms.push(journal.term);
+                }
+            }
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
                 self.processes[node].stopping = false;
+                self.processes[node].lost_power =
+                    matches!(event, FaultEvent::Crashed(_, Crash::PowerLoss));
                 let given_up = std::mem::take(&mut self.processes[node].given_up);
                 let reached = self.processes[node].reached.drain(..);
                 if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals)
@@ -157,10 +170,11 @@ impl Survivors {
         Some(self.journals.as_ref()?.iter().find(has_change)?.node)
     }
 
-    /// Returns whether a hello with `token` keeps a starting `node` waiting (Clustering 3). One from
-    /// the last term of its journal does not, even if power loss has cut that term short.
-    pub(super) fn shows_newer_state(&self, token: Token, node: usize) -> bool {
-        term_of(token) > self.processes[node].recovered.term
+    /// Returns whether power loss may have cut short the term in which `node` issued `token`. A
+    /// hello with such a token does not keep the restarted node waiting (Clustering 3).
+    pub(super) fn may_have_lost_with_power(&self, token: Token, node: usize) -> bool {
+        let cut_terms = &self.processes[node].cut_terms;
+        usize::from(node_of(token)) == node && cut_terms.contains(&term_of(token))
     }
 
     /// Records that a node may have become active without the others' journals (Durability 7).
