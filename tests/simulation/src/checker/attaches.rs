@@ -13,6 +13,7 @@ struct Detached {
     /// Until when no attach may fail, or 0 if there are several.
     attachable_until: Micros,
     winner: Option<AcquireId>,
+    replacement: Option<Token>,
 }
 
 impl Detached {
@@ -31,6 +32,7 @@ impl Attaches {
             since: now,
             attachable_until,
             winner: None,
+            replacement: None,
         };
         let entry = self.0.entry(token);
         entry
@@ -47,6 +49,7 @@ impl Attaches {
     ) -> Result<(), String> {
         let detached = self.0.get_mut(&old).expect("the attach has started");
         let winner = *detached.winner.get_or_insert(id);
+        detached.replacement = Some(new);
         if winner != id && detached.is_guaranteed(model) {
             Err(format!("{old} was attached by {winner:?} and by {id:?}"))
         } else if new <= old && detached.is_guaranteed(model) {
@@ -54,6 +57,13 @@ impl Attaches {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether `token` is the result of an attach.
+    pub(super) fn has_issued(&self, token: Token) -> bool {
+        self.0
+            .values()
+            .any(|detached| detached.replacement == Some(token))
     }
 
     /// Checks an attach that failed with `LockLost`.

@@ -5,7 +5,7 @@ use super::durability::Durability;
 use crate::coverage::{Case, Coverage};
 use crate::history::Hold;
 use crate::time::{Micros, seconds};
-use fairlock_protocol::Mode;
+use fairlock_protocol::{Mode, Token};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -17,12 +17,13 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    /// Adds or extends a hold, and checks mutual exclusion.
+    /// Adds or extends a hold, and checks mutual exclusion with those that are not `excused`.
     pub(super) fn hold(
         &mut self,
         now: Micros,
         hold: &Hold,
         until: Micros,
+        excused: impl Fn(Token) -> bool,
         grants: &Durability,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
@@ -39,7 +40,9 @@ impl Holders {
             let overlap_start = tokens()
                 .map(|token| grants.sent_at(token))
                 .fold(0, Micros::max);
-            if tokens().all(|token| grants.is_guaranteed_since(token, overlap_start)) {
+            if !tokens().any(&excused)
+                && tokens().all(|token| grants.is_guaranteed_since(token, overlap_start))
+            {
                 return Err(format!("{conflict:?} overlap"));
             }
             coverage.hit(Case::ExcusedOverlap);

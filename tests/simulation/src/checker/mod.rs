@@ -452,9 +452,13 @@ impl Checker {
         // With `release_after_disconnect`, the time advances without a renewal. A table that has
         // lost an extension can therefore cover it at first.
         self.survivors.unconfirm(hold.token);
+        // The loser of a conflict is not notified if it is detached. An attach of the winner only
+        // continues their overlap.
+        let excused =
+            |other| self.outranked.contains_key(&other) && self.attaches.has_issued(hold.token);
         let result = self
             .holders
-            .hold(now, hold, until, &self.grants, &mut self.coverage);
+            .hold(now, hold, until, excused, &self.grants, &mut self.coverage);
         self.check(now, Property::MutualExclusion, result);
     }
 
