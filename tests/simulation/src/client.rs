@@ -164,7 +164,7 @@ impl Client {
                 .filter(|buffer| !buffer.is_empty())
             {
                 let len = cx.network.write(cx.now, *socket, buffer);
-                drop(buffer.split_to(len));
+                cx.checker.sent(cx.now, self.index, &buffer.split_to(len));
             }
         }
         let timeout = self

@@ -14,6 +14,7 @@ mod holders;
 mod losses;
 mod model;
 mod replies;
+mod resends;
 mod service;
 mod survivors;
 mod tokens;
@@ -40,6 +41,7 @@ use holders::Holders;
 use losses::Losses;
 use model::Model;
 use replies::{Blocker, Pending, Replies};
+use resends::Resends;
 use service::Service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -95,6 +97,8 @@ pub enum Property {
     TokenOrder,
     /// Each request gets one reply, on time.
     Replies,
+    /// A client does not resend a request without a backoff.
+    Backoff,
     /// Exactly one attach of a held token succeeds, and gets a higher token.
     Attach,
     /// An observer receives only changes, each with the value that the leader published.
@@ -140,6 +144,7 @@ impl fmt::Display for Violation {
 pub(crate) struct Checker {
     model: Model,
     replies: Replies,
+    resends: Resends,
     tokens: Tokens,
     fifo: Fifo,
     grants: Durability,
@@ -169,6 +174,7 @@ impl Checker {
         Self {
             model: Model::new(plan),
             replies: Replies::default(),
+            resends: Resends::default(),
             tokens: Tokens::new(ephemeral),
             fifo: Fifo::new(plan),
             grants: Durability::new(plan),
@@ -580,6 +586,12 @@ impl Checker {
 
     pub(crate) fn release_all(&mut self) {
         self.holders = Holders::default();
+    }
+
+    /// Records the bytes that a client has written to a connection.
+    pub(crate) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) {
+        let result = self.resends.sent(now, client, data);
+        self.check(now, Property::Backoff, result);
     }
 
     pub(crate) fn traffic(

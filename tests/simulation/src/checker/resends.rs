@@ -1,0 +1,60 @@
+//! Bounds how often a client sends one request, whatever the faults are.
+
+use crate::time::{Micros, SECOND};
+use fairlock_protocol::{Request, Token};
+use std::collections::BTreeMap;
+
+/// The renewal of a very short lease is resent every 25 ms (Leases 7), and may follow redirects.
+const MAX_PER_SECOND: u32 = 60;
+
+/// What the transmissions of one request have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Identity {
+    Tag(u64),
+    Observation(Option<Token>),
+    Renewal(Token),
+    Release(Token),
+}
+
+#[derive(Default)]
+pub(super) struct Resends {
+    second: u64,
+    /// The transmissions in that second, by client and request.
+    counts: BTreeMap<(usize, Identity), u32>,
+}
+
+impl Resends {
+    /// Counts the requests in one write. One that a short write has split may be missed.
+    pub(super) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) -> Result<(), String> {
+        if self.second != now / SECOND {
+            self.second = now / SECOND;
+            self.counts.clear();
+        }
+        for request in data
+            .split_inclusive(|byte| *byte == b'\n')
+            .filter_map(identify)
+        {
+            let count = self.counts.entry((client, request)).or_default();
+            *count += 1;
+            if *count > MAX_PER_SECOND {
+                return Err(format!(
+                    "client {client} sent {request:?} {count} times in a second"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn identify(line: &[u8]) -> Option<Identity> {
+    match Request::parse(line.strip_suffix(b"\n")?).ok()? {
+        Request::Acquire { tag, .. } | Request::Attach { tag, .. } => {
+            Some(Identity::Tag(tag?.number))
+        }
+        Request::Cancel { tag, .. } => Some(Identity::Tag(tag.number)),
+        Request::Observe { known, .. } => Some(Identity::Observation(known.flatten())),
+        Request::Renew { token, .. } => Some(Identity::Renewal(token)),
+        Request::Release { token, .. } => Some(Identity::Release(token)),
+        _ => None,
+    }
+}
