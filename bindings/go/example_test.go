@@ -106,6 +106,7 @@ func ExampleElection_Lead() {
 			fmt.Println("stopped:", err)
 			break
 		}
+		time.Sleep(time.Second) // During a partition, the next token can be stale too.
 	}
 	// Output:
 	// leading

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"fairlock.example/fairlock/fairlocktest"
 )
@@ -36,8 +37,9 @@ func TestExamplesPrintExpectedOutput(t *testing.T) {
 	}
 }
 
-func TestCandidateTakesOverAfterInterrupt(t *testing.T) {
-	t.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(t).Addr)
+func TestLeaderCampaignsAgainAndResignsOnInterrupt(t *testing.T) {
+	server := fairlocktest.Start(t)
+	t.Setenv("FAIRLOCK_SERVERS", server.Addr)
 	program := filepath.Join(t.TempDir(), "candidate")
 	if output, err := exec.Command("go", "build", "-o", program, "./leader_election").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
@@ -59,6 +61,15 @@ func TestCandidateTakesOverAfterInterrupt(t *testing.T) {
 	alpha, expectAlpha := start("alpha")
 	expectAlpha("alpha is a candidate")
 	expectAlpha("alpha is the leader")
+	deposed := time.Now()
+	if _, err := server.NewClient(t).ForceRelease(t.Context(), "leader"); err != nil {
+		t.Fatal(err)
+	}
+	expectAlpha("alpha steps down")
+	expectAlpha("alpha is the leader")
+	if time.Since(deposed) < time.Second {
+		t.Error("campaigned without a pause")
+	}
 	_, expectBeta := start("beta")
 	expectBeta("beta is a candidate")
 	alpha.Process.Signal(os.Interrupt)

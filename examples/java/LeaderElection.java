@@ -43,8 +43,9 @@ class LeaderElection {
         try {
           lead(name, client.election("leader").campaign(name, options));
         } catch (StaleTokenException e) {
-          Thread.sleep(1000); // During a partition, the next token can be stale too.
+          // The leadership is lost.
         }
+        Thread.sleep(1000); // During a partition, the next token can be stale too.
       }
     } catch (ClientClosedException e) {
       // The process is shutting down.

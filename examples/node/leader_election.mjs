@@ -19,9 +19,7 @@ async function lead(lock) {
     // The leader's work. The signal aborts it if the lock is lost or the client is closed.
     for (;;) await sleep(1_000, undefined, { signal: lock.lostSignal })
   } catch (error) {
-    // During a partition, the next token can be stale too.
-    if (error instanceof StaleToken) await sleep(1_000)
-    else if (!lock.lostSignal.aborted) throw error
+    if (!(error instanceof StaleToken || lock.lostSignal.aborted)) throw error
   } finally {
     console.log(`${name} steps down`)
     await lock.resign()
@@ -35,8 +33,11 @@ for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => client.cl
 
 console.log(`${name} is a candidate`)
 try {
-  // If the leader crashes, the next candidate takes over when the lease expires.
-  for (;;) await lead(await client.election('leader').campaign(name, { leaseMs: 10_000 }))
+  for (;;) {
+    // If the leader crashes, the next candidate takes over when the lease expires.
+    await lead(await client.election('leader').campaign(name, { leaseMs: 10_000 }))
+    await sleep(1_000) // During a partition, the next token can be stale too.
+  }
 } catch (error) {
   if (!(error instanceof ClientClosed)) throw error
 }

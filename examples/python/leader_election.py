@@ -21,12 +21,10 @@ async def campaign(election: fairlock.AsyncElection, name: str) -> None:
                 print(f"{name} is the leader", flush=True)
                 try:
                     while leadership.held:
-                        await asyncio.sleep(1)  # One step of the leader's work.
+                        await asyncio.sleep(0.1)  # One step of the leader's work.
                 finally:
                     print(f"{name} steps down", flush=True)
-        except fairlock.LockLost:
-            pass  # Campaign again.
-        except fairlock.StaleToken:
+        except (fairlock.LockLost, fairlock.StaleToken):
             await asyncio.sleep(1)  # During a partition, the next token can be stale too.
 
 

@@ -637,6 +637,12 @@ def test_election_example(sandbox, client, language):
     assert beta.stdout.readline() == "beta is the leader\n"
     assert stop(beta) == "beta steps down\n"
     assert alpha.stdout.readline() == "alpha is the leader\n"
+    if language != "c":  # That example pauses before each step of its work instead.
+        deposed = time.monotonic()
+        client.force_release("leader")
+        assert alpha.stdout.readline() == "alpha steps down\n"
+        assert alpha.stdout.readline() == "alpha is the leader\n"
+        assert time.monotonic() - deposed > 0.9, "campaigned without a pause"
     assert stop(alpha) == "alpha steps down\n"
     assert not client.locked("leader")
 

@@ -39,12 +39,9 @@ func main() {
 	for {
 		// If the leader crashes, the next candidate takes over when the lease expires.
 		err := client.Election("leader").Lead(ctx, name, lead, fairlock.Lease(10*time.Second))
-		if errors.Is(err, fairlock.ErrStaleToken) {
+		if errors.Is(err, fairlock.ErrLockLost) || errors.Is(err, fairlock.ErrStaleToken) {
 			time.Sleep(time.Second) // During a partition, the next token can be stale too.
 			continue
-		}
-		if errors.Is(err, fairlock.ErrLockLost) {
-			continue // Campaign again.
 		}
 		if err != nil && ctx.Err() == nil {
 			log.Fatal(err)

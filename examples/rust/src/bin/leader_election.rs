@@ -43,6 +43,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         println!("{name} steps down");
         lock.resign().await?;
+        // During a partition, the next token can be stale too.
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
     client.close().await?;
     Ok(())

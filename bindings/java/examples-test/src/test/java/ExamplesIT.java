@@ -43,9 +43,11 @@ class ExamplesIT {
     try (var client = FairlockClient.builder().servers(server.address()).build()) {
       assertEquals("alpha is a candidate", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
+      long deposed = System.nanoTime();
       client.forceRelease("leader");
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertEquals("alpha is the leader", leader.inputReader().readLine());
+      assertTrue(System.nanoTime() - deposed > 900_000_000, "campaigned without a pause");
       leader.toHandle().destroy();
       assertEquals("alpha steps down", leader.inputReader().readLine());
       assertTrue(leader.waitFor(60, TimeUnit.SECONDS));
