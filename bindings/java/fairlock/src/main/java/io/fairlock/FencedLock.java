@@ -36,6 +36,9 @@ import org.jspecify.annotations.Nullable;
  * lock the key again. If it does not, each outstanding {@link #unlock} throws that exception too. A
  * lock that is not renewed may be left to expire. Only the instances that locked it report that.
  *
+ * <p>A lock that was lost as {@link LostReason#TAKEN}, as after a stale token, is released once its
+ * thread learns of the loss. The next holder can then start before the thread has unlocked.
+ *
  * <p>A thread that holds the key exclusively may also lock it shared. For any other change of mode,
  * a method that waits throws {@link IllegalStateException}. Methods that lock can also fail like
  * any call of {@link FairlockClient}.
@@ -202,7 +205,7 @@ public final class FencedLock implements Lock {
     return handle().fenceSql(dialect);
   }
 
-  /** Returns whether this thread has the lock and has not lost it, without contacting a server. */
+  /** Returns whether this thread has the lock and has not lost it, without waiting for a server. */
   public boolean isHeldByCurrentThread() {
     return getHoldCount() > 0;
   }
@@ -213,8 +216,9 @@ public final class FencedLock implements Lock {
     if (hold == null || !hold.counts.containsKey(mode)) {
       return 0;
     }
-    if (!hold.lock.isHeld()) {
-      end(hold);
+    try {
+      check(hold);
+    } catch (LockLostException e) {
       return 0;
     }
     return hold.counts.get(mode);
@@ -288,12 +292,17 @@ public final class FencedLock implements Lock {
     try {
       hold.lock.check();
     } catch (LockLostException e) {
+      if (!hold.ended && e.reason() == LostReason.TAKEN) {
+        // After a stale token, the server still has the grant, and a guarded unlock is skipped.
+        // Releasing through the handle would keep a later unlock from reporting the loss.
+        client.release(key, hold.lock.token()).start();
+      }
       end(hold);
       throw e;
     }
   }
 
-  /** This does not release a lost lock, because the thread may still be using the resource. */
+  /** This does not release the lock, because the thread may still be using the resource. */
   private void end(Hold hold) {
     hold.ended = true;
     HOLDS.remove(owner(), hold);

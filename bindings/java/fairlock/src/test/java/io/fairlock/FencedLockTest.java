@@ -148,6 +148,36 @@ class FencedLockTest extends Fixture {
   }
 
   @Test
+  void guardedUnlockFreesTheKeyAfterAStaleToken() throws Exception {
+    List<Runnable> bodies =
+        List.of(() -> {}, () -> assertThrows(LockLostException.class, lock::token));
+    for (Runnable body : bodies) {
+      lockWithStaleToken();
+      body.run();
+      assertFalse(lock.isHeldByCurrentThread());
+      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(10))).close();
+      assertThrows(LockLostException.class, lock::unlock);
+    }
+  }
+
+  @Test
+  void staleTokenIsReportedAfterClose() {
+    lockWithStaleToken();
+    client.close();
+    assertFalse(lock.isHeldByCurrentThread());
+    assertThrows(LockLostException.class, lock::unlock);
+    assertFalse(other.locked("k"));
+  }
+
+  private void lockWithStaleToken() {
+    lock.lock();
+    assertThrows(
+        StaleTokenException.class,
+        () -> lock.handle().explainFenceError("sqlite", "stale fencing token " + lock.token()));
+    assertTrue(other.locked("k"));
+  }
+
+  @Test
   void everyOutstandingUnlockReportsTheLoss() throws Exception {
     FencedLock lost = lockTwiceAndLose();
     assertThrows(LockLostException.class, lock::tryLock);
