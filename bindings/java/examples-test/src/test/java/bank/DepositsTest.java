@@ -46,7 +46,7 @@ class DepositsTest {
   void refusesToJoinATransaction() {
     var caller = context.getBean(TransactionTemplate.class);
     assertThrows(
-        IllegalArgumentException.class, () -> caller.execute(status -> deposits.deposit(1, 10)));
+        IllegalStateException.class, () -> caller.execute(status -> deposits.deposit(1, 10)));
   }
 
   @Test
@@ -60,6 +60,25 @@ class DepositsTest {
   void lossAfterTheCommitIsNotAFailure() {
     afterCommit(WRITE, () -> client.forceRelease("account:1"));
     assertEquals(10, deposits.deposit(1, 10));
+  }
+
+  @Test
+  void transferSurvivesALossAfterTheCommitAndReleasesBothAccounts() throws Exception {
+    db.update("INSERT INTO accounts VALUES (2, 10)");
+    // A transfer commits its claim, and then its writes.
+    afterCommit(2, () -> client.forceRelease("account:1"));
+    context.getBean(Transfers.class).transfer(2, 1, 3);
+    assertEquals(3, deposits.deposit(1, 0));
+    assertEquals(7, deposits.deposit(2, 0));
+  }
+
+  @Test
+  void listenerDepositsAfterTheCommit() throws Exception {
+    var caller = context.getBean(TransactionTemplate.class);
+    caller.executeWithoutResult(status -> context.publishEvent(new Bonuses.AccountOpened(1)));
+    while (db.queryForObject("SELECT balance FROM accounts", Long.class) != 10) {
+      Thread.sleep(10);
+    }
   }
 
   void afterCommit(int number, Runnable action) {

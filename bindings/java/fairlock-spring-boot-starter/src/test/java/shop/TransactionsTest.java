@@ -25,6 +25,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.logging.Logger;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
@@ -38,8 +39,8 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.beans.factory.annotation.Value;
-import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
@@ -58,6 +59,7 @@ import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.EnableAsync;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionCallback;
@@ -121,6 +123,16 @@ class TransactionsTest {
       body.run();
     }
 
+    @Transactional(propagation = Propagation.SUPPORTS)
+    public void supportTransaction(Runnable body) {
+      body.run();
+    }
+
+    @Transactional(propagation = Propagation.NOT_SUPPORTED)
+    public void suspendTransaction(Runnable body) {
+      body.run();
+    }
+
     @Async
     @Locked(key = "'order:1'")
     public void runLater(Runnable body) {
@@ -162,14 +174,15 @@ class TransactionsTest {
     }
   }
 
-  static ConfigurableApplicationContext run(String database) {
-    return SpringApplication.run(
-        Application.class,
-        "--url=jdbc:sqlite:" + directory.resolve(database),
-        "--fairlock.servers=" + server.address(),
-        "--spring.main.banner-mode=off",
-        "--logging.level.root=off",
-        "--logging.level.io.fairlock=warn");
+  static ConfigurableApplicationContext run(String database, Class<?>... configurations) {
+    return new SpringApplicationBuilder(Application.class)
+        .sources(configurations)
+        .run(
+            "--url=jdbc:sqlite:" + directory.resolve(database),
+            "--fairlock.servers=" + server.address(),
+            "--spring.main.banner-mode=off",
+            "--logging.level.root=off",
+            "--logging.level.io.fairlock=warn");
   }
 
   @BeforeAll
@@ -318,26 +331,35 @@ class TransactionsTest {
   }
 
   @Test
-  void lockedRunsInACallbackOfACompletedTransaction() {
-    var ran = new CompletableFuture<Void>();
-    plain.executeWithoutResult(
-        status -> {
+  void lockedRefusesEarlierEntitiesInAScopeWithoutATransaction() {
+    openInView(
+        factory,
+        () -> {
           account();
-          afterCompletion(() -> orders.run(1, () -> ran.complete(null)));
+          orders.supportTransaction(() -> assertRefused(() -> orders.run(1, () -> {})));
         });
-    assertTrue(ran.isDone());
   }
 
   @Test
-  void everyCallbackCanLockAndWriteInANewTransaction() {
-    plain.executeWithoutResult(
-        status -> {
-          account();
-          for (int i = 0; i < 3; i++) {
-            afterCompletion(() -> orders.runInNewTransaction(() -> account().balance++));
-          }
-        });
-    assertEquals(3, balance());
+  void lockedIsRefusedInEveryCallbackOfACompletedTransaction() {
+    Runnable callback = () -> assertRefusedInTransaction(() -> orders.run(1, () -> {}));
+    runInTwoCallbacks(callback);
+    orders.run(1, () -> runInTwoCallbacks(callback));
+  }
+
+  @Test
+  void fenceIsRefusedInEveryCallbackOfACompletedTransaction() throws Exception {
+    try (var lock = client.lock("order:1")) {
+      Executable fence = () -> fenced.execute(lock, status -> 1);
+      runInTwoCallbacks(() -> assertThrows(IllegalArgumentException.class, fence));
+    }
+  }
+
+  @Test
+  void everyCallbackCanLockAndWriteIfItSuspendsTheTransaction() {
+    Runnable deposit = () -> orders.runInTransaction(() -> account().balance++);
+    runInTwoCallbacks(() -> orders.suspendTransaction(deposit));
+    assertEquals(2, balance());
   }
 
   @Test
@@ -434,24 +456,13 @@ class TransactionsTest {
   }
 
   @Test
-  void lockedOutlastsACallersTransaction() {
+  void lockedIsRefusedInATransactionThatItsKeyDoesNotEnclose() {
     Runnable caller = () -> plain.executeWithoutResult(status -> orders.run(1, () -> {}));
-    assertEquals(List.of(false, true), lockedAtBeginAndCommit(caller));
-    assertFalse(client.locked("order:1"));
-  }
-
-  @ParameterizedTest
-  @ValueSource(booleans = {false, true})
-  void repeatedCallsInOneTransactionReleaseTheLock(boolean rollBack) {
+    assertRefusedInTransaction(caller::run);
+    assertRefusedInTransaction(() -> orders.run(2, caller));
     plain.executeWithoutResult(
-        status -> {
-          for (int i = 0; i < 3; i++) {
-            orders.run(1, () -> {});
-          }
-          if (rollBack) {
-            status.setRollbackOnly();
-          }
-        });
+        status -> assertRefusedInTransaction(() -> orders.runInNewTransaction(() -> {})));
+    orders.run(1, caller);
     assertFalse(client.locked("order:1"));
   }
 
@@ -484,16 +495,6 @@ class TransactionsTest {
   }
 
   @Test
-  void laterCallInACallersTransactionGetsNoNewGrantAfterALoss() {
-    plain.executeWithoutResult(
-        status -> {
-          orders.runIgnoringLoss(this::loseTheLock);
-          assertThrows(LockLostException.class, () -> orders.runIgnoringLoss(() -> {}));
-        });
-    orders.run(1, () -> {});
-  }
-
-  @Test
   void lossRollsBackTheMethodsTransactionUnlessTurnedOff() {
     Runnable body =
         () -> {
@@ -507,15 +508,16 @@ class TransactionsTest {
   }
 
   @Test
-  void lossRollsBackACallersTransaction() {
-    assertThrows(
-        LockLostException.class,
+  void lossRollsBackATransactionOfTheBody() {
+    Runnable body =
         () ->
             plain.executeWithoutResult(
                 status -> {
-                  orders.run(1, () -> account().balance++);
+                  account().balance++;
                   loseTheLock();
-                }));
+                });
+    assertThrows(LockLostException.class, () -> orders.run(1, body));
+    assertThrows(LockLostException.class, () -> orders.run(1, () -> orders.run(2, body)));
     assertEquals(0, balance());
   }
 
@@ -526,14 +528,56 @@ class TransactionsTest {
           @Override
           public void beforeCommit(boolean readOnly) {
             account().balance++;
-            orders.run(1, () -> loseTheLock());
+            loseTheLock();
           }
         };
-    assertThrows(
-        LockLostException.class,
-        () ->
-            plain.executeWithoutResult(
-                status -> TransactionSynchronizationManager.registerSynchronization(callback)));
+    Runnable body = () -> TransactionSynchronizationManager.registerSynchronization(callback);
+    assertThrows(LockLostException.class, () -> orders.runInTransaction(body));
+    assertEquals(0, balance());
+  }
+
+  @EnableTransactionManagement(order = 0)
+  static class TransactionsFirst {}
+
+  @Test
+  void transactionThatIsOrderedBeforeTheLockIsRefused() {
+    try (var fresh = run("ordered.db", TransactionsFirst.class)) {
+      var orders = fresh.getBean(Orders.class);
+      String message = assertRefusedInTransaction(() -> orders.runInTransaction(() -> {}));
+      assertTrue(message.contains("@EnableTransactionManagement"), message);
+      orders.run(1, () -> orders.runInTransaction(() -> {}));
+    }
+  }
+
+  static class SecondManager {
+    @Bean
+    JdbcTransactionManager second() {
+      var manager = new JdbcTransactionManager(context.getBean(DataSource.class));
+      // The starter must not rely on a mutable list.
+      manager.setTransactionExecutionListeners(List.of());
+      return manager;
+    }
+  }
+
+  @Test
+  void lockEnclosesTheTransactionsOfEveryManager() {
+    try (var fresh = run("managers.db", SecondManager.class)) {
+      var orders = fresh.getBean(Orders.class);
+      var first = new TransactionTemplate(fresh.getBean(JpaTransactionManager.class));
+      var second = new TransactionTemplate(fresh.getBean(JdbcTransactionManager.class));
+      second.executeWithoutResult(
+          outer -> {
+            first.executeWithoutResult(inner -> {});
+            assertRefusedInTransaction(() -> orders.run(1, () -> {}));
+          });
+      Runnable body =
+          () -> {
+            loseTheLock(fresh.getBean(FairlockClient.class));
+            assertThrows(LockLostException.class, () -> first.execute(status -> 1));
+            second.execute(status -> db.update("UPDATE Account SET balance = 1"));
+          };
+      assertThrows(LockLostException.class, () -> orders.run(1, body));
+    }
     assertEquals(0, balance());
   }
 
@@ -616,7 +660,7 @@ class TransactionsTest {
     var logger = Logger.getLogger("io.fairlock");
     try (var fresh = run("callback.db")) {
       logger.setFilter(record -> record.getThrown() != null && !warnings.add(record.getMessage()));
-      Runnable lock = () -> fresh.getBean(Orders.class).runInTransaction(() -> {});
+      Runnable lock = () -> fresh.getBean(FairlockClient.class).tryLock("key").get().close();
       var transactions = fresh.getBean(TransactionTemplate.class);
       transactions.executeWithoutResult(status -> afterCompletion(lock));
     } finally {
@@ -624,6 +668,25 @@ class TransactionsTest {
     }
     assertEquals(1, warnings.size());
     assertTrue(warnings.get(0).contains("REQUIRES_NEW"));
+  }
+
+  /** The first callback also runs a transaction, which changes the state that the second sees. */
+  void runInTwoCallbacks(Runnable action) {
+    var separate = new TransactionTemplate(plain.getTransactionManager());
+    separate.setPropagationBehavior(TransactionTemplate.PROPAGATION_REQUIRES_NEW);
+    var completed = new AtomicInteger();
+    Runnable callback =
+        () -> {
+          action.run();
+          separate.executeWithoutResult(status -> completed.incrementAndGet());
+        };
+    plain.executeWithoutResult(
+        status -> {
+          account();
+          afterCompletion(callback);
+          afterCompletion(callback);
+        });
+    assertEquals(2, completed.get(), "Spring caught an error in a callback");
   }
 
   /** Runs {@code action} when Spring would run a {@code @TransactionalEventListener}. */
@@ -642,6 +705,12 @@ class TransactionsTest {
     assertTrue(error.getMessage().contains("spring.jpa.open-in-view=false"));
   }
 
+  static String assertRefusedInTransaction(Executable call) {
+    String message = assertThrows(IllegalStateException.class, call).getMessage();
+    assertTrue(message.contains("inside a transaction"), message);
+    return message;
+  }
+
   static void assertEndedEarly(Executable call) {
     var error = assertThrows(IllegalStateException.class, call);
     assertTrue(error.getMessage().contains("ended early"));
@@ -656,6 +725,10 @@ class TransactionsTest {
   }
 
   void loseTheLock() {
+    loseTheLock(client);
+  }
+
+  static void loseTheLock(FairlockClient client) {
     assertTrue(client.forceRelease("order:1"));
     while (client.reentrantLock("order:1").isHeldByCurrentThread()) {
       assertFalse(Thread.interrupted(), "timed out waiting for the loss");
@@ -666,7 +739,7 @@ class TransactionsTest {
   List<Boolean> lockedAtBeginAndCommit(Runnable action) {
     var locked = new ArrayList<Boolean>();
     var manager = context.getBean(JpaTransactionManager.class);
-    manager.addListener(
+    var listener =
         new TransactionExecutionListener() {
           @Override
           public void beforeBegin(TransactionExecution transaction) {
@@ -677,11 +750,12 @@ class TransactionsTest {
           public void beforeCommit(TransactionExecution transaction) {
             locked.add(client.locked("order:1"));
           }
-        });
+        };
+    manager.addListener(listener);
     try {
       action.run();
     } finally {
-      manager.setTransactionExecutionListeners(new ArrayList<>());
+      manager.getTransactionExecutionListeners().remove(listener);
     }
     return locked;
   }

@@ -1,16 +1,38 @@
 package io.fairlock.spring;
 
 import io.fairlock.FencedLock;
-import java.util.LinkedHashSet;
+import io.fairlock.LockLostException;
+import java.util.List;
 import java.util.Objects;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /** Gives a {@link Locked} method its lock, for fencing. */
 public final class CurrentLock {
   /** The innermost {@link Locked} method that this thread is running. */
-  static final ThreadLocal<@Nullable Frame> FRAME = new ThreadLocal<>();
+  private static final ThreadLocal<@Nullable Frame> FRAME = new ThreadLocal<>();
 
-  record Frame(String key, FencedLock lock, @Nullable Frame outer) {}
+  /** A running {@link Locked} method. Closing it unlocks once. */
+  record Frame(String key, FencedLock lock, boolean throwOnLost, @Nullable Frame outer)
+      implements AutoCloseable {
+    static Frame push(String key, FencedLock lock, boolean throwOnLost) {
+      var frame = new Frame(key, lock, throwOnLost, FRAME.get());
+      FRAME.set(frame);
+      return frame;
+    }
+
+    @Override
+    public void close() {
+      FRAME.set(outer);
+      try {
+        lock.unlock();
+      } catch (LockLostException e) {
+        if (throwOnLost) {
+          throw e;
+        }
+      }
+    }
+  }
 
   private CurrentLock() {}
 
@@ -26,18 +48,23 @@ public final class CurrentLock {
    * @throws IllegalStateException if no such method holds {@code key}
    */
   public static FencedLock get(String key) {
-    Objects.requireNonNull(key);
-    var held = new LinkedHashSet<String>();
-    for (Frame frame = FRAME.get(); frame != null; frame = frame.outer) {
-      if (frame.key.equals(key)) {
-        return frame.lock;
-      }
-      held.add('"' + frame.key + '"');
+    FencedLock lock = find(Objects.requireNonNull(key));
+    if (lock != null) {
+      return lock;
     }
+    List<String> held = frames().map(frame -> '"' + frame.key + '"').distinct().toList();
     throw new IllegalStateException(
         ("no @Locked method on this thread holds lock \"%s\" (held: %s); a call from the same bean"
                 + " takes no lock, so call the method from another bean, and check that its"
                 + " annotation yields this key")
             .formatted(key, held.isEmpty() ? "none" : String.join(", ", held)));
+  }
+
+  static @Nullable FencedLock find(String key) {
+    return frames().filter(frame -> frame.key.equals(key)).map(Frame::lock).findAny().orElse(null);
+  }
+
+  static Stream<Frame> frames() {
+    return Stream.iterate(FRAME.get(), Objects::nonNull, Frame::outer);
   }
 }

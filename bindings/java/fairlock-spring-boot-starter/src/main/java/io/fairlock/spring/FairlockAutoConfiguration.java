@@ -5,11 +5,11 @@ import io.fairlock.shedlock.FairlockLockProvider;
 import io.micrometer.core.instrument.MeterRegistry;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
-import org.springframework.aop.Advisor;
 import org.springframework.aop.config.AopConfigUtils;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.config.BeanDefinition;
 import org.springframework.beans.factory.config.BeanFactoryPostProcessor;
+import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.support.BeanDefinitionRegistry;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
@@ -73,9 +73,9 @@ public final class FairlockAutoConfiguration {
   }
 
   @Bean
-  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
-  static Advisor fairlockCommitCheckAdvisor(LockedAdvisor locked) {
-    return locked.commitCheck();
+  @ConditionalOnClass(name = "org.springframework.transaction.TransactionManager")
+  static BeanPostProcessor fairlockCommitCheck() {
+    return new CommitCheck();
   }
 
   @Configuration(proxyBeanMethods = false)

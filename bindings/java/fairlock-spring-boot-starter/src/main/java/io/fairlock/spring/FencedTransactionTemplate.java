@@ -71,10 +71,12 @@ public final class FencedTransactionTemplate {
 
   private <T extends @Nullable Object> T execute(
       FencedTransaction fenced, TransactionCallback<T> body) {
-    if (TransactionSynchronizationManager.isActualTransactionActive()) {
+    if (TransactionSynchronizationManager.isActualTransactionActive()
+        || Transactions.isCompleting()) {
       throw new IllegalArgumentException(
           "a fenced transaction cannot run inside an open transaction;"
-              + " remove @Transactional from this method and its callers");
+              + " remove @Transactional from this method and its callers,"
+              + " or make a listener @Async");
     }
     if (OpenInView.isBound()) {
       throw new IllegalStateException(

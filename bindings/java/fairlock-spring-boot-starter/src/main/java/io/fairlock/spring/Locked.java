@@ -21,17 +21,22 @@ import java.lang.annotation.Target;
  * }</pre>
  *
  * <p>The lock is acquired after {@code @Async} has changed threads, and before
- * {@code @Transactional} begins. Under a caller's transaction, it is released when that has
- * completed, so two transactions that lock two keys in opposite order deadlock unless {@link
- * #maxWait} is set. An interrupt ends the wait with an {@link IllegalStateException}, and the
- * thread's flag stays set.
+ * {@code @Transactional} begins. An interrupt ends the wait with an {@link IllegalStateException},
+ * and the thread's flag stays set.
+ *
+ * <p>A lock encloses its transactions, so a call that would acquire it inside one throws {@link
+ * IllegalStateException}. So does any call from a synchronous listener of a completed transaction,
+ * where Spring only logs the error. Make that listener {@code @Async}, or give it the propagation
+ * {@code NOT_SUPPORTED}. The transaction of a {@code @Transactional} test is allowed. With
+ * {@code @EnableTransactionManagement(order = 0)}, a method's own transaction begins first, so put
+ * this annotation on its caller.
  *
  * <p>Until the lock is released, the thread's other calls for its key share the grant. After a loss
  * they throw {@link LockLostException} without running, whatever {@link #throwOnLost} says.
  *
- * <p>Outside a transaction, a call that would acquire the lock throws {@link IllegalStateException}
- * if Hibernate's open-in-view {@code EntityManager} already holds entities, which may be stale. Set
- * {@code spring.jpa.open-in-view=false}, or clear it first.
+ * <p>A call that would acquire the lock also throws {@link IllegalStateException} if Hibernate's
+ * open-in-view {@code EntityManager} already holds entities, which may be stale. Set {@code
+ * spring.jpa.open-in-view=false}, or clear it first.
  *
  * <p>Like {@code @Transactional}, it applies only to calls from another bean. A call from the same
  * bean takes no lock, and {@link CurrentLock#get} then throws unless a caller holds the key. The
@@ -59,9 +64,9 @@ public @interface Locked {
 
   /**
    * Whether a lost lock throws {@link LockLostException} when the method returns, and rolls back
-   * its own or a caller's transaction. It does not roll back a transaction that the method's body
-   * starts, so fence that one. Turn this off if all writes are fenced: they are valid once
-   * committed, and a caller that retried would repeat them.
+   * every transaction inside it that has yet to commit. The transaction's manager must be a bean.
+   * Turn this off if all writes are fenced: they are valid once committed, and a caller that
+   * retried would repeat them.
    */
   boolean throwOnLost() default true;
 }

@@ -2,14 +2,11 @@ package io.fairlock.spring;
 
 import io.fairlock.FairlockClient;
 import io.fairlock.FencedLock;
-import io.fairlock.LockLostException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
 import java.util.Collection;
-import java.util.HashMap;
 import java.util.Map;
-import java.util.Objects;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Flow;
@@ -19,9 +16,7 @@ import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
-import org.springframework.aop.Advisor;
 import org.springframework.aop.support.AopUtils;
-import org.springframework.aop.support.DefaultPointcutAdvisor;
 import org.springframework.aop.support.StaticMethodMatcherPointcutAdvisor;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.context.expression.MethodBasedEvaluationContext;
@@ -36,8 +31,6 @@ import org.springframework.expression.Expression;
 import org.springframework.expression.TypeConverter;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
 import org.springframework.expression.spel.support.StandardTypeConverter;
-import org.springframework.transaction.support.TransactionSynchronization;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -62,9 +55,6 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private final Supplier<FairlockClient> client;
   private final Map<Method, Settings> settings = new ConcurrentHashMap<>();
 
-  /** The lock of each key that a running method or an open transaction of this thread holds. */
-  private final ThreadLocal<Map<String, FencedLock>> held = ThreadLocal.withInitial(HashMap::new);
-
   private record Settings(Method method, Expression key, Duration maxWait, boolean throwOnLost) {}
 
   LockedAdvisor(Supplier<FairlockClient> client) {
@@ -73,22 +63,6 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     setOrder(LOWEST_PRECEDENCE - 1);
     setClassFilter(this::hasLockedMethods);
     setAdvice((MethodInterceptor) this::invoke);
-  }
-
-  /**
-   * Returns the advisor that checks the lock before a method's own transaction commits. It has the
-   * same order as {@code @Transactional}, and runs inside that because it is registered later.
-   */
-  Advisor commitCheck() {
-    MethodInterceptor advice =
-        call -> {
-          if (settings(call).throwOnLost && Transactions.isActive()) {
-            // `invoke` encloses this advice, so it has set the frame.
-            CommitCheck.register(Objects.requireNonNull(CurrentLock.FRAME.get()).lock());
-          }
-          return call.proceed();
-        };
-    return new DefaultPointcutAdvisor(this, advice);
   }
 
   @Override
@@ -141,52 +115,54 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
         || KotlinDetector.isSuspendingFunction(method);
   }
 
-  private Settings settings(MethodInvocation call) {
-    return find(call.getMethod(), AopUtils.getTargetClass(call.getThis()));
-  }
-
   private @Nullable Object invoke(MethodInvocation call) throws Throwable {
-    Settings settings = settings(call);
+    Settings settings = find(call.getMethod(), AopUtils.getTargetClass(call.getThis()));
     String key = key(settings, call.getArguments());
-    Hold hold = enter(key, settings);
-    boolean deferred = Transactions.isActive();
-    if (deferred) {
-      UntilCompletion.register(hold);
-    }
-    CurrentLock.Frame outer = CurrentLock.FRAME.get();
-    CurrentLock.FRAME.set(new CurrentLock.Frame(key, hold.lock, outer));
-    try (Hold released = deferred ? null : hold) {
-      Object result = call.proceed();
-      if (deferred && settings.throwOnLost) {
-        // This throws after a loss. Spring skips a CommitCheck that is registered as it commits.
-        hold.lock.token();
-      }
-      return result;
-    } finally {
-      CurrentLock.FRAME.set(outer);
+    try (var frame = CurrentLock.Frame.push(key, lock(key, settings), settings.throwOnLost)) {
+      return call.proceed();
     }
   }
 
-  private Hold enter(String key, Settings settings) {
-    Map<String, FencedLock> locks = held.get();
-    FencedLock enclosing = locks.get(key);
+  private FencedLock lock(String key, Settings settings) {
+    // Even under an enclosing lock, a write would join a transaction that never commits again.
+    if (Transactions.isCompleting()) {
+      throw new IllegalStateException(
+          settings.method
+              + " could lose updates, because it was called inside a transaction that has"
+              + " completed; make the listener @Async or @Transactional(propagation ="
+              + " NOT_SUPPORTED)");
+    }
+    FencedLock enclosing = CurrentLock.find(key);
     if (enclosing != null) {
       // This throws after a loss. A new grant would let what was read before it pass the fence.
       enclosing.token();
       enclosing.lock();
-      return new Hold(enclosing, settings.throwOnLost, () -> {});
+      return enclosing;
     }
-    if (!Transactions.isInScope() && OpenInView.hasEntities()) {
-      throw new IllegalStateException(
-          settings.method
-              + " could lose updates, because the open-in-view EntityManager would return"
-              + " entities that it loaded before the lock; "
-              + OpenInView.REMEDY);
+    if (!Transactions.belongsToTest()) {
+      refuseEarlierReads(settings.method, key);
     }
     FencedLock lock = client.get().reentrantLock(key);
     acquire(lock, key, settings.maxWait);
-    locks.put(key, lock);
-    return new Hold(lock, settings.throwOnLost, () -> locks.remove(key));
+    return lock;
+  }
+
+  private static void refuseEarlierReads(Method method, String key) {
+    if (Transactions.isOpen()) {
+      throw new IllegalStateException(
+          ("%s could lose updates, because it would acquire lock \"%s\" inside a transaction; put"
+                  + " @Locked on the method that begins the transaction (on that method's caller if"
+                  + " @EnableTransactionManagement sets an order), or use client.lockAll before the"
+                  + " transaction for several keys")
+              .formatted(method, key));
+    }
+    if (OpenInView.hasEntities()) {
+      throw new IllegalStateException(
+          method
+              + " could lose updates, because this thread's EntityManager would return"
+              + " entities that it loaded before the lock; "
+              + OpenInView.REMEDY);
+    }
   }
 
   private static String key(Settings settings, @Nullable Object[] arguments) {
@@ -228,55 +204,6 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
       throw new IllegalStateException("interrupted while waiting for lock \"" + key + "\"", e);
-    }
-  }
-
-  private record Hold(FencedLock lock, boolean throwOnLost, Runnable onClose)
-      implements AutoCloseable {
-    @Override
-    public void close() {
-      onClose.run();
-      try {
-        lock.unlock();
-      } catch (LockLostException e) {
-        if (throwOnLost) {
-          throw e;
-        }
-      }
-    }
-  }
-
-  /** Only an application with Spring's transactions loads this class and the next. */
-  private record CommitCheck(FencedLock lock) implements TransactionSynchronization {
-    static void register(FencedLock lock) {
-      TransactionSynchronizationManager.registerSynchronization(new CommitCheck(lock));
-    }
-
-    @Override
-    public void beforeCommit(boolean readOnly) {
-      // This throws if the lock was lost.
-      lock.token();
-    }
-  }
-
-  /** This cannot be a record: Spring ignores equal synchronizations, and each hold must unlock. */
-  private static final class UntilCompletion implements TransactionSynchronization {
-    private final Hold hold;
-
-    private UntilCompletion(Hold hold) {
-      this.hold = hold;
-    }
-
-    static void register(Hold hold) {
-      TransactionSynchronizationManager.registerSynchronization(new UntilCompletion(hold));
-      if (hold.throwOnLost) {
-        CommitCheck.register(hold.lock);
-      }
-    }
-
-    @Override
-    public void afterCompletion(int status) {
-      hold.close();
     }
   }
 }

@@ -11,7 +11,10 @@ final class TransactionWarning implements Runnable {
 
   @Override
   public void run() {
-    if (Transactions.isActive() || Transactions.isCompleting()) {
+    if (Transactions.belongsToTest()) {
+      return;
+    }
+    if (Transactions.isOpen()) {
       warn(
           warnedOfTransaction,
           "a lock is being acquired inside a transaction, which can lose updates by reading before"

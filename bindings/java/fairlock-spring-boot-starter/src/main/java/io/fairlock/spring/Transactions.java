@@ -1,5 +1,8 @@
 package io.fairlock.spring;
 
+import org.springframework.test.context.transaction.TestTransaction;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.ResourceHolderSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
@@ -8,23 +11,18 @@ import org.springframework.util.ClassUtils;
 final class Transactions {
   private static final boolean HAS_TRANSACTIONS =
       isPresent("org.springframework.transaction.TransactionManager");
+  private static final boolean HAS_TESTS =
+      isPresent("org.springframework.test.context.transaction.TestTransaction");
   static final boolean HAS_JPA =
       isPresent("org.springframework.orm.jpa.EntityManagerHolder")
           && isPresent("jakarta.persistence.EntityManager");
 
   private Transactions() {}
 
-  /** Returns whether a transaction is open and accepts callbacks. */
-  static boolean isActive() {
+  /** Returns whether this thread has a transaction, even a completed one. */
+  static boolean isOpen() {
     return HAS_TRANSACTIONS
-        && TransactionSynchronizationManager.isActualTransactionActive()
-        && TransactionSynchronizationManager.isSynchronizationActive();
-  }
-
-  /** Returns whether any {@code @Transactional} scope is open, or is running its callbacks. */
-  static boolean isInScope() {
-    return HAS_TRANSACTIONS
-        && (TransactionSynchronizationManager.isSynchronizationActive() || isCompleting());
+        && (TransactionSynchronizationManager.isActualTransactionActive() || isCompleting());
   }
 
   /** Returns whether a transaction accepts no more callbacks, but is still bound to the thread. */
@@ -36,6 +34,24 @@ final class Transactions {
     return TransactionSynchronizationManager.isActualTransactionActive()
         || TransactionSynchronizationManager.getResourceMap().values().stream()
             .anyMatch(Transactions::belongsToTransaction);
+  }
+
+  /** Returns whether this thread has a transaction only because its test is transactional. */
+  static boolean belongsToTest() {
+    return HAS_TRANSACTIONS
+        && HAS_TESTS
+        && TestTransaction.isActive()
+        && !Aspect.definesTransaction();
+  }
+
+  /** Spring reveals the innermost {@code @Transactional} method only to subclasses. */
+  private abstract static class Aspect extends TransactionAspectSupport {
+    static boolean definesTransaction() {
+      TransactionInfo info = currentTransactionInfo();
+      TransactionDefinition definition = info == null ? null : info.getTransactionAttribute();
+      return definition != null
+          && definition.getPropagationBehavior() != TransactionDefinition.PROPAGATION_SUPPORTS;
+    }
   }
 
   private static boolean belongsToTransaction(Object resource) {

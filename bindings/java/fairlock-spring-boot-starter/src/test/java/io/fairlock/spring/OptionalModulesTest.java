@@ -1,0 +1,57 @@
+package io.fairlock.spring;
+
+import static io.fairlock.spring.Applications.application;
+import static java.util.stream.Collectors.joining;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+
+import io.fairlock.Server;
+import java.io.File;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+/** The application of examples-test covers Spring's transactions without its test module. */
+@Timeout(120)
+class OptionalModulesTest {
+  private static final String TRANSACTIONS =
+      "tx|jdbc|orm|integration|boot-transaction|boot-persistence";
+
+  static class Job {
+    @Locked(key = "'job'")
+    public void run() {
+      CurrentLock.get("job").token();
+    }
+
+    public static void main(String[] args) {
+      try (var server = Server.builder().listen("127.0.0.1:0").start();
+          var context = application(server.address()).sources(Job.class).run()) {
+        context.getBean(Job.class).run();
+      }
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {TRANSACTIONS, TRANSACTIONS + "|test"})
+  void lockedRunsWithout(String modules, @TempDir Path directory) throws Exception {
+    String classPath =
+        Stream.of(System.getProperty("java.class.path").split(File.pathSeparator))
+            .filter(path -> !new File(path).getName().matches("spring-(" + modules + ")-.*"))
+            .collect(joining(File.pathSeparator));
+    String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+    Path output = directory.resolve("output");
+    Process process =
+        new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", classPath, Job.class.getName())
+            .redirectErrorStream(true)
+            .redirectOutput(output.toFile())
+            .start();
+    try {
+      assertEquals(0, process.waitFor(), Files.readString(output));
+    } finally {
+      process.destroyForcibly();
+    }
+  }
+}
