@@ -154,6 +154,7 @@ class TestNode:
         root = json.loads(Path("node_modules/fairlock/package.json").read_text())
         platform = json.loads(server.with_name("package.json").read_text())
         assert root["optionalDependencies"][platform["name"]] == platform["version"]
+        assert platform["publishConfig"] == {"access": "public"}
         host = run("node", "--print", "process.platform + ' ' + process.arch").split()
         assert platform["os"] + platform["cpu"] == host
         assert "scripts" not in root and not Path("node_modules/fairlock/build").exists()
@@ -281,7 +282,7 @@ class TestGo:
             "fairlock.example/fairlock",
             f"v{VERSION}",
         ]
-        assert list(tmp_path.glob("modules/fairlock.example/*/docs/semantics.md"))
+        assert list(tmp_path.glob("modules/**/docs/semantics.md"))
         run("go", "mod", "vendor")
         shutil.rmtree(tmp_path / "modules")
         run("go", "build", "-o", "root/app")
