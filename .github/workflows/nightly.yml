@@ -29,7 +29,9 @@ jobs:
           - suites: mutants
           - suites: fuzz valgrind
           - suites: release cross-check
-          - suites: upgrade oldest-rust oldest-python newest-go
+          - suites: upgrade oldest-rust oldest-python
+          - suites: newest-go newest-node newest-python
+          - suites: coverage
           # Network namespaces and registering QEMU need root.
           - suites: chaos-search emulation sqlx
             root: true
@@ -57,7 +59,8 @@ jobs:
       # The upload and the cache run without root.
       - if: ${{ !cancelled() && matrix.root }}
         run: sudo chown -R "$USER" target ~/.cargo /dev/shm
-      - if: failure()
+      # The coverage report is among the logs.
+      - if: failure() || matrix.suites == 'coverage'
         uses: actions/upload-artifact@v7
         with:
           name: logs-${{ strategy.job-index }}

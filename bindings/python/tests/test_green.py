@@ -97,7 +97,9 @@ def test_waits_yield(address: str, library: str, patched: str) -> None:
     }
     result = run(setup[patched] + SCENARIO, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "done\n"), result.stderr
-    assert "Traceback" not in result.stderr, result.stderr
+    # On Python 3.15, gevent's own fork hook fails if a thread started before the patch.
+    gevent_errors = result.stderr.count("_ThreadHandle._set_done() takes no keyword arguments")
+    assert result.stderr.count("Traceback") == gevent_errors, result.stderr
 
 
 INTERRUPTED = """
