@@ -226,6 +226,7 @@ impl ReleaseOp {
         exchange: &mut Exchange,
         cx: &mut OpContext,
     ) {
+        let is_first_reply = self.stale_deadline.is_none();
         let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
         if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
             let deadline = cx.now + 2 * (cx.now - request.sent_at);
@@ -234,7 +235,10 @@ impl ReleaseOp {
         } else {
             self.complete(ok, exchange, cx);
         }
-        self.prepare_for_failover(ok, request.connection.slot, cx);
+        // Each further `stale` would add another replay of the same release.
+        if ok || is_first_reply {
+            self.prepare_for_failover(ok, request.connection.slot, cx);
+        }
     }
 
     fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut OpContext) {

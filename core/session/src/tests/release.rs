@@ -198,6 +198,25 @@ fn failover_during_stale_wait_replays_release() {
 }
 
 #[test]
+fn release_with_many_stale_replies_is_replayed_once() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    h.advance_alive(900 * MS);
+    let releases = h.lines(0);
+    assert!(releases.len() > 1);
+    for line in releases {
+        h.reply(0, &format!("R k stale {}", tag(&line)));
+    }
+    h.all_lines();
+    h.reply(1, "N b:1");
+    let replays = h.lines(1).into_iter().filter(|line| line.starts_with('R'));
+    assert_eq!(replays.count(), 1);
+}
+
+#[test]
 fn stale_after_redirect_or_unavailable_is_stale() {
     for reply in ["M R k a:1 TAG", "E R k unavailable TAG none"] {
         let mut h = Harness::connected(&["a:1"]);
