@@ -89,7 +89,7 @@ type Status struct {
 	Voters int
 	// PreemptionSuspended reports that a requested handoff keeps a lower-priority node active.
 	PreemptionSuspended bool
-	// Problem describes the node's misconfiguration, wait for absent peers or journal failure, if any.
+	// Problem describes the node's misconfiguration, journal failure or wait for absent peers, if any.
 	Problem string
 }
 

@@ -715,7 +715,7 @@ typedef struct fairlock_node_status {
    */
   int preemption_suspended;
   /**
-   * The node's misconfiguration, wait for absent peers or journal failure, or NULL.
+   * The node's misconfiguration, journal failure or wait for absent peers, or NULL.
    */
   const char *problem;
   /**

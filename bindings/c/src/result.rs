@@ -112,7 +112,7 @@ pub struct fairlock_node_status {
     pub voters: u64,
     /// Nonzero if a requested handoff keeps a lower-priority node active.
     pub preemption_suspended: c_int,
-    /// The node's misconfiguration, wait for absent peers or journal failure, or NULL.
+    /// The node's misconfiguration, journal failure or wait for absent peers, or NULL.
     pub problem: *const c_char,
     /// The ID of the node's cluster as 16 hex digits, or NULL until it has formed or joined one.
     pub cluster_id: *const c_char,

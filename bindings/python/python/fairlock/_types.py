@@ -219,7 +219,7 @@ class Status:
     preemption_suspended: bool
     """Whether a requested handoff keeps a lower-priority node active."""
     problem: str | None
-    """The node's misconfiguration, wait for absent peers or journal failure, if any."""
+    """The node's misconfiguration, journal failure or wait for absent peers, if any."""
     cluster_id: str | None
     """ID of the node's cluster as 16 hex digits, or `None` until it has formed or joined one."""
     version: str

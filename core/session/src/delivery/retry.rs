@@ -60,7 +60,7 @@ pub(crate) struct Retry {
     /// For a call that may not wait, when to check whether its connection has stalled for too long.
     stall_check_at: Option<Timestamp>,
     outage: Option<Outage>,
-    /// The number of consecutive failed attempts, which determines the backoff.
+    /// The failed attempts that determine the backoff. Unlike the outage, they can outlast a pong.
     failures: u32,
     /// The pool's failover count when it was last checked.
     failovers: u64,

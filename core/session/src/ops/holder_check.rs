@@ -22,7 +22,7 @@ pub(super) struct HolderCheckOp {
     /// The acquire's connection, until the request is sent on it.
     slot: Option<PoolSlot>,
     deadline: Timestamp,
-    /// The length of a wait that deserves a warning even if every holder is connected.
+    /// How long the acquire has waited, if that deserves a warning whoever holds the key.
     long_wait: Option<Micros>,
     oldest_holder: Option<String>,
 }

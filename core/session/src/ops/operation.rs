@@ -67,7 +67,7 @@ pub(crate) struct OpContext {
     pub(crate) events: VecDeque<ClientEvent>,
     /// The earliest time for another `self_wait`, `long_wait` or `holder_disconnected` warning.
     pub(crate) next_wait_warning: Timestamp,
-    /// The earliest time for another request that looks for a disconnected holder.
+    /// The earliest time for another request that lists the holders of an awaited key.
     pub(crate) next_holder_check: Timestamp,
 }
 

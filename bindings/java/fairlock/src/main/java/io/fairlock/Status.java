@@ -17,7 +17,7 @@ import org.jspecify.annotations.Nullable;
  * @param peers all nodes of the cluster, highest priority first
  * @param voters the number of voting members in Raft mode, or null in priority mode
  * @param preemptionSuspended whether a requested handoff keeps a lower-priority node active
- * @param problem the node's misconfiguration, wait for absent peers or journal failure, if any
+ * @param problem the node's misconfiguration, journal failure or wait for absent peers, if any
  * @param clusterId the ID of the cluster, or null until the node has formed or joined one
  * @param version the node's software version
  */
