@@ -54,8 +54,8 @@ public final class FencedTransactionTemplate {
    * claims the lock's keys.
    *
    * @throws StaleTokenException if the table has another token for a key; nothing is written
-   * @throws IllegalArgumentException if a transaction is active, or the lock is shared, a permit,
-   *     released or detached
+   * @throws IllegalArgumentException if a transaction is active or is running its after-commit
+   *     listeners, or the lock is shared, a permit, released or detached
    * @throws IllegalStateException if an open-in-view {@code EntityManager} is bound, the manager
    *     has no JDBC connection, the table is missing or invalid, the wait for an earlier holder's
    *     transaction times out, or {@code body} ends the transaction
