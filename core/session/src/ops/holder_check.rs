@@ -25,6 +25,7 @@ pub(super) struct HolderCheckOp {
     /// How long the acquire has waited, if that deserves a warning whoever holds the key.
     long_wait: Option<Micros>,
     oldest_holder: Option<String>,
+    disconnected_holder: Option<String>,
 }
 
 impl HolderCheckOp {
@@ -38,9 +39,9 @@ impl HolderCheckOp {
         let Some(slot) = acquire.current().map(|sent| sent.connection.slot) else {
             return false;
         };
-        if cx.now < cx.next_holder_check.max(cx.next_wait_warning)
-            || cx.router.pool[slot].is_stalled()
-        {
+        // Waits that start together stay in step, so a quiet one could take every check.
+        let is_too_soon = long_wait.is_none() && cx.now < cx.next_holder_check;
+        if is_too_soon || cx.now < cx.next_wait_warning || cx.router.pool[slot].is_stalled() {
             return false;
         }
         cx.next_holder_check = cx.now + HOLDER_CHECK_INTERVAL;
@@ -51,7 +52,12 @@ impl HolderCheckOp {
             deadline: cx.now + HOLDER_CHECK_TIMEOUT,
             long_wait,
             oldest_holder: None,
+            disconnected_holder: None,
         };
+        if long_wait.is_some() {
+            // Reserve the next warning. This also skips the checks of all other waits.
+            cx.next_wait_warning = check.deadline;
+        }
         let exchange = cx.new_exchange(None, Opcode::Holders, Some(key));
         cx.start(exchange, check);
         true
@@ -74,10 +80,11 @@ impl HolderCheckOp {
         cx.scheduler.exchange(self.acquire).and_then(Exchange::key) == Some(&self.key)
     }
 
-    fn warn_of_long_wait(&self, cx: &mut OpContext) {
-        if let Some(waited) = self.long_wait
-            && self.is_waiting(cx)
-        {
+    fn warn(&self, cx: &mut OpContext) {
+        if let Some(holder) = &self.disconnected_holder {
+            let message = format!("waiting for a lock held by {holder}");
+            cx.warn_of_wait("holder_disconnected", &self.key, message);
+        } else if let Some(waited) = self.long_wait {
             let mut message = format!("still waiting after {}s for a lock", waited / SECOND);
             if let Some(holder) = &self.oldest_holder {
                 message += &format!(" held by {holder}");
@@ -94,13 +101,18 @@ impl Operation for HolderCheckOp {
             (OpInput::Row(Reply::HolderRow { holder, .. }), _) => {
                 let describe = || held_lock(holder).describe_holder();
                 self.oldest_holder.get_or_insert_with(describe);
-                if holder.state == GrantState::Disconnected && self.is_waiting(cx) {
-                    let message = format!("waiting for a lock held by {}", describe());
-                    cx.warn_of_wait("holder_disconnected", &self.key, message);
+                if holder.state == GrantState::Disconnected {
+                    self.disconnected_holder.get_or_insert_with(describe);
                 }
             }
             _ => {
-                self.warn_of_long_wait(cx);
+                if self.long_wait.is_some() {
+                    // End the reservation.
+                    cx.next_wait_warning = cx.now;
+                }
+                if self.is_waiting(cx) {
+                    self.warn(cx);
+                }
                 cx.finish(exchange, Ok(CallOutcome::Done));
             }
         }

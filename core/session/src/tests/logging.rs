@@ -180,6 +180,17 @@ fn unlimited_wait_warns_once() {
 }
 
 #[test]
+fn quiet_wait_does_not_take_the_check_of_a_long_wait() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("bounded", wait_ms(600_000));
+    for key in 0..100 {
+        h.acquire(&format!("k{key}"), Wait::Forever);
+    }
+    assert_eq!(holder_checks(&mut h, 45, &["held"]), [5, 10, 20, 40, 40]);
+    assert_eq!(warnings(&mut h).len(), 1);
+}
+
+#[test]
 fn rate_limit_postpones_the_warning_of_a_long_wait() {
     let mut h = Harness::connected(&["a:1"]);
     h.hold("k", 600_000, false);
