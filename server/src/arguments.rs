@@ -6,7 +6,7 @@ use crate::settings::Given;
 use crate::values::{self, KeyArg, PrefixArg};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use fairlock::__internal::protocol::Wait;
+use fairlock::__internal::protocol::{Millis, Wait};
 use fairlock::{DEFAULT_LEASE, Token};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -134,8 +134,8 @@ const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
 An unreachable node is shown as `down`, and one that refuses the query as `error`.\n\n\
 Exits with 69 if no node is reachable, and with 1 if no active node answers, there is more than one \
-cluster or active node, or a node is misconfigured or waits for absent peers. Otherwise it exits \
-with 0, even if some nodes are down.";
+cluster or active node, or a node is misconfigured, waits for absent peers or cannot write its \
+journal. Otherwise it exits with 0, even if some nodes are down.";
 
 const HANDOFF_HELP: &str = "\
 Returns once the new node serves, and prints its address. Locks and queues are kept. \
@@ -280,6 +280,11 @@ impl LockOptions {
             return Wait::No;
         }
         self.limited_wait.unwrap_or(self.wait)
+    }
+
+    /// Limits the wait to `time`, but at least 1 ms, because 0 means no limit.
+    pub(crate) fn set_wait(&mut self, time: Duration) {
+        self.limited_wait = Some(Wait::For(Millis::at_least(time).max(Millis(1))));
     }
 }
 

@@ -140,9 +140,10 @@ pub(crate) fn enclosing_tokens() -> String {
 }
 
 impl LockOptions {
-    /// Rejects a wait for a lock that an enclosing `fairlock run` holds.
+    /// Rejects a wait for a lock that an enclosing `fairlock run` holds. The time that the check
+    /// takes is deducted from the wait, so that an outage does not extend it.
     pub(crate) fn check_self_deadlock(
-        &self,
+        &mut self,
         client: &Client,
         key: &[u8],
         mode: &ModeOptions,
@@ -151,8 +152,16 @@ impl LockOptions {
         if self.wait() == Wait::No || tokens.is_empty() {
             return Ok(());
         }
+        let query = client.holders(key, limits::ROWS_MAX);
+        let holders = if let Wait::For(wait) = self.wait() {
+            let started = Instant::now();
+            let holders = query.block_interruptible(wait.duration(), || false);
+            self.set_wait(wait.duration().saturating_sub(started.elapsed()));
+            holders
+        } else {
+            query.block()
+        };
         // Compare tokens, because the outer command may hold the same key on another cluster.
-        let holders = client.holders(key, limits::ROWS_MAX).block();
         let mut enclosing = holders.map_or_else(|_| Vec::new(), |holders| holders.first);
         enclosing.retain(|holder| {
             let mut tokens = tokens.split(' ');

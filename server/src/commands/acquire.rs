@@ -47,17 +47,13 @@ fn acquire_interruptibly(
 ) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);
-    arguments
-        .acquire
-        .check_self_deadlock(&client, arguments.key.bytes(), mode)?;
+    let mut options = arguments.acquire.clone();
+    options.check_self_deadlock(&client, arguments.key.bytes(), mode)?;
     let done = inbox.sender();
-    let pending =
-        arguments
-            .acquire
-            .submit(&client, keys, mode, Renewal::Off, None, move |result| {
-                done.send(result)
-            });
-    let delay = arguments.acquire.wait_notice_delay(mode);
+    let pending = options.submit(&client, keys, mode, Renewal::Off, None, move |result| {
+        done.send(result)
+    });
+    let delay = options.wait_notice_delay(mode);
     let mut notice_at = delay.map(|time| Instant::now() + time);
     loop {
         let timeout = notice_at.map(|time| time.saturating_duration_since(Instant::now()));

@@ -625,6 +625,17 @@ fn locks_can_be_nested() {
 }
 
 #[test]
+fn wait_limits_the_deadlock_check_during_an_outage() {
+    let server = Server::start();
+    let mut nested = server.fairlock(["run", "--wait=0.2", "--retry-for=1h", "k", "--", "true"]);
+    nested
+        .env("FAIRLOCK_KEY", "outer")
+        .env("FAIRLOCK_TOKENS", "1");
+    server.process().kill();
+    assert_eq!(outcome(nested).code, 69);
+}
+
+#[test]
 fn detects_self_deadlock() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
@@ -635,9 +646,9 @@ fn detects_self_deadlock() {
     let indirect = format!("run a -- {binary} run b -- {binary} acquire k");
     for inner in [
         "run k -- true",
-        "run --wait 0.5 k -- true",
+        "run --wait 1h k -- true",
         "acquire k",
-        "acquire --wait 0.5 k",
+        "acquire --wait 1h k",
         &indirect,
     ] {
         let refused = inside(inner);
