@@ -221,14 +221,13 @@ impl Executor<'_> {
     }
 
     pub(super) fn disconnect(&mut self, to: &Selector, mode: CloseMode) -> Result<(), StepError> {
-        let connections = match to.label {
-            Some(_) => vec![self.resolve_connection(to)?],
-            None => {
-                while self.recv_event(Instant::now())? {}
-                let mut all = self.candidates(to)?;
-                all.retain(|index| !self.connections[*index].closed_by_server);
-                all
-            }
+        let connections = if to.is_wildcard() {
+            while self.recv_event(Instant::now())? {}
+            let mut all = self.candidates(to)?;
+            all.retain(|index| !self.connections[*index].closed_by_server);
+            all
+        } else {
+            vec![self.resolve_connection(to)?]
         };
         for connection in connections {
             match mode {

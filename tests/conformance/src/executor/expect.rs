@@ -87,7 +87,7 @@ impl Executor<'_> {
     ) -> Result<(), StepError> {
         let state = &self.connections[connection];
         match state.queue.front() {
-            Some((_, item)) if state.label.is_some() && selector.label.is_some() => {
+            Some((_, item)) if state.label.is_some() && !selector.is_wildcard() => {
                 Err(Failed(format!("unexpected event: {}", self.describe(item))))
             }
             _ => Ok(()),

@@ -5,6 +5,11 @@ use super::{Executor, StepError};
 use crate::scenario::Selector;
 use std::time::Instant;
 
+/// A capitalized name is a variable, which stands for the first node that it matches.
+fn is_variable(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_uppercase())
+}
+
 impl Executor<'_> {
     /// Resolves a name to exactly one node.
     pub(super) fn node(&self, name: &str) -> Result<usize, StepError> {
@@ -20,10 +25,9 @@ impl Executor<'_> {
         if let Some(node) = self.variables.get(name) {
             return vec![*node];
         }
-        let variable = name.starts_with(|first: char| first.is_ascii_uppercase());
         let bound = |node: &usize| self.variables.values().any(|other| other == node);
         (0..self.nodes.len())
-            .filter(|node| match variable {
+            .filter(|node| match is_variable(name) {
                 true => !bound(node),
                 false => self.nodes[*node].name == name,
             })
@@ -34,23 +38,22 @@ impl Executor<'_> {
     pub(super) fn bind(&mut self, selector: &Selector, connection: usize) {
         self.last_connection = Some(connection);
         let state = &mut self.connections[connection];
-        // `last` is a keyword, not a label.
-        if selector.node.is_some() && state.label.is_none() {
-            state.label.clone_from(&selector.label);
+        if let Selector::Labelled { label, .. } = selector {
+            state.label.get_or_insert_with(|| label.clone());
         }
-        if let Some(name) = &selector.node
-            && name.starts_with(|first: char| first.is_ascii_uppercase())
+        if let Some(name) = selector.node()
+            && is_variable(name)
         {
-            self.variables.insert(name.clone(), state.node);
+            self.variables.insert(name.to_owned(), state.node);
         }
     }
 
     /// Returns the connections that match `selector`. An unbound label matches unlabelled ones.
     pub(super) fn candidates(&self, selector: &Selector) -> Result<Vec<usize>, StepError> {
-        let nodes = match (&selector.node, &selector.label) {
-            (Some(name), _) => self.matching_nodes(name),
-            (None, None) => (0..self.nodes.len()).collect(),
-            (None, Some(_)) => {
+        let nodes = match selector {
+            Selector::Node { node } | Selector::Labelled { node, .. } => self.matching_nodes(node),
+            Selector::All => (0..self.nodes.len()).collect(),
+            Selector::Last => {
                 let last = self.last_connection;
                 return last.map_or_else(
                     || Err(Failed("`last` used before any request".to_owned())),
@@ -60,7 +63,7 @@ impl Executor<'_> {
         };
         let all = (0..self.connections.len())
             .filter(|index| nodes.contains(&self.connections[*index].node));
-        let Some(label) = &selector.label else {
+        let Selector::Labelled { label, .. } = selector else {
             return Ok(all.collect());
         };
         let named = |index: &usize| self.connections[*index].label.as_ref() == Some(label);
@@ -75,7 +78,7 @@ impl Executor<'_> {
     /// Resolves `selector` to exactly one connection, binding its label if necessary.
     pub(super) fn resolve_connection(&mut self, selector: &Selector) -> Result<usize, StepError> {
         while self.recv_event(Instant::now())? {}
-        if let Some(name) = &selector.node {
+        if let Some(name) = selector.node() {
             self.node(name)?;
         }
         let open = |index: &usize| !self.connections[*index].closed_by_server;

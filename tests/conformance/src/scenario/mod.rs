@@ -123,22 +123,40 @@ pub(crate) enum CloseMode {
     HalfClose,
 }
 
-/// Selects connections: `a.x`, `a.*`, `*` or `last`.
+/// Selects connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Selector {
-    /// `None` for `*` and `last`.
-    pub(crate) node: Option<String>,
-    /// `None` for `a.*` and `*`.
-    pub(crate) label: Option<String>,
+pub(crate) enum Selector {
+    /// `*`: every connection.
+    All,
+    /// `last`: the connection that was matched most recently.
+    Last,
+    /// `a.*`: every connection to a node.
+    Node { node: String },
+    /// `a.x`: one connection to a node.
+    Labelled { node: String, label: String },
+}
+
+impl Selector {
+    /// Returns the node's name or variable, if the selector has one.
+    pub(crate) fn node(&self) -> Option<&str> {
+        match self {
+            Self::All | Self::Last => None,
+            Self::Node { node } | Self::Labelled { node, .. } => Some(node),
+        }
+    }
+
+    pub(crate) fn is_wildcard(&self) -> bool {
+        matches!(self, Self::All | Self::Node { .. })
+    }
 }
 
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.node, &self.label) {
-            (Some(node), Some(label)) => write!(f, "{node}.{label}"),
-            (Some(node), None) => write!(f, "{node}.*"),
-            (None, Some(label)) => f.write_str(label),
-            (None, None) => f.write_str("*"),
+        match self {
+            Self::All => f.write_str("*"),
+            Self::Last => f.write_str("last"),
+            Self::Node { node } => write!(f, "{node}.*"),
+            Self::Labelled { node, label } => write!(f, "{node}.{label}"),
         }
     }
 }

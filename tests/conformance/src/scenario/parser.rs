@@ -242,25 +242,18 @@ fn connection_action(connection: Selector, rest: &str) -> Result<Action, String>
 }
 
 fn connection(text: &str) -> Result<Selector, String> {
-    if text == "*" {
-        return Ok(Selector {
-            node: None,
-            label: None,
-        });
+    match text.split_once('.') {
+        None if text == "*" => Ok(Selector::All),
+        None if text == "last" => Ok(Selector::Last),
+        None => Err("expected a connection such as a.x".to_owned()),
+        Some((node, "*")) => Ok(Selector::Node {
+            node: node.to_owned(),
+        }),
+        Some((node, label)) => Ok(Selector::Labelled {
+            node: node.to_owned(),
+            label: label.to_owned(),
+        }),
     }
-    if text == "last" {
-        return Ok(Selector {
-            node: None,
-            label: Some("last".to_owned()),
-        });
-    }
-    let (node, label) = text
-        .split_once('.')
-        .ok_or("expected a connection such as a.x")?;
-    Ok(Selector {
-        node: Some(node.to_owned()),
-        label: (label != "*").then(|| label.to_owned()),
-    })
 }
 
 /// Parses `200ms`, `3s` or a range such as `2.7s..3.3s`.
