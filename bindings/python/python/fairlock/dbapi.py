@@ -115,26 +115,27 @@ def _transaction(
 
     # A BEGIN statement alone would ignore psycopg's isolation level, and let the block's writes
     # commit after the transaction has ended early.
-    is_switched = _get_autocommit(connection, dialect) != autocommit
+    needs_switch = _get_autocommit(connection, dialect) != autocommit
+    has_ended = False
     try:
-        if is_switched:
+        if needs_switch:
             _set_autocommit(connection, dialect, autocommit)
         if dialect == "sqlite":
             execute("BEGIN")
         yield
         end("commit")
+        has_ended = True
     except BaseException:
-        # If the rollback fails, restoring autocommit would commit.
-        restore, is_switched = is_switched, False
         with suppress(connection.Error):
             end("rollback")
-            is_switched = restore
+            has_ended = True
         raise
     finally:
         # A broken connection must not hide the outcome of the transaction.
         with suppress(connection.Error):
             statements.reset(execute)
-            if is_switched:
+            # If the rollback has failed, restoring autocommit would commit.
+            if needs_switch and has_ended:
                 _set_autocommit(connection, dialect, not autocommit)
 
 
