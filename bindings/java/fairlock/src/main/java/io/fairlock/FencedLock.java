@@ -1,5 +1,6 @@
 package io.fairlock;
 
+import io.fairlock.LockOptions.GrantMode;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.HashMap;
@@ -55,20 +56,20 @@ public final class FencedLock implements Lock {
   /** Only the owning thread uses it. */
   private static final class Hold {
     final LockHandle lock;
-    final Object mode;
+    final GrantMode mode;
 
     /** The outstanding unlocks of each mode that has any. */
-    final Map<Object, Integer> counts = new HashMap<>();
+    final Map<GrantMode, Integer> counts = new HashMap<>();
 
     /** Whether the thread has released the lock or learned of its loss. */
     boolean ended;
 
-    Hold(LockHandle lock, Object mode) {
+    Hold(LockHandle lock, GrantMode mode) {
       this.lock = lock;
       this.mode = mode;
     }
 
-    boolean admits(Object requested) {
+    boolean admits(GrantMode requested) {
       return mode.equals(requested)
           || (mode.equals(LockOptions.EXCLUSIVE) && requested.equals(LockOptions.SHARED));
     }
@@ -81,7 +82,7 @@ public final class FencedLock implements Lock {
   private final @Nullable Bytes candidate;
 
   private final LockOptions options;
-  private final Object mode;
+  private final GrantMode mode;
 
   /**
    * The hold that each thread last entered through this instance. It reports a loss after the hold

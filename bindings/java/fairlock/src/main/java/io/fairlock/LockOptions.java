@@ -1,7 +1,6 @@
 package io.fairlock;
 
 import java.time.Duration;
-import java.util.Arrays;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
@@ -21,17 +20,40 @@ import org.jspecify.annotations.Nullable;
  * of range, or do not apply to a call, make that call fail with it.
  */
 public final class LockOptions {
+  private enum Option {
+    KEEP_ALIVE("keepAlive"),
+    LEASE("lease"),
+    LIMIT("limit"),
+    MAX_HOLD("maxHold"),
+    MAX_WAIT("maxWait"),
+    MIN_HOLD("minHold"),
+    RELEASE_AFTER_DISCONNECT("releaseAfterDisconnect"),
+    SHARED("shared"),
+    VALUE("value"),
+    WEIGHT("weight");
+
+    /** The name in messages, and in requests to the native library. */
+    final String label;
+
+    Option(String label) {
+      this.label = label;
+    }
+  }
+
+  /** Equal for options that request the same kind of grant. */
+  record GrantMode(boolean shared, @Nullable Long limit, @Nullable Long weight) {}
+
   private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
 
-  static final Object EXCLUSIVE = DEFAULTS.mode();
-  static final Object SHARED = DEFAULTS.shared().mode();
+  static final GrantMode EXCLUSIVE = DEFAULTS.mode();
+  static final GrantMode SHARED = DEFAULTS.shared().mode();
 
-  private final Map<String, Object> values;
+  private final Map<Option, Object> values;
   private final @Nullable Long deadline;
   private final @Nullable Consumer<LostReason> onLost;
 
   private LockOptions(
-      Map<String, Object> values, @Nullable Long deadline, @Nullable Consumer<LostReason> onLost) {
+      Map<Option, Object> values, @Nullable Long deadline, @Nullable Consumer<LostReason> onLost) {
     this.values = values;
     this.deadline = deadline;
     this.onLost = onLost;
@@ -48,7 +70,7 @@ public final class LockOptions {
    * Object#wait(long)}.
    */
   public LockOptions maxWait(Duration maxWait) {
-    return with("maxWait", maxWait);
+    return withDuration(Option.MAX_WAIT, maxWait);
   }
 
   /**
@@ -65,7 +87,7 @@ public final class LockOptions {
    * s and is renewed. See "Leases" in docs/semantics.md.
    */
   public LockOptions lease(Duration lease) {
-    return with("lease", lease);
+    return withDuration(Option.LEASE, lease);
   }
 
   /**
@@ -73,7 +95,7 @@ public final class LockOptions {
    * third of its lease, even during a garbage collection. The lease must be at least 1 s.
    */
   public LockOptions keepAlive(boolean keepAlive) {
-    return with("keepAlive", keepAlive);
+    return with(Option.KEEP_ALIVE, keepAlive);
   }
 
   /**
@@ -81,7 +103,7 @@ public final class LockOptions {
    * expires sooner. Releasing does not wait. The default is zero.
    */
   public LockOptions minHold(Duration minHold) {
-    return with("minHold", minHold);
+    return withDuration(Option.MIN_HOLD, minHold);
   }
 
   /**
@@ -89,7 +111,7 @@ public final class LockOptions {
    * {@link #lease}, this requires {@link #keepAlive}. By default there is no limit.
    */
   public LockOptions maxHold(Duration maxHold) {
-    return with("maxHold", maxHold);
+    return withDuration(Option.MAX_HOLD, maxHold);
   }
 
   /**
@@ -98,7 +120,7 @@ public final class LockOptions {
    * It is off by default. See "Disconnected holders" in docs/semantics.md.
    */
   public LockOptions releaseAfterDisconnect(Duration delay) {
-    return with("releaseAfterDisconnect", delay);
+    return withDuration(Option.RELEASE_AFTER_DISCONNECT, delay);
   }
 
   /**
@@ -106,7 +128,7 @@ public final class LockOptions {
    * never overtakes a waiting writer, and a shared lock cannot be upgraded.
    */
   public LockOptions shared() {
-    return with("shared", true);
+    return with(Option.SHARED, true);
   }
 
   /**
@@ -114,12 +136,12 @@ public final class LockOptions {
    * and semaphores" in docs/semantics.md.
    */
   public LockOptions limit(int limit) {
-    return with("limit", (long) limit);
+    return with(Option.LIMIT, (long) limit);
   }
 
   /** Takes {@code weight} permits in one grant, from 1, the default, to the {@link #limit}. */
   public LockOptions weight(int weight) {
-    return with("weight", (long) weight);
+    return with(Option.WEIGHT, (long) weight);
   }
 
   /**
@@ -127,7 +149,7 @@ public final class LockOptions {
    * FairlockClient#inspect} and the listings show it. A campaign's own value replaces it.
    */
   public LockOptions value(String value) {
-    return with("value", Bytes.of(value));
+    return with(Option.VALUE, Bytes.of(value));
   }
 
   /**
@@ -153,19 +175,24 @@ public final class LockOptions {
     return Objects.hash(values, deadline, onLost);
   }
 
-  /** Lists the options that are set, with durations in nanoseconds. */
+  /** Lists the options that are set. */
   @Override
   public String toString() {
-    var set = new TreeMap<>(values);
-    set.compute("deadlineNanoTime", (name, absent) -> deadline);
-    set.compute("onLost", (name, absent) -> onLost);
+    var set = new TreeMap<String, Object>();
+    values.forEach((option, value) -> set.put(option.label, value));
+    if (deadline != null) {
+      set.put("deadlineNanoTime", deadline);
+    }
+    if (onLost != null) {
+      set.put("onLost", onLost);
+    }
     return "LockOptions" + set;
   }
 
   /** Returns whether a lock may end without a release although nothing has failed. */
   boolean mayExpire() {
-    return values.containsKey("maxHold")
-        || values.getOrDefault("keepAlive", !values.containsKey("lease")).equals(false);
+    return values.containsKey(Option.MAX_HOLD)
+        || values.getOrDefault(Option.KEEP_ALIVE, !values.containsKey(Option.LEASE)).equals(false);
   }
 
   Optional<Consumer<LostReason>> lossListener() {
@@ -173,29 +200,32 @@ public final class LockOptions {
   }
 
   boolean limitsWait() {
-    return deadline != null || values.containsKey("maxWait");
+    return deadline != null || values.containsKey(Option.MAX_WAIT);
   }
 
-  /** Returns a value that is equal for options that request the same kind of grant. */
-  Object mode() {
-    return Arrays.asList(values.get("shared"), values.get("limit"), values.get("weight"));
+  GrantMode mode() {
+    return new GrantMode(
+        values.containsKey(Option.SHARED),
+        (Long) values.get(Option.LIMIT),
+        (Long) values.get(Option.WEIGHT));
   }
 
   Request addTo(Request request) {
-    request.addOptions(values);
+    values.forEach((option, value) -> request.addOption(option.label, value));
     if (deadline != null) {
       request.add("deadline").add(Math.max(0, deadline - System.nanoTime()));
     }
     return request;
   }
 
-  private LockOptions with(String name, Duration duration) {
-    return with(name, Request.nanos(name, duration));
+  private LockOptions withDuration(Option option, Duration duration) {
+    // The conversion rejects a negative duration, and caps one that is too long to encode.
+    return with(option, Duration.ofNanos(Request.nanos(option.label, duration)));
   }
 
-  private LockOptions with(String name, Object value) {
+  private LockOptions with(Option option, Object value) {
     var copy = new HashMap<>(values);
-    copy.put(name, value);
+    copy.put(option, value);
     return new LockOptions(copy, deadline, onLost);
   }
 }

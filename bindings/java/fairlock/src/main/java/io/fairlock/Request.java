@@ -49,20 +49,23 @@ final class Request {
     return this;
   }
 
-  /** Adds options, whose values are of the types that {@code add} accepts. */
   Request addOptions(Map<String, ?> options) {
-    options.forEach(
-        (name, value) -> {
-          add(name);
-          if (value instanceof Long number) {
-            add(number);
-          } else if (value instanceof Boolean flag) {
-            add(flag);
-          } else {
-            add((Bytes) value);
-          }
-        });
+    options.forEach(this::addOption);
     return this;
+  }
+
+  /** Adds an option whose value is a {@code Long}, {@code Boolean}, duration or {@link Bytes}. */
+  void addOption(String name, Object value) {
+    add(name);
+    if (value instanceof Long number) {
+      add(number);
+    } else if (value instanceof Boolean flag) {
+      add(flag);
+    } else if (value instanceof Duration duration) {
+      add(nanos(name, duration));
+    } else {
+      add((Bytes) value);
+    }
   }
 
   /** Runs a request that does not block, and returns its result or throws its failure. */
