@@ -6,6 +6,7 @@ import itertools
 import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
 import pytest
 
@@ -30,6 +31,13 @@ WORKERS = {
 }
 BUILDER = ThreadPoolExecutor(1)
 KEYS = (f"account:{number}" for number in itertools.count())
+# A token's term counts seconds, and lies above its low 32 bits (Fencing tokens 1 and 3).
+TOKENS_PER_HOUR = 3600 << 32
+
+
+class Node(NamedTuple):
+    address: str
+    client: fairlock.Client
 
 
 def pytest_configure(config):
@@ -43,8 +51,11 @@ def pytest_generate_tests(metafunc):
     """Run a test with each worker if it uses `worker`, and on each database if it uses `db`."""
     marker = metafunc.definition.get_closest_marker("dialects")
     dialects = [name for name in ALL if not marker or DATABASES[name].dialect in marker.args]
-    own = [mark.args[0] for mark in metafunc.definition.iter_markers("parametrize")]
-    if "dialect" not in metafunc.fixturenames or "dialect" in str(own):
+    own = set()
+    for mark in metafunc.definition.iter_markers("parametrize"):
+        names = mark.args[0]
+        own.update(names.replace(",", " ").split() if isinstance(names, str) else names)
+    if "dialect" not in metafunc.fixturenames or "dialect" in own:
         return
     if "language" in metafunc.fixturenames and "language" not in own:
         pairs = [(name, d) for name in WORKERS for d in WORKERS[name] if d in dialects]
@@ -73,21 +84,21 @@ def cleanup():
 
 @pytest.fixture(scope="session")
 def nodes(cleanup):
-    """Three active nodes of one cluster, as (address, client), in the order of their tokens."""
+    """Three active nodes of one cluster, in the order of their tokens."""
 
     def token(node):
-        with node[1].lock("probe") as lock:
+        with node.client.lock("probe") as lock:
             return lock.token
 
     def advance(node, hours):
-        seen = token(node) + (hours * 3600 << 32)
-        with socket.create_connection(tuple(node[0].split(":"))) as connection:
+        seen = token(node) + hours * TOKENS_PER_HOUR
+        with socket.create_connection(tuple(node.address.split(":"))) as connection:
             connection.sendall(f"H 1 seen={seen}\n".encode())
             wait_for(lambda: token(node) > seen)
 
     addresses = start_nodes(cleanup, 3)
     clients = [cleanup.enter_context(fairlock.Client(a, retry_for=60)) for a in addresses]
-    nodes = list(zip(addresses, clients, strict=True))
+    nodes = list(map(Node, addresses, clients))
     # Terms near the wall clock would overtake each other when they are renewed (Fencing tokens 3).
     advance(nodes[1], hours=24)
     advance(nodes[2], hours=48)
@@ -97,13 +108,13 @@ def nodes(cleanup):
 @pytest.fixture(scope="session")
 def server(nodes):
     """The address of the node that all tests use. The other two are for split brains."""
-    return nodes[1][0]
+    return nodes[1].address
 
 
 @pytest.fixture(scope="session")
 def client(nodes):
     """A client of `server`, without a namespace."""
-    return nodes[1][1]
+    return nodes[1].client
 
 
 @pytest.fixture(scope="session")

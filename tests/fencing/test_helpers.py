@@ -56,7 +56,7 @@ def test_forced_release(db, worker, reference, key, force_release, fenced):
 
 @with_control
 def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced):
-    higher = reference(client=nodes[2][1])
+    higher = reference(client=nodes[2].client)
     worker.lock(key)
     overtake(worker, worker.load(fenced), higher, key, fenced)
     # A new grant does not help this side, but the other side makes progress.
@@ -71,7 +71,7 @@ def test_split_brain_on_the_lower_side(db, worker, reference, nodes, key, fenced
 
 @with_control
 def test_split_brain_on_the_higher_side(db, worker, reference, nodes, key, fenced):
-    lower = reference(client=nodes[0][1])
+    lower = reference(client=nodes[0].client)
     token = int(worker.lock(key))
     balance = worker.load(fenced)
     assert lower.lock(key) < token

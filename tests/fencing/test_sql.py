@@ -343,7 +343,7 @@ def test_pruning_does_not_readmit_a_holder(db, reference, key, cutoff):
 
 def test_emptying_the_table_admits_a_cluster_with_lower_tokens(db, reference, nodes, key):
     reference().deposit(key)
-    moved = reference(client=nodes[0][1])
+    moved = reference(client=nodes[0].client)
     moved.lock(key)
     with pytest.raises(Stale):
         moved.load()
