@@ -16,6 +16,8 @@ var (
 	// ErrRefused means that the server rejected the request. [Error.Code] has the reason.
 	ErrRefused = errors.New("fairlock: request refused")
 	// ErrLockLost means that another client may hold the lock. [Error.Reason] has the cause.
+	// Release the lock anyway, or its key can stay held until the lease expires. [Client.Do] does
+	// that.
 	ErrLockLost = errors.New("fairlock: lock lost")
 	// ErrReleased means that the application has released or detached the lock.
 	ErrReleased = errors.New("fairlock: lock was released or detached")

@@ -277,6 +277,7 @@ typedef struct fairlock_client fairlock_client;
  *
  * The lock outlives its client, and the handle stays valid after the lock is lost. Free it with
  * fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
+ * Release a lost lock too, or its key can stay held until the lease expires.
  */
 typedef struct fairlock_lock fairlock_lock;
 
@@ -1049,6 +1050,9 @@ enum fairlock_status fairlock_release(struct fairlock_lock *lock);
 /**
  * The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not. It
  * cannot be cancelled.
+ *
+ * Before the process exits, wait for the callback or call fairlock_client_close(). Otherwise the
+ * release can be lost, and the key stays held until the lease expires.
  */
 enum fairlock_status fairlock_release_async(struct fairlock_lock *lock,
                                             fairlock_done_callback callback,

@@ -22,6 +22,7 @@ use std::time::Duration;
 ///
 /// The lock outlives its client, and the handle stays valid after the lock is lost. Free it with
 /// fairlock_release(), fairlock_release_async(), fairlock_lock_detach() or fairlock_lock_free().
+/// Release a lost lock too, or its key can stay held until the lease expires.
 pub struct fairlock_lock {
     /// Shared with calls that outlive the handle.
     pub(crate) inner: Arc<Lock>,
@@ -301,6 +302,9 @@ pub unsafe extern "C" fn fairlock_release(lock: *mut fairlock_lock) -> fairlock_
 
 /// The asynchronous form of fairlock_release(). `callback` may be NULL, but `lock` may not. It
 /// cannot be cancelled.
+///
+/// Before the process exits, wait for the callback or call fairlock_client_close(). Otherwise the
+/// release can be lost, and the key stays held until the lease expires.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fairlock_release_async(
     lock: *mut fairlock_lock,

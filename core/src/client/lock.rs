@@ -26,6 +26,8 @@ use std::time::Duration;
 /// server state or split brain, another client may hold the lock before you are notified. Protect
 /// the resource with the fencing [`token`](Self::token). See "Leases" and "Failures" in
 /// `docs/semantics.md`.
+///
+/// Release or drop a lost lock too, or its key can stay held until the lease expires.
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock(Arc<LockHandle>);
 

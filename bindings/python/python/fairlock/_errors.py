@@ -72,7 +72,10 @@ class Refused(Error):
 
 
 class LockLost(Error):
-    """The lock is no longer held."""
+    """The lock is no longer held.
+
+    Release it anyway, or its key can stay held until the lease expires. A `with` block does that.
+    """
 
     reason: LostReason
     """See `Lock.lost_reason`."""

@@ -1,6 +1,10 @@
 package io.fairlock;
 
-/** The lock was lost before it was released. See "Leases" in docs/semantics.md. */
+/**
+ * The lock was lost before it was released. See "Leases" in docs/semantics.md.
+ *
+ * <p>Close or unlock a lost lock too, or its key can stay held until the lease expires.
+ */
 public final class LockLostException extends FairlockException {
   private static final long serialVersionUID = 1;
 
