@@ -154,7 +154,9 @@ class TestBook:
             assert cited and all(target.is_file() for target in cited), language
 
 
-@pytest.mark.parametrize("page", ["docs/architecture.md", "core/session/README.md"])
+@pytest.mark.parametrize(
+    "page", ["docs/architecture.md", "core/session/README.md", "tests/README.md"]
+)
 def test_architecture_paths_exist(page):
     text = (ROOT / page).read_text()
     paths = re.findall(r"`((?:core|server|bindings|tests)/[^` ]+)[^`]*`", text)
