@@ -5,6 +5,7 @@ the line before a block adds a directive:
 
     <!-- test: expect REGEX -->   the block's standard output must match
     <!-- test: until REGEX -->    repeat the block until its standard output matches
+    <!-- test: example NAME -->   test_guides.py runs the block, which can be in any language
     <!-- test: skip -->           only for commands that build or test the project
 
 test_protocol.py replays `transcript` blocks. Any other block must be an excerpt of a file in
@@ -56,10 +57,13 @@ EXCERPTS = [b for page in PAGES for b in blocks(page) if b.language not in ("sh"
 [DEMO_OUTPUT] = [b for b in blocks("README.md") if b.language == "text"]
 EXCERPTS.remove(DEMO_OUTPUT)
 EXCERPTS += [b for b in blocks("bindings/go/README.md") if b.language == "go"]
+EXCERPTS = [b for b in EXCERPTS if b.directive != "example"]
 
 
 def shell_blocks(page):
-    return [b for b in blocks(page) if b.language == "sh" and b.directive != "skip"]
+    return [
+        b for b in blocks(page) if b.language == "sh" and b.directive not in ("skip", "example")
+    ]
 
 
 @pytest.mark.parametrize("block", EXCERPTS, ids=lambda block: block.location)

@@ -22,10 +22,17 @@ ALLOWLIST = PACKAGE / "tests" / "stubtest_allowlist.txt"
 
 
 def snippets(page: pathlib.Path) -> list[str]:
-    return re.findall(r"```python\n(.*?)```", page.read_text(), re.S)
+    """Return the Python blocks, except the named examples, which tests/docs/test_guides.py runs."""
+    blocks = re.findall(
+        r"(<!-- test: example \w+ -->\n)?```python\n(.*?)```", page.read_text(), re.S
+    )
+    return [code for name, code in blocks if not name]
 
 
 SNIPPETS = snippets(PACKAGE / "README.md")
+PROGRAMS = [code for code in SNIPPETS if "import fairlock\n" in code]
+TESTS = [code for code in SNIPPETS if code.startswith("def test_")]
+FRAGMENTS = [code for code in SNIPPETS if code not in PROGRAMS + TESTS]
 
 
 def run_python(*command: str | os.PathLike[str], **options: Any) -> str:
@@ -149,7 +156,7 @@ def test_module_runs_the_command() -> None:
 
 @pytest.mark.slow
 def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
-    (tmp_path / "test_user.py").write_text("import fairlock\n" + SNIPPETS[-1])
+    (tmp_path / "test_user.py").write_text("\n".join(["import fairlock", *TESTS]))
     out = run_python(
         "-X",
         "dev",
@@ -163,7 +170,8 @@ def test_pytest_plugin(tmp_path: pathlib.Path) -> None:
         tmp_path,
         cwd=tmp_path,
     )
-    assert "2 passed" in out
+    count = "".join(TESTS).count("def test_")
+    assert f"{count} passed" in out
 
 
 @pytest.mark.slow
@@ -224,36 +232,35 @@ def output_of(program: str, address: str) -> str:
 
 
 def test_first_programs_run_as_printed(address: str) -> None:
-    first_lock, first_fence = snippets(ROOT / "README.md")
-    for program in first_lock, *snippets(ROOT / "docs/getting-started.md"), *SNIPPETS[:2]:
-        assert output_of(program, address) == "acquired order:42 with token N\n"
-    assert output_of(first_fence, address) == "new balance: 110\n"
+    def outputs(programs: list[str]) -> list[str]:
+        return [output_of(program, address) for program in programs]
+
+    acquired = "acquired order:42 with token N\n"
+    assert {acquired, "new balance: 110\n"} <= set(outputs(snippets(ROOT / "README.md")))
+    assert acquired in outputs(snippets(ROOT / "docs/getting-started.md"))
+    blocking, with_asyncio, *_ = outputs(PROGRAMS)
+    assert blocking == with_asyncio == acquired
 
 
 def test_readme_snippets(address: str) -> None:
-    _, _, decorator, run_or_skip, modes, election, fencing, _ = SNIPPETS
     script = f"""
+import sqlite3
 import fairlock
 client = fairlock.Client()
-{decorator}
-ship(42)
-{run_or_skip}
-{modes}
-{election}
-import sqlite3
 db, render = sqlite3.connect(":memory:"), str
 db.execute("CREATE TABLE fairlock_fence (name blob PRIMARY KEY, token integer NOT NULL)")
 db.execute("CREATE TABLE invoices AS SELECT 42 AS id, 7 AS total, NULL AS pdf")
-{fencing}
+{"".join(FRAGMENTS)}
+ship(42)
 assert db.execute("SELECT pdf FROM invoices").fetchone() == ("7",)
 db.close()
 """
-    assert output_of(script, address).splitlines() == [
+    assert set(output_of(script, address).splitlines()) >= {
         "shipping 42 with token N",
         "running the report",
         "order:1 has token N",
         "leading with token N",
-    ]
+    }
 
 
 @pytest.mark.parametrize("while_blocking", [False, True])

@@ -189,6 +189,11 @@ class BaseLock(Scope):
         Renewal stops, and leaving a `with` block no longer releases the lock. Pass the token to
         `Client.attach`, in any process, before the lease expires. The keys of a set are attached
         one by one, each with `token_for(key)`.
+
+        To release an `AsyncLock` from synchronous code, call
+        `client.release(lock.key, lock.detach())` on a blocking `Client`. Passing `lock.token`
+        instead would make the lock report a loss. For a set, call `lock.detach()`, and then release
+        each key with `lock.token_for(key)`.
         """
         return self._handle.detach()
 

@@ -337,7 +337,9 @@ class Client(BaseClient):
         "Clients" in docs/semantics.md.
 
         Closing an unpickled copy fails its new calls at once. The rest happens only if no equal
-        copy in this process is still open.
+        copy in this process is still open, so its pending calls and campaigns continue until then.
+        Tasks need not close their copy. They must not close one that they share, as they do in a
+        chunk of `Pool.map` or after Dask's `scatter`.
         """
         if self._leave():
             run(self._core.close())

@@ -77,6 +77,8 @@ class ExamplesIT {
     }
     var statements = new StringBuilder();
     String readme = Files.readString(ROOT.resolve("bindings/java/README.md"));
+    // tests/docs/test_guides.py runs the named examples.
+    readme = readme.replaceAll("(?s)<!-- test: example \\w+ -->\n```.*?```", "");
     for (var block = Pattern.compile("(?s)```java\n(.*?)```").matcher(readme); block.find(); ) {
       if (!examples.contains(unindent(block.group(1)))) {
         statements.append("{\n").append(block.group(1)).append("}\n");

@@ -1,0 +1,188 @@
+"""Runs the blocks that are marked `<!-- test: example NAME -->`.
+
+The steps of docs/clustering.md start a cluster with secrets and TLS. Each guide's `connect` and
+`errors` examples then fill a template, whose argument is the number of pages to write.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import subprocess
+from string import Template
+
+import pytest
+
+from conftest import ROOT, TIMEOUT, Sandbox, blocks, wait_until
+
+CLUSTERING = "docs/clustering.md"
+HOSTS = {"lock-a": "127.0.0.2", "lock-b": "127.0.0.3", "lock-c": "127.0.0.4"}
+# A template, and the pages that have its examples.
+GUIDES = {
+    "book": ("report.py", CLUSTERING, "docs/getting-started.md"),
+    "python": ("report.py", "bindings/python/README.md"),
+    "node": ("report.mjs", "bindings/node/README.md"),
+    "go": ("report.go", "bindings/go/README.md"),
+    "java": ("Report.java", "bindings/java/README.md"),
+    "rust": ("report.rs", "core/README.md"),
+    "c": ("report.c", "bindings/c/README.md"),
+}
+PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+# The first test of each language builds its program.
+pytestmark = pytest.mark.timeout(1200)
+
+
+def examples(*pages):
+    return {b.argument: b.code for page in pages for b in blocks(page) if b.directive == "example"}
+
+
+class Cluster:
+    """Each host is a loopback address and a directory. This class takes the place of systemd."""
+
+    def __init__(self, sandbox):
+        self.sandbox = sandbox
+        self.steps = examples(CLUSTERING)
+        self.shell(self.steps["credentials"])
+        for host in HOSTS:
+            variables = {"DESTDIR": str(self.root(host)), "BINARY": os.environ["FAIRLOCK_BIN"]}
+            self.shell(self.steps["install"], cwd=ROOT, **variables)
+            self.shell(self.on_host(host, self.steps["start"]))
+
+    def root(self, host):
+        return self.sandbox.home / f"root-{HOSTS[host]}"
+
+    def on_host(self, host, text):
+        """Adapt a step for lock-a to a host."""
+        text = text.replace("lock-a", host, 1).replace("0.0.0.0", host)
+        return text.replace("/etc/fairlock", f"{self.root(host)}/etc/fairlock")
+
+    def localize(self, text):
+        text = re.sub(r"(?<=:)7420\b", str(self.sandbox.ports[7420]), text)
+        replacements = {
+            **HOSTS,
+            "DNS:": "IP:",
+            "-g fairlock": f"-g {os.getgid()}",
+            "/etc/myapp": str(self.sandbox.home),
+        }
+        for old, new in replacements.items():
+            text = text.replace(old, new)
+        return text
+
+    def shell(self, code, cwd=None, **variables):
+        script = "systemctl() { :; }; systemd-sysusers() { :; }\n" + self.localize(code)
+        return subprocess.check_output(
+            ["bash", "-ec", script],
+            cwd=cwd or self.sandbox.home,
+            env=self.sandbox.env | variables,
+            text=True,
+        )
+
+    def fairlock(self, arguments):
+        return self.shell(self.steps["status"].replace("status", arguments))
+
+    @contextlib.contextmanager
+    def running(self, mode="priority"):
+        configuration = self.steps["configuration"].replace('"priority"', f'"{mode}"')
+        with contextlib.ExitStack() as stack:
+            for host in HOSTS:
+                root = self.root(host)
+                path = root / "etc/fairlock/fairlock.toml"
+                path.write_text(self.localize(self.on_host(host, configuration)))
+                program, data = root / "usr/local/bin/fairlock", root / "data"
+                node = self.sandbox.spawn(program, "serve", "--config", path, "--data-dir", data)
+                stack.callback(shutil.rmtree, data, ignore_errors=True)
+                stack.callback(node.wait)
+                stack.callback(node.kill)
+            probe = self.steps["status"].strip() + " && echo healthy || true"
+            wait_until(lambda: self.shell(probe), r"(?s)(:\d+ +(active|standby) .*){3}healthy")
+            yield
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    home = tmp_path_factory.mktemp("cluster")
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(shutil.rmtree, home)
+        yield Cluster(Sandbox(home, cleanup))
+
+
+@pytest.fixture(scope="module", params=GUIDES)
+def start_report(request, cluster):
+    """Return a function that starts a guide's program."""
+    name, *pages = GUIDES[request.param]
+    template = Template((ROOT / f"tests/docs/templates/{name}.in").read_text())
+    directory = cluster.sandbox.home / request.param
+    directory.mkdir()
+    (directory / name).write_text(cluster.localize(template.substitute(examples(*pages))))
+    build = [ROOT / "tests/docs/build-example", name]
+    command = subprocess.check_output(build, cwd=directory, text=True).splitlines()
+    return lambda pages: cluster.sandbox.spawn(*command, str(pages), **PIPES)
+
+
+def output_of(process):
+    output = "".join(process.communicate(timeout=TIMEOUT))
+    assert process.returncode == 0, output
+    return output
+
+
+def wait_for_renewal(fairlock, key, lease):
+    def state():
+        grant = json.loads(fairlock(f"inspect --json {key}"))
+        assert grant["remaining"] <= lease + 1
+        return "renewed" if grant["age"] + grant["remaining"] > lease + 2 else str(grant)
+
+    wait_until(state, "renewed")
+
+
+@pytest.mark.parametrize("mode", ["priority", "raft"])
+def test_cluster_needs_tls_and_the_secret(cluster, mode):
+    with cluster.running(mode):
+        assert int(cluster.fairlock("acquire report")) > 0
+        acquire = cluster.steps["status"].replace("status", "acquire other")
+        for option in "--ca-file ca.pem", "--secret-file secret":
+            with pytest.raises(subprocess.CalledProcessError):
+                cluster.shell(acquire.replace(option, ""))
+
+
+def test_report_is_written(cluster, start_report):
+    with cluster.running():
+        output = output_of(start_report(pages=2))
+        assert output.startswith("page 0\npage 1\n") and "lost the lock" not in output
+        assert json.loads(cluster.fairlock("locks --json"))["count"] == 0
+
+
+def test_busy_key(cluster, start_report):
+    with cluster.running():
+        cluster.fairlock("acquire report --lease 600")
+        output = output_of(start_report(pages=2))
+        assert "the key is busy;" in output and "page 0" not in output
+
+
+def test_outage(start_report):
+    output = output_of(start_report(pages=2))
+    assert "cannot connect;" in output and "page 0" not in output
+
+
+def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
+    with cluster.running():
+        report = start_report(pages=10_000)
+        assert report.stdout.readline() == "page 0\n"
+        wait_for_renewal(cluster.fairlock, "report", lease=10)
+        cluster.fairlock("release --force report")
+        assert "lost the lock;" in output_of(report)
+
+
+def test_script_that_locks_itself_is_renewed_and_skips_a_second_run(sandbox):
+    def fairlock(arguments):
+        return subprocess.check_output(["fairlock", *arguments.split()], env=sandbox.env)
+
+    sandbox.serve()
+    script = sandbox.home / "job.sh"
+    script.write_text(examples("docs/migration.md")["script"] + "cat\n")
+    script.chmod(0o755)
+    first = sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES)
+    assert "working" in first.stdout.readline()
+    wait_for_renewal(fairlock, "job", lease=30)
+    assert "working" not in output_of(sandbox.spawn("./job.sh", stdin=subprocess.PIPE, **PIPES))
+    output_of(first)
