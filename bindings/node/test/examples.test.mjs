@@ -42,7 +42,8 @@ test('every example has expected output', () => {
 test('README snippets run and exit', async () => {
   const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
   // tests/docs/test_guides.py runs the named examples.
-  const samples = [...readme.matchAll(/(?<!test: example \w+ -->\n)```js\n(.*?)```/gs)].map(([, code]) => code)
+  const blocks = readme.matchAll(/(?<!test: example \w+ -->\n)```js\n(.*?)```/gs)
+  const samples = [...blocks].map(([, code]) => code)
   assert.ok(samples.length > 0)
   const env = { ...process.env, FAIRLOCK_SERVERS: server.address }
   for (const sample of samples) {
