@@ -24,6 +24,8 @@ pub(crate) struct Client {
     session: Session,
     workload: Workload,
     connections: BTreeMap<Socket, PoolConnectionId>,
+    /// The bytes that the last write has left in each send buffer. The checker has seen them.
+    backlogs: BTreeMap<Socket, usize>,
     paused_until: Micros,
     next_step: Micros,
     is_finished: bool,
@@ -59,6 +61,7 @@ impl Client {
             session: Session::new(config, Timestamp(clock.read(cx.now))),
             workload: Workload::new(index, clock, retry_seconds > 0),
             connections: BTreeMap::new(),
+            backlogs: BTreeMap::new(),
             paused_until: 0,
             next_step: cx.now,
             is_finished: false,
@@ -163,8 +166,11 @@ impl Client {
                 .send_buffer(*id)
                 .filter(|buffer| !buffer.is_empty())
             {
+                let backlog = self.backlogs.entry(*socket).or_default();
+                cx.checker.sent(cx.now, self.index, &buffer[*backlog..]);
                 let len = cx.network.write(cx.now, *socket, buffer);
-                cx.checker.sent(cx.now, self.index, &buffer.split_to(len));
+                drop(buffer.split_to(len));
+                *backlog = buffer.len();
             }
         }
         let timeout = self

@@ -588,7 +588,7 @@ impl Checker {
         self.holders = Holders::default();
     }
 
-    /// Records the bytes that a client has written to a connection.
+    /// Records the requests that a client has added to a send buffer.
     pub(crate) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) {
         let result = self.resends.sent(now, client, data);
         self.check(now, Property::Backoff, result);

@@ -24,7 +24,6 @@ pub(super) struct Resends {
 }
 
 impl Resends {
-    /// Counts the requests in one write. One that a short write has split may be missed.
     pub(super) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) -> Result<(), String> {
         if self.second != now / SECOND {
             self.second = now / SECOND;
