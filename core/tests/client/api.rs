@@ -572,3 +572,17 @@ fn debug_output_shows_no_secret() {
     let bytes = format!("{:?}", SECRET.as_bytes());
     assert!(!text.contains(SECRET) && !text.contains(&bytes), "{text}");
 }
+
+#[tokio::test]
+async fn attached_scope_sets_the_lease_and_releases() -> Result<(), fairlock::Error> {
+    let server = server();
+    let owner = Client::connect(server.address().to_string()).await?;
+    let token = owner.acquire("k").await?.detach();
+    let other = Client::connect(server.address().to_string()).await?;
+    let lease = Duration::from_secs(3600);
+    let attach = other.attach("k", token).lease(lease);
+    let scope = attach.run(async |lock| Ok::<_, fairlock::Error>(lock.remaining()));
+    assert!(scope.await? > lease / 2);
+    assert!(!other.locked("k").await?);
+    Ok(())
+}

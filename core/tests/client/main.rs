@@ -3,6 +3,7 @@
 
 mod api;
 mod batching;
+mod blocking;
 mod callbacks;
 mod ownership;
 mod reconnect;

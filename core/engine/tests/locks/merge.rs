@@ -41,6 +41,20 @@ fn same_token_keeps_later_deadline() {
 }
 
 #[test]
+fn same_token_keeps_later_attempt() {
+    let (mut f, [a]) = setup();
+    let token = granted(f.request(a, "k", tag(1, 1))).token;
+    let copy = |f: &Fixture| f.engine.table().grant(f.now, key("k"), token).unwrap();
+    for (attempt, expected) in [(0, 1), (2, 2)] {
+        let mut theirs = copy(&f);
+        theirs.tag = tag(1, attempt);
+        f.merge(&theirs);
+        assert_eq!(copy(&f).tag, tag(1, expected));
+    }
+    assert_eq!(f.standby().contents(), f.contents());
+}
+
+#[test]
 fn retry_waits_for_other_holder() {
     for merge_first in [false, true] {
         let (mut f, [a, b]) = setup();
