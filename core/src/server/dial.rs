@@ -99,7 +99,7 @@ mod tests {
 
     #[tokio::test]
     async fn classifies_failures() {
-        let unused = crate::Server::free_address().unwrap();
+        let unused = fairlock_test_support::free_address();
         assert!(matches!(
             failure(unused.to_string()).await,
             DialError::Refused

@@ -90,7 +90,8 @@ fn bind_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Binds a loopback port without listening, so connections are refused until a server takes it.
+/// Binds a loopback port without listening. Until a server takes it, Linux refuses connections to
+/// it, and macOS lets them time out.
 pub(super) fn reserve_address() -> io::Result<SocketAddr> {
     let socket = bind_socket((Ipv4Addr::LOCALHOST, 0).into())?;
     let address = socket.local_addr()?;

@@ -255,6 +255,9 @@ fn daemon_keeps_its_descriptors() {
     use std::io::{ErrorKind::WouldBlock, Read, Write};
     use std::os::unix::net::UnixStream;
 
+    if !fairlock_test_support::can_reserve_ports() {
+        return fairlock_test_support::skip("only Linux lets a child bind a reserved port");
+    }
     let server = server();
     // A host name makes the child use the resolver's threads.
     let address = format!("localhost:{}", server.address().port());

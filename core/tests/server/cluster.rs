@@ -152,8 +152,14 @@ fn free_address_is_reserved_for_its_node() {
     let addresses = [(); 100].map(|()| Server::free_address().expect("a free address"));
     for (index, address) in addresses.iter().enumerate() {
         assert!(!addresses[..index].contains(address));
-        let refused = TcpStream::connect(address).expect_err("no listener");
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+    }
+    if fairlock_test_support::can_reserve_ports() {
+        for address in addresses {
+            let refused = TcpStream::connect(address).expect_err("no listener");
+            assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        }
+    } else {
+        fairlock_test_support::skip("only Linux refuses connections to a reserved port");
     }
     for _ in 0..2 {
         let server = Server::builder().listen(addresses[0].to_string());

@@ -34,7 +34,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Reserves the addresses without starting any node.
     pub(crate) fn planned(mode: ClusterMode, size: usize) -> Cluster {
-        let address = |_| Server::free_address().expect("a free address");
+        let address = |_| fairlock_test_support::free_address();
         Cluster {
             addresses: (0..size).map(address).collect(),
             nodes: Default::default(),

@@ -90,6 +90,7 @@ fn bench_sends_client_id_unique_tags_and_pings() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn bench_measures_memory() {
     let server = Server::start();
     let outcome = server.run(&[
@@ -109,6 +110,7 @@ fn bench_measures_memory() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn bench_warns_about_cpu_noise() {
     let server = Server::start();
     let busy = std::sync::atomic::AtomicBool::new(true);

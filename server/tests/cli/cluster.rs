@@ -183,6 +183,7 @@ fn rolling_restart_keeps_locks_and_queue() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn status_reports_paused_node() {
     let cluster = Cluster::start(3);
     let last = cluster.address(2).to_string();

@@ -114,6 +114,7 @@ fn signal_cancels_acquire() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn acquire_releases_on_output_error() {
     let server = Server::start();
     let full = std::fs::OpenOptions::new()

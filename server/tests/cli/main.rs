@@ -6,16 +6,25 @@ mod bench_and_demo;
 mod cluster;
 mod commands;
 mod guide;
+#[cfg(target_os = "linux")]
 mod job_control;
 mod modes;
 mod options;
+#[cfg(target_os = "linux")]
 mod run;
+#[cfg(target_os = "linux")]
 mod run_lost;
 mod secrets;
 mod security_guide;
 mod serve;
 mod startup_errors;
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 mod support;
 mod tls;
 mod users;
 mod waits;
+
+#[cfg(not(target_os = "linux"))]
+#[test]
+#[ignore = "needs /proc, subreapers and util-linux; tests/packaging/smoke tests `run` here"]
+fn run_and_job_control() {}

@@ -467,7 +467,6 @@ fn killing_watchdog_spares_inherited_children() {
     kill_process(inherited, Signal::KILL).expect("send signal");
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn keeps_lock_while_processes_cannot_be_listed() {
     use rustix::process::{Resource, Rlimit, getrlimit, prlimit};

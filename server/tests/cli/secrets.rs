@@ -94,6 +94,7 @@ fn address_passwords_are_redacted() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn secrets_are_never_printed() {
     let dir = TempDir::new("hidden");
     let mut transcript = Transcript::default();

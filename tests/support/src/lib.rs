@@ -15,7 +15,7 @@ mod process;
 mod raw;
 mod skip;
 
-pub use net::{Proxy, free_address};
+pub use net::{Proxy, can_reserve_ports, free_address};
 pub use raw::{RawClient, field, token, until, until_waiting};
 pub use skip::{skip, skip_without};
 #[cfg(unix)]

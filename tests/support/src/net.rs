@@ -2,20 +2,41 @@
 
 use socket2::{Domain, Socket, Type};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, channel};
 
-/// Reserves a loopback port until this process exits. It refuses connections while no server runs.
+/// Returns a free loopback port. It refuses connections while no server runs.
 ///
-/// Linux assigns the port to no other socket, but lets a server bind it with `SO_REUSEADDR`.
+/// If [`can_reserve_ports`], the system assigns it to no other socket until this process exits.
 #[must_use]
 pub fn free_address() -> SocketAddr {
+    let (socket, address) = bind_any_port();
+    if can_reserve_ports() {
+        std::mem::forget(socket);
+    }
+    address
+}
+
+/// Whether a port that is bound without listening acts like an unused one.
+///
+/// Linux refuses connections to it, and lets a server bind it with `SO_REUSEADDR`. macOS does
+/// neither.
+#[must_use]
+pub fn can_reserve_ports() -> bool {
+    static ANSWER: LazyLock<bool> = LazyLock::new(|| {
+        let (_reservation, address) = bind_any_port();
+        TcpListener::bind(address).is_ok()
+    });
+    *ANSWER
+}
+
+fn bind_any_port() -> (Socket, SocketAddr) {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("create socket");
     socket.set_reuse_address(true).expect("set socket option");
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     socket.bind(&any_port.into()).expect("a free port");
     let address = socket.local_addr().expect("local address");
-    std::mem::forget(socket);
-    address.as_socket().expect("an IP address")
+    (socket, address.as_socket().expect("an IP address"))
 }
 
 /// Forwards connections to a server, and breaks them on demand. It needs no privileges.

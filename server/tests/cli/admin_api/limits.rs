@@ -105,6 +105,7 @@ fn with_tls(dir: &TempDir, more: &[&str]) -> AdminServer {
 /// otherwise evict the second handshake.
 #[test]
 fn stalled_handshakes_do_not_block_clients() {
+    fairlock_test_support::allow_open_files(1024);
     let dir = TempDir::new("limit-stalled");
     let server = with_tls(&dir, &["--max-handshakes", "10"]);
     let client = || {
