@@ -12,7 +12,8 @@ const MAX_PER_SECOND: u32 = 60;
 enum Identity {
     Tag(u64),
     Observation(Option<Token>),
-    Renewal(Token),
+    /// The duration, in whole seconds, distinguishes concurrent renewals of one lock.
+    Renewal(Token, u64),
     Release(Token),
 }
 
@@ -52,7 +53,7 @@ fn identify(line: &[u8]) -> Option<Identity> {
         }
         Request::Cancel { tag, .. } => Some(Identity::Tag(tag.number)),
         Request::Observe { known, .. } => Some(Identity::Observation(known.flatten())),
-        Request::Renew { token, .. } => Some(Identity::Renewal(token)),
+        Request::Renew { token, lease, .. } => Some(Identity::Renewal(token, lease.0 / 1000)),
         Request::Release { token, .. } => Some(Identity::Release(token)),
         _ => None,
     }
