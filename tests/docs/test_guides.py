@@ -162,6 +162,7 @@ def test_busy_key(cluster, start_report):
 def test_outage(start_report):
     output = output_of(start_report(pages=2))
     assert "cannot connect;" in output and "page 0" not in output
+    assert re.search(r"nothing was written: \w", output), "the cause may be a mistake in TLS"
 
 
 def test_short_lease_is_renewed_until_the_lock_is_lost(cluster, start_report):
