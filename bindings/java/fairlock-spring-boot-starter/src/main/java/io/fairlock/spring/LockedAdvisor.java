@@ -150,8 +150,9 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
   private static void refuseEarlierReads(Method method, String key) {
     if (Transactions.isOpen()) {
       throw new IllegalStateException(
-          ("%s could lose updates, because it would acquire lock \"%s\" inside a transaction; put"
-                  + " @Locked on the method that begins the transaction (on that method's caller if"
+          ("%s could lose updates, because it would acquire lock \"%s\" inside a transaction;"
+                  + " remove @Transactional from its callers, put @Locked on the method that"
+                  + " begins the transaction (on that method's caller if"
                   + " @EnableTransactionManagement sets an order), or use client.lockAll before the"
                   + " transaction for several keys")
               .formatted(method, key));
