@@ -149,6 +149,7 @@ fn client_survives_handoff_and_failover() {
 
 #[test]
 fn free_address_is_reserved_for_its_node() {
+    fairlock_test_support::allow_open_files(4096);
     let addresses = [(); 100].map(|()| Server::free_address().expect("a free address"));
     for (index, address) in addresses.iter().enumerate() {
         assert!(!addresses[..index].contains(address));

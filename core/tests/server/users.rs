@@ -228,6 +228,7 @@ fn pipelined_requests_wait_for_auth() {
 
 #[test]
 fn password_flood_spares_cached_users() {
+    fairlock_test_support::allow_open_files(4096);
     let hash = hash_secret(b"of-h").expect("hash");
     let text = format!("[[user]]\nname = \"h\"\nsecret_hash = \"{hash}\"\nkey_prefixes = [\"\"]\n");
     let file = UsersFile::new("flood", &(text + &user("root", "\"\"", "\"lock\"")));
@@ -242,13 +243,11 @@ fn password_flood_spares_cached_users() {
         "first hello of a user with a hash: {:?}",
         timed_login(Instant::now())
     );
-    let mut flood: Vec<RawClient> = (0..400)
-        .map(|number| {
-            let mut client = RawClient::connect(server.address());
-            client.send_line(&format!("H 1 auth=h:{number}"));
-            client
-        })
-        .collect();
+    // A full listen backlog delays a connection, and the queue must not drain meanwhile.
+    let mut flood = Vec::from_iter((0..400).map(|_| RawClient::connect(server.address())));
+    for (number, client) in flood.iter_mut().enumerate() {
+        client.send_line(&format!("H 1 auth=h:{number}"));
+    }
     let last = flood.last_mut().expect("nonempty");
     assert!(last.read_line().starts_with("E H - busy "));
     last.expect_eof();
