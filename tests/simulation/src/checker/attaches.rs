@@ -14,6 +14,8 @@ struct Detached {
     attachable_until: Micros,
     winner: Option<AcquireId>,
     replacement: Option<Token>,
+    /// The holders of the key when an attach started.
+    holders: Vec<Token>,
 }
 
 impl Detached {
@@ -27,17 +29,25 @@ impl Detached {
 pub(super) struct Attaches(BTreeMap<Token, Detached>);
 
 impl Attaches {
-    pub(super) fn started(&mut self, now: Micros, token: Token, attachable_until: Micros) {
+    pub(super) fn started(
+        &mut self,
+        now: Micros,
+        token: Token,
+        attachable_until: Micros,
+        holders: impl Iterator<Item = Token>,
+    ) {
         let first = Detached {
             since: now,
             attachable_until,
             winner: None,
             replacement: None,
+            holders: Vec::new(),
         };
         let entry = self.0.entry(token);
-        entry
+        let detached = entry
             .and_modify(|detached| detached.attachable_until = 0)
             .or_insert(first);
+        detached.holders.extend(holders);
     }
 
     /// Checks a reply that replaces `old` with `new`.
@@ -59,11 +69,11 @@ impl Attaches {
         }
     }
 
-    /// Returns whether `token` is the result of an attach.
-    pub(super) fn has_issued(&self, token: Token) -> bool {
-        self.0
-            .values()
-            .any(|detached| detached.replacement == Some(token))
+    /// Returns whether `token` is the result of an attach that started while `other` held the key.
+    pub(super) fn continues_overlap(&self, token: Token, other: Token) -> bool {
+        self.0.values().any(|detached| {
+            detached.replacement == Some(token) && detached.holders.contains(&other)
+        })
     }
 
     /// Checks an attach that failed with `LockLost`.

@@ -458,10 +458,12 @@ impl Checker {
         // With `release_after_disconnect`, the time advances without a renewal. A table that has
         // lost an extension can therefore cover it at first.
         self.survivors.unconfirm(hold.token);
-        // The loser of a conflict is not notified if it is detached. An attach of the winner only
-        // continues their overlap.
-        let excused =
-            |other| self.outranked.contains_key(&other) && self.attaches.has_issued(hold.token);
+        // The loser of a conflict may not know of it, for example if it is detached. An attach of
+        // the winner only continues their overlap.
+        let excused = |other| {
+            self.outranked.contains_key(&other)
+                && self.attaches.continues_overlap(hold.token, other)
+        };
         let result = self
             .holders
             .hold(now, hold, until, excused, &self.grants, &mut self.coverage);
@@ -530,7 +532,12 @@ impl Checker {
         let until = valid_until.filter(|_| self.grants.is_guaranteed_since(hold.token, now));
         // A retry also fails once the grant of an earlier attempt has expired.
         let until = until.unwrap_or(0).min(now + lease.0 * MS * 7 / 8);
-        self.attaches.started(now, hold.token, until);
+        let holders = self
+            .holders
+            .valid(now)
+            .filter(|other| other.key == hold.key);
+        let tokens = holders.map(|other| other.token);
+        self.attaches.started(now, hold.token, until, tokens);
         if valid_until.is_some() {
             self.release(now, hold);
         }
