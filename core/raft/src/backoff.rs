@@ -6,7 +6,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-const MAX_DELAY: Duration = Duration::from_secs(300);
+pub(crate) const MAX_DELAY: Duration = Duration::from_secs(300);
 
 pub(crate) struct Backoff {
     failure_timeout: Duration,

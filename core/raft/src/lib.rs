@@ -14,6 +14,7 @@
 mod api;
 mod backoff;
 mod disk;
+mod failovers;
 mod files;
 mod health;
 mod log;

@@ -105,7 +105,7 @@ pub(crate) struct RaftNode {
     /// When a misdirected message was last logged.
     warned_at: Mutex<Option<Instant>>,
     /// When a transfer was last announced, unless by a leader that had been replaced.
-    transfer_began_at: Mutex<Option<Instant>>,
+    pub(crate) transfer_began_at: Mutex<Option<Instant>>,
     abstention: Mutex<Abstention>,
 }
 

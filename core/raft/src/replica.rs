@@ -13,6 +13,7 @@
 //!   like another leader's.
 
 use crate::api::{Connecting, Host, ReplicaConfig, Update};
+use crate::failovers::Failovers;
 use crate::node::RaftNode;
 use crate::storage::Storage;
 use crate::types::{LogCommand, Types, lock};
@@ -86,6 +87,7 @@ pub fn spawn(
             queued_change: None,
             change: JoinSet::new(),
             synced_since: BTreeMap::new(),
+            failovers: Failovers::default(),
             faulty_since: None,
             had_quorum_at: Instant::now(),
             commit_timed_out: false,
@@ -118,6 +120,7 @@ struct Replica {
     /// The running membership change. It has a result if the application requested it.
     change: JoinSet<Option<Result<(), ChangeError>>>,
     synced_since: BTreeMap<u64, Instant>,
+    failovers: Failovers,
     /// Since when this node has been the leader although it has a fault.
     faulty_since: Option<Instant>,
     /// When this node last led a majority or was in contact with a leader.
@@ -303,7 +306,7 @@ impl Replica {
         requested: Option<u64>,
     ) -> Option<MemberStatus> {
         let (config, network) = (self.node.config(), &self.node.network);
-        let delay = match must_leave || requested.is_some() {
+        let base_delay = match must_leave || requested.is_some() {
             true => Duration::ZERO,
             false => config.preempt_delay.filter(|_| !self.pinned)?,
         };
@@ -325,6 +328,7 @@ impl Replica {
             if !must_leave && !network.has_probe_connection(member.id) {
                 continue;
             }
+            let delay = self.failovers.preempt_delay(member.id, base_delay);
             if self
                 .synced_since
                 .get(&member.id)
@@ -427,6 +431,11 @@ impl Replica {
         let outranked = status.members.first().is_some_and(|first| !first.is_self);
         status.preemption_suspended =
             self.pinned && outranked && node.config().preempt_delay.is_some();
+        let mut members = status.members.iter();
+        if let Some(leader) = members.find(|member| member.role == MemberRole::Leader) {
+            self.failovers
+                .observe(leader.id, *lock(&node.transfer_began_at));
+        }
         let since = |id| {
             self.synced_since
                 .get(&id)

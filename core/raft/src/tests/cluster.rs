@@ -84,6 +84,33 @@ async fn failed_handoffs_back_off_across_leaders() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
+async fn first_node_that_keeps_failing_stops_preempting() {
+    for crashes in [false, true] {
+        let mut world = World::running(3, 0).await;
+        let mut failovers = 0;
+        for _ in 0..6 {
+            failovers += usize::from(world.leader() == Some(0));
+            if crashes {
+                world.kill(0).await;
+            } else {
+                world.isolate(0);
+            }
+            world.run_for(2500).await;
+            world.until(|world| world.leader() > Some(0)).await;
+            world.heal();
+            world.start(0);
+            world.run_for(7500).await;
+        }
+        // After the third, it must be synced for 8 s.
+        assert_eq!(failovers, 3, "crashes: {crashes}");
+        // An administrator can still choose it.
+        assert_eq!(world.hand_off(0).await, None);
+        world.settle(0, 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn leader_that_cannot_commit_resigns() {
     // Probes detect the first limit, but not the second.
     let filters: [fn(Packet) -> bool; 2] = [|packet| packet.len > 1000, |packet| packet.len > 3000];

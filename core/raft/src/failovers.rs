@@ -1,0 +1,72 @@
+//! Delays the preemption by a node that keeps failing as the leader (Raft mode 7).
+//!
+//! Every failover restarts the leases, so such a node would keep a dead holder's lock alive. The
+//! other members count its failures, because a node that crashes forgets its own backoff.
+
+use crate::backoff::MAX_DELAY;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const RESET_AFTER: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(crate) struct Failovers {
+    /// The last known leader, and when this node learned of it.
+    leader: Option<(u64, Instant)>,
+    /// The number of failures of each member, and the time of the last one.
+    failures: BTreeMap<u64, (u32, Instant)>,
+}
+
+impl Failovers {
+    /// Records the current leader. Its predecessor has failed, unless it announced a transfer.
+    pub(crate) fn observe(&mut self, leader: u64, transfer_began_at: Option<Instant>) {
+        self.failures
+            .retain(|_, (_, time)| time.elapsed() < RESET_AFTER);
+        let now = Instant::now();
+        if let Some((previous, since)) = self.leader.take_if(|(id, _)| *id != leader)
+            && transfer_began_at.is_none_or(|time| time <= since)
+        {
+            self.failures
+                .insert(previous, (self.count(previous) + 1, now));
+        }
+        self.leader.get_or_insert((leader, now));
+    }
+
+    /// Doubles `base` for each recent failure of a member after the first.
+    pub(crate) fn preempt_delay(&self, member: u64, base: Duration) -> Duration {
+        let factor = 2_u32.saturating_pow(self.count(member).saturating_sub(1));
+        base.saturating_mul(factor).min(MAX_DELAY)
+    }
+
+    fn count(&self, member: u64) -> u32 {
+        self.failures.get(&member).map_or(0, |(count, _)| *count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    const BASE: Duration = Duration::from_secs(2);
+
+    /// Lets member 1 replace member 0, and returns the delay of member 0 in seconds.
+    async fn replace(failovers: &mut Failovers, by_transfer: bool) -> u64 {
+        failovers.observe(0, Some(Instant::now()));
+        advance(BASE).await;
+        failovers.observe(1, by_transfer.then(Instant::now));
+        failovers.preempt_delay(0, BASE).as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn delay_doubles_with_failures_until_it_is_reset() {
+        let mut failovers = Failovers::default();
+        for expected in [2, 4, 8, 16, 32, 64, 128, 256, 300] {
+            assert_eq!(replace(&mut failovers, false).await, expected);
+            assert_eq!(replace(&mut failovers, true).await, expected);
+        }
+        advance(RESET_AFTER).await;
+        assert_eq!(replace(&mut failovers, false).await, 2);
+    }
+}
