@@ -26,8 +26,8 @@ pub enum Record {
     Seeded { seed: u64 },
     /// Tokens are issued from a new term.
     TermStarted { term: u32 },
-    /// Every lease starts again, after a failover or a restart.
-    LeasesRestarted,
+    /// Every lease started again `age` ago, after a failover or a restart.
+    LeasesRestarted { age: Millis },
     /// A request acquired a key without waiting, or a grant was merged from another node.
     Granted(Grant),
     /// The first waiter acquired the key. Its lease starts now.
@@ -115,7 +115,7 @@ impl Record {
             | Record::WaiterRetried { key, .. } => Some(key),
             Record::Seeded { .. }
             | Record::TermStarted { .. }
-            | Record::LeasesRestarted
+            | Record::LeasesRestarted { .. }
             | Record::Elapsed { .. }
             | Record::HandoffStarted
             | Record::DedupInserted { .. }
@@ -174,7 +174,8 @@ pub struct Grant {
     pub tag: Option<Tag>,
     /// The full duration of the lease.
     pub lease: Millis,
-    /// The time until the lease expires, or until a retained grant is removed.
+    /// The time until the lease expires, or until a retained grant is removed. In a record, it
+    /// excludes the effect of [`Record::LeasesRestarted`].
     pub remaining: Millis,
     /// The time since the grant.
     pub age: Millis,

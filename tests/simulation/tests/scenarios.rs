@@ -247,6 +247,32 @@ fn standby_that_keeps_going_offline_does_not_keep_a_lease_alive() -> Result {
     Ok(())
 }
 
+/// Node 2 merges into node 1 and loads its snapshot. Then either of them merges into node 0.
+#[test]
+fn standbys_that_meet_while_offline_do_not_extend_a_lease() -> Result {
+    for crashed in [1, 2] {
+        let world = &mut start(Plan::scripted(3))?;
+        let token = token(&world.request(0, "A key 30 -")?);
+        world.run_for(10 * SECOND)?;
+        isolate(world, 0, [1, 2]);
+        isolate(world, 1, [2]);
+        world.run_for(4 * SECOND)?;
+        assert_eq!(world.serving(), [0, 1, 2]);
+        world.inject(Fault::Heal);
+        isolate(world, 0, [1, 2]);
+        world.run_for(4 * SECOND)?;
+        assert_eq!(world.serving(), [0, 1]);
+        world.inject(Fault::Crash(crashed, Crash::PowerLoss));
+        world.inject(Fault::Heal);
+        world.run_for(11 * SECOND)?;
+        assert_eq!(world.node(0).expect("running").engine().table().held(), 1);
+        world.run_for(2 * SECOND)?;
+        assert_eq!(world.serving(), [0]);
+        assert_eq!(release(world, 0, token)?, "R key stale", "{crashed}");
+    }
+    Ok(())
+}
+
 #[test]
 fn holder_must_restore_a_renewal_that_neither_side_of_a_merge_has() -> Result {
     for restores in [false, true] {

@@ -59,7 +59,7 @@ impl Engine {
         }
         self.commit(now, Record::TermStarted { term: term.number });
         if leases == Leases::Restart {
-            self.commit(now, Record::LeasesRestarted);
+            self.commit(now, Record::LeasesRestarted { age: Millis(0) });
         }
         self.inherited = Inherited {
             slots: 0..self.table.requests().end(),

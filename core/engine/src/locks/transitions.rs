@@ -228,12 +228,12 @@ impl Engine {
         debug_assert!(self.table.holds(grant) && self.table.request(slot).retained.is_none());
         let requested = now.after(remaining);
         if requested >= self.table.deadline_without_restart(slot) {
-            // A merge ignores a restart of leases, so a renewal that relies on one must record it.
-            let deadline = self.table.deadline(slot);
-            let (lease, remaining) = if requested < deadline {
-                (self.table.request(slot).lease, deadline.since(now))
+            // Record even a renewal that a restart of leases covers, because this node's merge
+            // would leave out the restart. A shorter duration would shorten the restarted lease.
+            let lease = if requested < self.table.deadline(slot) {
+                self.table.request(slot).lease
             } else {
-                (lease, remaining)
+                lease
             };
             let (hash, key) = self.table.hashed_key(slot);
             self.commit_hashed(

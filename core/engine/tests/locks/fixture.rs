@@ -39,7 +39,8 @@ pub(crate) fn setup_with<const N: usize>(
         engine: Engine::new(config, 1),
         now: Time(86_400_000_000),
     };
-    f.promote(Leases::Restart);
+    // A restart at this instant would extend the grants that tests merge.
+    f.promote(Leases::Exact);
     let connections = std::array::from_fn(|index| f.connect(index as u8 + 1));
     (f, connections)
 }

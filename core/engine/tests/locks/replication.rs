@@ -48,6 +48,33 @@ fn verification_keeps_lease_duration() {
 }
 
 #[test]
+fn restarted_lease_survives_a_short_renewal_and_a_snapshot() {
+    let (mut old, [a]) = setup();
+    let grant = old.hold(a, "k");
+    let mut new = old.standby();
+    new.advance(LEASE - 1000);
+    new.promote(Leases::Restart);
+    new.advance(2000);
+    assert!(new.renew("k", grant, 1));
+    let (mut cursor, mut loader) = (SnapshotCursor::default(), SnapshotLoader::default());
+    while let Some(chunk) = cursor.next_chunk(new.engine.table(), new.now, 1) {
+        loader.load_chunk(new.now, 0, &chunk).unwrap();
+    }
+    let table = loader.finish().unwrap();
+    let copy = table.grant(new.now, key("k"), grant.token).unwrap();
+    assert_eq!(copy.remaining, Millis(LEASE - 2000));
+}
+
+#[test]
+fn restart_also_extends_merged_grants() {
+    let (mut f, []) = setup();
+    f.promote(Leases::Restart);
+    f.advance(1000);
+    f.merge(&foreign(2, "k", 1));
+    assert_eq!(f.row("k").remaining, Millis(LEASE - 1000));
+}
+
+#[test]
 fn promotion_gives_waiters_a_grace() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");

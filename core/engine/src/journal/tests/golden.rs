@@ -93,13 +93,14 @@ fn history() -> [Vec<Record>; 2] {
         waiter("job", 3),
         Record::DedupInserted { request: request(8), user, attempt: 2, age: Millis(300) },
         Record::DedupInserted { request: request(9), user: None, attempt: 1, age: Millis(400) },
+        Record::LeasesRestarted { age: Millis(700) },
         Record::TokensReleased { first: token(10), last: token(12) },
         Record::ReleaseRemembered { token: token(20), release },
         Record::ReleaseRemembered { token: token(21), release },
     ];
     let (job, lease) = (key("job"), Millis(50_000));
     let changes = vec![
-        Record::LeasesRestarted,
+        Record::LeasesRestarted { age: Millis(0) },
         Record::Released { key: job.clone(), token: token(1) },
         Record::WaiterGranted { key: job.clone(), waiter: WaiterId(1), token: token(30) },
         Record::Renewed { key: job.clone(), token: token(30), lease, remaining: Millis(45_000) },

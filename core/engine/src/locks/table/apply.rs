@@ -58,7 +58,7 @@ impl LockTable {
                     ..self.metadata
                 })?;
             }
-            Record::LeasesRestarted => self.restart_all_leases(now),
+            Record::LeasesRestarted { age } => self.restart_all_leases(before(now, age)),
             Record::Granted(grant) => return self.add_grant(now, hash, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, hash, waiter).map(Some),
             Record::WaiterGranted { key, waiter, token } => {
@@ -227,7 +227,6 @@ impl LockTable {
         request.campaign = grant.campaign;
         let slot = self.add_request(lock, grant.owner, grant.mode, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
-        self.restart.deadline_set(slot, grant.lease, deadline);
         if grant.outranked {
             self.outranked.insert(slot.index());
         }
@@ -324,8 +323,8 @@ impl LockTable {
 
     fn set_lease(&mut self, slot: RequestSlot, lease: Millis, deadline: Time) {
         let request = &mut self.requests[slot];
-        (request.lease, request.logged_deadline) = (lease, deadline);
-        self.restart.deadline_set(slot, lease, deadline);
+        request.lease = lease;
+        request.logged_deadline = deadline;
     }
 
     /// Prepares a stopped node's table for a new Raft log: the log's clock catches up with `now`,
@@ -340,8 +339,8 @@ impl LockTable {
         self.apply(now, Record::TermStarted { term }).map(drop)
     }
 
-    pub(crate) fn restart_all_leases(&mut self, now: Time) {
-        self.restart.restart(now);
+    pub(crate) fn restart_all_leases(&mut self, time: Time) {
+        self.restarted_at = self.restarted_at.max(Some(time));
     }
 
     /// Adds a request to the holders or the queue of its lock, according to its state.

@@ -92,8 +92,11 @@ impl LockTable {
         let request = &self.requests[slot];
         let mut deadline = request.logged_deadline;
         // A restart extends only leases, not waits or the rest of a `min_hold`.
-        if request.token().is_some() && request.retained.is_none() {
-            deadline = self.restart.extend(slot, request.lease, deadline);
+        if let Some(time) = self.restarted_at
+            && request.token().is_some()
+            && request.retained.is_none()
+        {
+            deadline = deadline.max(time.after(request.lease));
         }
         self.to_local(deadline)
     }

@@ -2,7 +2,7 @@
 
 use super::{GrantId, LockTable, MergePosition, RequestState, SnapshotPosition};
 use crate::locks::collections::{DedupSlot, RequestSlot, Slot};
-use crate::record::{Grant, Record, WaiterId};
+use crate::record::{Record, WaiterId};
 use crate::time::Time;
 use fairlock_protocol::{Key, Millis};
 
@@ -48,18 +48,12 @@ impl LockTable {
     }
 
     /// Returns the record that merges a grant into another table, unless the grant has expired.
-    /// A restart of leases is left out, or a node that keeps going offline would renew them all.
     pub(crate) fn merge_record(&self, now: Time, grant: GrantId) -> Option<Record> {
         let request = &self.requests[grant.slot];
         let deadline = self.deadline_without_restart(grant.slot);
         let unexpired = deadline.max(self.min_hold_end(grant.slot)) > now;
         // A retained grant has no tombstone yet.
-        (unexpired || request.retained.is_some()).then(|| {
-            Record::Granted(Grant {
-                remaining: deadline.since(now),
-                ..self.to_grant(now, grant)
-            })
-        })
+        (unexpired || request.retained.is_some()).then(|| self.grant_record(now, grant))
     }
 
     /// Returns the record that makes a waiter's earlier attempts stale in another table, if it still

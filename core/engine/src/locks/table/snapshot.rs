@@ -6,21 +6,20 @@ use super::{GrantId, KeyRequests, LockTable, RequestState, SnapshotPosition};
 use crate::locks::collections::{LockSlot, RequestSlot, SHARDS};
 use crate::record::{Grant, QueuedRequest, Record, WaiterId};
 use crate::time::Time;
-use fairlock_protocol::{Key, KeyRef, Token};
+use fairlock_protocol::{Key, KeyRef, Millis, Token};
 
 impl LockTable {
     pub(in crate::locks) fn shard_of_key(&self, key: KeyRef<'_>) -> usize {
         self.hash(key).shard()
     }
 
-    /// Returns the first position that a record changes, or `None` if it concerns the whole table.
+    /// Returns the first position that a record changes, or `None` if it only changes metadata.
     pub(in crate::locks) fn position_of(&self, record: &Record) -> Option<SnapshotPosition> {
         Some(match record {
-            Record::Seeded { .. }
-            | Record::TermStarted { .. }
-            | Record::LeasesRestarted
-            | Record::HandoffStarted => return None,
-            Record::Elapsed { .. } => SnapshotPosition::START,
+            Record::Seeded { .. } | Record::TermStarted { .. } | Record::HandoffStarted => {
+                return None;
+            }
+            Record::Elapsed { .. } | Record::LeasesRestarted { .. } => SnapshotPosition::START,
             Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
             Record::ReleaseRemembered { token, release }
             | Record::ReleaseForgotten { token, release } => {
@@ -69,7 +68,6 @@ impl LockTable {
     ) -> impl Iterator<Item = Record> {
         // Durations count from the last record, so that the log continues the snapshot's time line.
         let now = self.clock.map_or(now, |clock| clock.arrived);
-        let clock = self.clock.filter(|_| *start == SnapshotPosition::START);
         let (first, request) = match start {
             SnapshotPosition::Shard(shard, request) => (*shard, request.as_ref()),
             _ => (SHARDS, None),
@@ -77,9 +75,15 @@ impl LockTable {
         let shards = (first..SHARDS).flat_map(move |shard| {
             self.shard_records(now, shard, request.filter(|_| shard == first))
         });
-        let elapsed = clock.map(|_| Record::Elapsed { micros: 0 });
+        let elapsed = self.clock.map(|_| Record::Elapsed { micros: 0 });
+        let restart = self.restarted_at.map(|time| Record::LeasesRestarted {
+            // Rounding up would shorten the leases.
+            age: Millis(self.time(now).0.saturating_sub(time.0) / 1000),
+        });
+        let times = elapsed.into_iter().chain(restart);
+        let prefix = times.filter(|_| *start == SnapshotPosition::START);
         let tombstones = self.tombstones.records_from(start);
-        elapsed.into_iter().chain(shards).chain(tombstones)
+        prefix.chain(shards).chain(tombstones)
     }
 
     /// Returns the records that rebuild a shard, from its beginning or from the request `start`.
@@ -137,9 +141,7 @@ impl LockTable {
     fn to_record(&self, now: Time, slot: RequestSlot) -> Record {
         let request = &self.requests[slot];
         match request.state() {
-            RequestState::Holding(token) => {
-                Record::Granted(self.to_grant(now, GrantId { token, slot }))
-            }
+            RequestState::Holding(token) => self.grant_record(now, GrantId { token, slot }),
             RequestState::Waiting(id) => Record::Enqueued(QueuedRequest {
                 key: self.key(slot).clone(),
                 id,
@@ -155,6 +157,16 @@ impl LockTable {
                 campaign: request.campaign,
             }),
         }
+    }
+
+    /// Returns the record that copies a grant to another table. It leaves out the restart of
+    /// leases, which a snapshot stores separately. A merge must not pass on the restart, because a
+    /// node that keeps going offline would then renew every lease.
+    pub(super) fn grant_record(&self, now: Time, grant: GrantId) -> Record {
+        Record::Granted(Grant {
+            remaining: self.deadline_without_restart(grant.slot).since(now),
+            ..self.to_grant(now, grant)
+        })
     }
 
     pub(in crate::locks) fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
