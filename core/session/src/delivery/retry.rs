@@ -5,7 +5,7 @@
 //! (Clients 5). While no connection is established, the failed dials are the attempts. Both counts
 //! restart after a failover, and when the active node answers a ping that follows a retry. The
 //! backoff continues if that node then declines the request, because it also answers pings while it
-//! defers requests.
+//! defers requests. For a call that may not wait, both counts then continue too.
 //!
 //! A call that may wait is more patient in two ways:
 //!
@@ -128,6 +128,8 @@ impl Retry {
         let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
         if std::mem::take(&mut exchange.accepted) {
             match trigger {
+                // The node cannot have queued it, so it has only deferred it.
+                Trigger::Declined if !self.may_wait => {}
                 Trigger::Declined => self.outage = None,
                 _ => self.reset(),
             }

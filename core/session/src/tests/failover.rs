@@ -304,6 +304,17 @@ fn pong_does_not_end_backoff_of_a_deferred_request() {
 }
 
 #[test]
+fn deferred_try_acquire_fails_after_retry_for() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = h.acquire("k", Wait::No);
+    defer_and_decline(&mut h, 2900);
+    assert!(h.result(call).is_none());
+    defer_and_decline(&mut h, 1000);
+    let error = h.result(call).expect("a result").unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::ConnectionFailed);
+}
+
+#[test]
 fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
