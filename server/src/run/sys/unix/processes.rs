@@ -1,6 +1,6 @@
 //! Reads the process table.
 
-pub(super) use imp::{adopt_orphans, all, is_runnable, parent};
+pub(super) use imp::{adopt_orphans, is_runnable, parent, possible_descendants};
 
 #[cfg(not(target_os = "macos"))]
 mod imp {
@@ -20,9 +20,42 @@ mod imp {
         Ok(())
     }
 
-    pub(crate) fn all() -> io::Result<Vec<Pid>> {
+    /// Lists the descendants of this process, or every process if the kernel does not list children.
+    /// On a busy host, examining every process can take longer than the rest of a lease.
+    pub(crate) fn possible_descendants() -> io::Result<Vec<Pid>> {
+        if !fs::exists("/proc/thread-self/children")? {
+            return numbered_entries("/proc");
+        }
+        let mut descendants = Vec::new();
+        let mut unvisited = children(getpid())?;
+        while let Some(pid) = unvisited.pop() {
+            descendants.push(pid);
+            unvisited.extend(children(pid)?);
+        }
+        Ok(descendants)
+    }
+
+    fn children(pid: Pid) -> io::Result<Vec<Pid>> {
+        let mut children = Vec::new();
+        for thread in or_empty(numbered_entries(&format!("/proc/{pid}/task")))? {
+            let path = format!("/proc/{pid}/task/{thread}/children");
+            let list = or_empty(fs::read_to_string(path))?;
+            children.extend(list.split(' ').flat_map(str::parse).map(Pid::from_raw));
+        }
+        Ok(children)
+    }
+
+    /// Treats a file as empty if its process is gone, or the `hidepid` option of /proc hides it.
+    fn or_empty<T: Default>(contents: io::Result<T>) -> io::Result<T> {
+        contents.or_else(|error| match error.raw_os_error() {
+            Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM) => Ok(T::default()),
+            _ => Err(error),
+        })
+    }
+
+    fn numbered_entries(directory: &str) -> io::Result<Vec<Pid>> {
         let mut pids = Vec::new();
-        for entry in fs::read_dir("/proc")? {
+        for entry in fs::read_dir(directory)? {
             let name = entry?.file_name();
             let pid = name.to_str().and_then(|name| name.parse().ok());
             pids.extend(pid.map(Pid::from_raw));
@@ -31,15 +64,10 @@ mod imp {
     }
 
     /// Returns the parent of a process and whether the process is a zombie, or `None` if the
-    /// process is gone or the `hidepid` option of /proc hides it.
+    /// process is gone or hidden.
     pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
-        match fs::read(format!("/proc/{pid}/stat")) {
-            Ok(stat) => Ok(parse_stat(&stat).map(|(parent, state)| (parent, state == "Z"))),
-            Err(error) => match error.raw_os_error() {
-                Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM) => Ok(None),
-                _ => Err(error),
-            },
-        }
+        let stat = or_empty(fs::read(format!("/proc/{pid}/stat")))?;
+        Ok(parse_stat(&stat).map(|(parent, state)| (parent, state == "Z")))
     }
 
     /// Returns whether a process is running or waiting for a CPU.
@@ -70,7 +98,8 @@ mod imp {
         Ok(())
     }
 
-    pub(crate) fn all() -> io::Result<Vec<Pid>> {
+    /// Lists every process, because any child of PID 1 may be an orphan of the job.
+    pub(crate) fn possible_descendants() -> io::Result<Vec<Pid>> {
         let mut pids = vec![0_i32; MAX_PROCESSES];
         let size = size_of_val(pids.as_slice()) as i32;
         // SAFETY: the buffer has `size` bytes.
@@ -97,5 +126,32 @@ mod imp {
         let written =
             unsafe { libc::proc_pidinfo(pid.as_raw(), flavor, 0, (&raw mut info).cast(), size) };
         Ok((written == size).then(|| (Pid::from_raw(info.pbsi_ppid.cast_signed()), false)))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use nix::unistd::{Pid, getppid};
+    use std::io::{BufRead, BufReader};
+    use std::path::Path;
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn scan_finds_grandchildren_and_skips_the_rest_of_the_host() {
+        let mut child = Command::new("sh")
+            .args(["-c", "sh -c 'echo $$; read line'; true"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let grandchild = Pid::from_raw(lines.next().unwrap().unwrap().parse().unwrap());
+        let found = super::possible_descendants().unwrap();
+        child.wait().unwrap();
+
+        assert!(found.contains(&grandchild));
+        if Path::new("/proc/thread-self/children").exists() {
+            assert!(!found.contains(&getppid()));
+        }
     }
 }
