@@ -6,7 +6,7 @@ use crate::settings::Given;
 use crate::values::{self, KeyArg, PrefixArg};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgGroup, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use fairlock::__internal::protocol::{Millis, Wait};
+use fairlock::__internal::protocol::Wait;
 use fairlock::{DEFAULT_LEASE, Token};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -281,11 +281,6 @@ impl LockOptions {
         }
         self.limited_wait.unwrap_or(self.wait)
     }
-
-    /// Limits the wait to `time`, but at least 1 ms, because 0 means no limit.
-    pub(crate) fn set_wait(&mut self, time: Duration) {
-        self.limited_wait = Some(Wait::For(Millis::at_least(time).max(Millis(1))));
-    }
 }
 
 /// Options of the commands that stay connected while they hold the lock.
@@ -298,7 +293,7 @@ pub(crate) struct DisconnectOptions {
 }
 
 /// Selects the kind of lock, and its value.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ModeOptions {
     /// Take a shared (read) lock [default: exclusive]
     #[arg(short, long, conflicts_with = "limit")]

@@ -139,52 +139,50 @@ pub(crate) fn enclosing_tokens() -> String {
         .to_owned()
 }
 
+/// Returns whether enclosing `fairlock run` commands among `holders` block a request for `mode`.
+fn is_self_deadlock(mut holders: Vec<HeldLock>, mode: &ModeOptions) -> bool {
+    // Compare tokens, because the outer command may hold the same key on another cluster.
+    let tokens = enclosing_tokens();
+    holders.retain(|holder| {
+        let mut tokens = tokens.split(' ');
+        tokens.any(|text| values::token(text) == Ok(holder.token))
+    });
+    let weights = holders.iter().map(|holder| holder.mode.weight());
+    let needed: u64 = weights
+        .chain([mode.weight.unwrap_or(1)])
+        .map(u64::from)
+        .sum();
+    holders.iter().any(|holder| match holder.mode {
+        Mode::Shared => !mode.shared,
+        Mode::Permit(_) => mode.limit.is_some_and(|limit| needed > limit.into()),
+        _ => true,
+    })
+}
+
 impl LockOptions {
-    /// Rejects a wait for a lock that an enclosing `fairlock run` holds. The time that the check
-    /// takes is deducted from the wait, so that an outage does not extend it.
+    /// Calls `found` if an enclosing `fairlock run` holds `key`. The check runs in the background,
+    /// so that it neither extends the wait nor uses it up.
     pub(crate) fn check_self_deadlock(
-        &mut self,
+        &self,
         client: &Client,
         key: &[u8],
         mode: &ModeOptions,
-    ) -> Result<(), Failure> {
-        let tokens = enclosing_tokens();
-        if self.wait() == Wait::No || tokens.is_empty() {
-            return Ok(());
+        found: impl FnOnce(Failure) + Send + 'static,
+    ) {
+        if self.wait() == Wait::No || enclosing_tokens().is_empty() {
+            return;
         }
         let query = client.holders(key, limits::ROWS_MAX);
-        let holders = if let Wait::For(wait) = self.wait() {
-            let started = Instant::now();
-            let holders = query.block_interruptible(wait.duration(), || false);
-            self.set_wait(wait.duration().saturating_sub(started.elapsed()));
-            holders
-        } else {
-            query.block()
-        };
-        // Compare tokens, because the outer command may hold the same key on another cluster.
-        let mut enclosing = holders.map_or_else(|_| Vec::new(), |holders| holders.first);
-        enclosing.retain(|holder| {
-            let mut tokens = tokens.split(' ');
-            tokens.any(|text| values::token(text) == Ok(holder.token))
+        let key = text::key(key);
+        let mode = mode.clone();
+        query.submit(move |holders| {
+            if holders.is_ok_and(|holders| is_self_deadlock(holders.first, &mode)) {
+                found(Failure::usage(format_args!(
+                    "deadlock: an enclosing `fairlock run` holds lock {key}; if it does not wait \
+                     for this command, unset FAIRLOCK_KEY"
+                )));
+            }
         });
-        let weights = enclosing.iter().map(|holder| holder.mode.weight());
-        let needed: u64 = weights
-            .chain([mode.weight.unwrap_or(1)])
-            .map(u64::from)
-            .sum();
-        let blocks_us = |holder: &HeldLock| match holder.mode {
-            Mode::Shared => !mode.shared,
-            Mode::Permit(_) => mode.limit.is_some_and(|limit| needed > limit.into()),
-            _ => true,
-        };
-        if enclosing.iter().any(blocks_us) {
-            let key = text::key(key);
-            return Err(Failure::usage(format_args!(
-                "deadlock: an enclosing `fairlock run` holds lock {key}; if it does not wait for \
-                 this command, unset FAIRLOCK_KEY"
-            )));
-        }
-        Ok(())
     }
 
     /// Starts acquiring `keys`. With `--no-wait`, a held lock is a timeout too.

@@ -6,12 +6,17 @@ use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use fairlock::__internal::Block;
-use fairlock::{Error, Lock};
+use fairlock::{CancelHandle, Client, Error, Lock};
 use std::io::{self, Write};
 use std::time::Instant;
 
 /// Signals that cancel the wait.
 const SIGNALS: [i32; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
+
+enum Message {
+    Acquired(Result<Lock, Error>),
+    Deadlock(Failure),
+}
 
 pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
     let inbox = Inbox::new();
@@ -41,17 +46,17 @@ pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
     }
 }
 
-fn acquire_interruptibly(
-    inbox: &Inbox<Result<Lock, Error>>,
-    arguments: &AcquireArgs,
-) -> Result<Lock, Failure> {
+fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);
-    let mut options = arguments.acquire.clone();
-    options.check_self_deadlock(&client, arguments.key.bytes(), mode)?;
+    let options = &arguments.acquire;
+    let found = inbox.sender();
+    options.check_self_deadlock(&client, arguments.key.bytes(), mode, move |failure| {
+        found.send(Message::Deadlock(failure))
+    });
     let done = inbox.sender();
     let pending = options.submit(&client, keys, mode, Renewal::Off, None, move |result| {
-        done.send(result)
+        done.send(Message::Acquired(result))
     });
     let delay = options.wait_notice_delay(mode);
     let mut notice_at = delay.map(|time| Instant::now() + time);
@@ -64,21 +69,29 @@ fn acquire_interruptibly(
                 }
             }
             Some(Received::Signal(signal)) => {
-                pending.cancel();
-                // The grant may have raced with the signal.
-                loop {
-                    if let Some(Received::Message(result)) = inbox.next(None) {
-                        break result.iter().for_each(Lock::discard);
-                    }
-                }
-                // Waits up to one second for the server.
-                let _ = client.close().block();
+                cancel(&client, &pending, inbox);
                 if matches!(signal.number, SIGINT | SIGTERM) {
                     signal::reraise(signal.number);
                 }
                 return Err(Failure::signal(signal.number));
             }
-            Some(Received::Message(result)) => return Ok(result?),
+            Some(Received::Message(Message::Deadlock(failure))) => {
+                cancel(&client, &pending, inbox);
+                return Err(failure);
+            }
+            Some(Received::Message(Message::Acquired(result))) => return Ok(result?),
         }
     }
+}
+
+fn cancel(client: &Client, pending: &CancelHandle, inbox: &Inbox<Message>) {
+    pending.cancel();
+    // The grant may have raced with the cancellation.
+    loop {
+        if let Some(Received::Message(Message::Acquired(result))) = inbox.next(None) {
+            break result.iter().for_each(Lock::discard);
+        }
+    }
+    // Waits up to one second for the server.
+    let _ = client.close().block();
 }

@@ -24,7 +24,7 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_RENEWABLE_LEASE: Duration = Duration::from_secs(1);
 
 /// Runs the command under the lock and returns the exit code.
-pub(crate) fn run(mut arguments: RunArgs) -> Result<u8, Failure> {
+pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
     if arguments.keep_alive() && arguments.acquire.lease < MIN_RENEWABLE_LEASE {
         return Err(Failure::usage(format_args!(
             "--lease {} is too short to renew; use at least 1 second, or --no-keep-alive",
@@ -41,11 +41,6 @@ pub(crate) fn run(mut arguments: RunArgs) -> Result<u8, Failure> {
         )));
     }
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
-    for key in arguments.keys() {
-        arguments
-            .acquire
-            .check_self_deadlock(&client, key.bytes(), &arguments.mode)?;
-    }
     let inbox = Inbox::new();
     signal::subscribe(&sys::FORWARDED_SIGNALS, inbox.signal_sender())?;
     Ok(Supervisor::new(arguments, inbox, client).supervise())

@@ -72,6 +72,10 @@ pub(crate) enum RunEvent {
     NotAcquired {
         code: u8,
     },
+    /// The pending acquire cannot succeed, and `run` should exit with this code.
+    Deadlock {
+        code: u8,
+    },
     /// The lock is still held, and its lease expires at this time.
     Held {
         expiry: BootTime,
@@ -171,6 +175,7 @@ impl StateMachine {
         match event {
             RunEvent::Granted { expiry } => self.granted(expiry),
             RunEvent::NotAcquired { code } => self.not_acquired(code),
+            RunEvent::Deadlock { code } => self.cancel(code),
             RunEvent::Held { expiry } => self.held(expiry),
             RunEvent::NotStarted { code } => self.release(code, false),
             RunEvent::Signal(signal) => self.signal(now, signal),
@@ -186,6 +191,14 @@ impl StateMachine {
         }
         self.phase = RunPhase::Running { expiry };
         Some(RunAction::Start(self.policy.deadlines(expiry)))
+    }
+
+    fn cancel(&mut self, code: u8) -> Option<RunAction> {
+        if self.phase != RunPhase::Waiting {
+            return None;
+        }
+        self.phase = RunPhase::Cancelling { code };
+        Some(RunAction::Cancel)
     }
 
     fn held(&mut self, expiry: BootTime) -> Option<RunAction> {
@@ -214,11 +227,7 @@ impl StateMachine {
             return None;
         }
         match self.phase {
-            RunPhase::Waiting => {
-                let code = exit::signal_code(signal.number);
-                self.phase = RunPhase::Cancelling { code };
-                Some(RunAction::Cancel)
-            }
+            RunPhase::Waiting => self.cancel(exit::signal_code(signal.number)),
             RunPhase::Running { .. } => {
                 self.forwarded = Some((signal.number, now));
                 Some(RunAction::Forward(signal))

@@ -19,6 +19,7 @@ use std::time::Duration;
 /// A notification from a background thread.
 pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
+    Deadlock(Failure),
     Lost(LostReason),
     Released(Result<bool, Error>),
     /// The release of one key of a lost lock has ended.
@@ -104,6 +105,13 @@ impl Supervisor {
     }
 
     fn acquire(&mut self) {
+        let RunArgs { acquire, mode, .. } = &self.arguments;
+        for key in self.arguments.keys() {
+            let found = self.inbox.sender();
+            acquire.check_self_deadlock(&self.client, key.bytes(), mode, move |failure| {
+                found.send(SupervisorMessage::Deadlock(failure))
+            });
+        }
         let done = self.inbox.sender();
         let pending = self.arguments.acquire.submit(
             &self.client,
@@ -153,6 +161,12 @@ impl Supervisor {
                 RunEvent::Signal(signal)
             }
             Received::Message(SupervisorMessage::Acquired(result)) => self.acquired(result),
+            Received::Message(SupervisorMessage::Deadlock(failure)) => {
+                // The enclosing command may have released the lock since.
+                self.pending.as_ref()?;
+                report(&failure.message);
+                RunEvent::Deadlock { code: failure.code }
+            }
             Received::Message(SupervisorMessage::Lost(reason)) => self.lost(reason),
             Received::Message(SupervisorMessage::Released(result)) => {
                 RunEvent::Released(self.released(result)?)

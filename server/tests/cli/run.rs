@@ -635,6 +635,30 @@ fn wait_limits_the_deadlock_check_during_an_outage() {
 }
 
 #[test]
+fn deadlock_check_does_not_use_up_the_wait() {
+    let server = Server::start();
+    assert_eq!(server.run(&["acquire", "--lease=1h", "k"]).code, 0);
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    for inner in ["run --wait=2 k -- true", "acquire --wait=2 k"] {
+        let script = format!("{binary} {inner}");
+        let nested = server.run(&["run", "outer", "--", "sh", "-c", &script]);
+        assert!(nested.err.contains("timed out after 2s"), "{nested:?}");
+    }
+}
+
+#[test]
+fn self_deadlock_frees_the_other_keys() {
+    let server = Server::start();
+    let binary = env!("CARGO_BIN_EXE_fairlock");
+    let script = format!("{binary} run --min-hold=1h --lease=1h a --also k -- true");
+    assert_eq!(
+        server.run(&["run", "k", "--", "sh", "-c", &script]).code,
+        64
+    );
+    assert_eq!(server.state("a"), (false, 0));
+}
+
+#[test]
 fn detects_self_deadlock() {
     let server = Server::start();
     let binary = env!("CARGO_BIN_EXE_fairlock");
