@@ -121,7 +121,9 @@ impl ProcessTree {
     /// A scan that fails proves nothing, so the job then counts as running.
     pub(crate) fn is_empty(&self) -> bool {
         let is_outside = |pid| matches!(self.member(pid, Reach::Session), Ok(None));
-        processes::possible_descendants().is_ok_and(|pids| pids.into_iter().all(is_outside))
+        // The first test is fast, but can miss a member.
+        self.members(Reach::Session).is_empty()
+            && processes::all().is_ok_and(|pids| pids.into_iter().all(is_outside))
     }
 
     /// Returns the pid of a member that could not be signalled, such as one of another user.
@@ -231,9 +233,9 @@ impl ProcessTree {
 
     /// Lists the members that can be found, parents first.
     fn members(&self, reach: Reach) -> Vec<JobMember> {
-        let pids = processes::possible_descendants()
-            .unwrap_or_default()
-            .into_iter();
+        // On a busy host, examining every process can take longer than the rest of a lease.
+        let pids = processes::descendants().or_else(|| processes::all().ok());
+        let pids = pids.unwrap_or_default().into_iter();
         let mut members = Vec::from_iter(pids.filter_map(|pid| self.member(pid, reach).ok()?));
         if self.exit_code.is_none() && members.iter().all(|member| member.pid != self.command) {
             // The `hidepid` option of /proc can hide a process from its own user.
@@ -328,7 +330,7 @@ fn new_process_group() -> io::Result<i32> {
 /// Lists the children that `run` inherited through `exec`, as after `exec > >(tee log)`.
 pub(super) fn inherited_children() -> io::Result<HashSet<Pid>> {
     let (session, mut children) = (getsid(None)?, HashSet::new());
-    for pid in processes::possible_descendants()? {
+    for pid in processes::all()? {
         if getsid(Some(pid)) == Ok(session)
             && processes::parent(pid)?.is_some_and(|(parent, _)| parent == getpid())
         {

@@ -1,11 +1,15 @@
 //! Reads the process table.
 
-pub(super) use imp::{adopt_orphans, is_runnable, parent, possible_descendants};
+pub(super) use imp::{adopt_orphans, all, descendants, is_runnable, parent};
 
 #[cfg(not(target_os = "macos"))]
 mod imp {
     use nix::unistd::{Pid, getpid};
+    use std::os::unix::fs::MetadataExt;
     use std::{fs, io};
+
+    /// Each thread has its own list of children, so a walk is slow for a process with many threads.
+    const MAX_THREADS: u64 = 256;
 
     /// Makes this process the parent of its orphaned descendants, so that they can still be found.
     pub(crate) fn adopt_orphans() -> io::Result<()> {
@@ -20,19 +24,26 @@ mod imp {
         Ok(())
     }
 
-    /// Lists the descendants of this process, or every process if the kernel does not list children.
-    /// On a busy host, examining every process can take longer than the rest of a lease.
-    pub(crate) fn possible_descendants() -> io::Result<Vec<Pid>> {
-        if !fs::exists("/proc/thread-self/children")? {
-            return numbered_entries("/proc");
-        }
+    pub(crate) fn all() -> io::Result<Vec<Pid>> {
+        numbered_entries("/proc")
+    }
+
+    /// Lists the descendants of this process, or returns `None` if there is no fast way to do so.
+    /// It can miss a process whose parent exits meanwhile.
+    pub(crate) fn descendants() -> Option<Vec<Pid>> {
+        fs::metadata("/proc/thread-self/children").ok()?;
         let mut descendants = Vec::new();
-        let mut unvisited = children(getpid())?;
+        let mut unvisited = children(getpid()).ok()?;
         while let Some(pid) = unvisited.pop() {
+            // The directory has a link for each thread.
+            let threads = fs::metadata(format!("/proc/{pid}/task"));
+            if threads.is_ok_and(|threads| threads.nlink() > MAX_THREADS) {
+                return None;
+            }
             descendants.push(pid);
-            unvisited.extend(children(pid)?);
+            unvisited.extend(children(pid).ok()?);
         }
-        Ok(descendants)
+        Some(descendants)
     }
 
     fn children(pid: Pid) -> io::Result<Vec<Pid>> {
@@ -98,8 +109,12 @@ mod imp {
         Ok(())
     }
 
-    /// Lists every process, because any child of PID 1 may be an orphan of the job.
-    pub(crate) fn possible_descendants() -> io::Result<Vec<Pid>> {
+    /// A walk would miss the orphans, which become children of PID 1.
+    pub(crate) fn descendants() -> Option<Vec<Pid>> {
+        None
+    }
+
+    pub(crate) fn all() -> io::Result<Vec<Pid>> {
         let mut pids = vec![0_i32; MAX_PROCESSES];
         let size = size_of_val(pids.as_slice()) as i32;
         // SAFETY: the buffer has `size` bytes.
@@ -146,11 +161,13 @@ mod tests {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let grandchild = Pid::from_raw(lines.next().unwrap().unwrap().parse().unwrap());
-        let found = super::possible_descendants().unwrap();
+        let found = super::descendants();
         child.wait().unwrap();
 
-        assert!(found.contains(&grandchild));
-        if Path::new("/proc/thread-self/children").exists() {
+        let is_supported = Path::new("/proc/thread-self/children").exists();
+        assert_eq!(found.is_some(), is_supported);
+        if let Some(found) = found {
+            assert!(found.contains(&grandchild));
             assert!(!found.contains(&getppid()));
         }
     }
