@@ -8,10 +8,11 @@ use super::replies::{AcquireId, Pending};
 use super::service::{DETECTION_TIME, Service};
 use crate::coverage::{Case, Coverage};
 use crate::history::{Hold, Terms};
+use crate::network::node_address;
 use crate::time::{MS, Micros};
 use fairlock_engine::locks::LockTable;
 use fairlock_engine::time::Time;
-use fairlock_protocol::{Millis, Token};
+use fairlock_protocol::{ClientId, Millis, Token};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -44,6 +45,8 @@ pub(super) struct Losses {
     highest_tokens: PerNode<Option<Token>>,
     /// The latest attempt of a request that each node has read while it served, and when.
     attempts: BTreeMap<(AcquireId, usize), (u32, Micros)>,
+    /// The address to which an acquire of each client was last redirected, and when.
+    redirects: BTreeMap<ClientId, (String, Micros)>,
 }
 
 impl Losses {
@@ -84,6 +87,12 @@ impl Losses {
         {
             let latest = self.attempts.entry((acquire.id, request.node)).or_default();
             *latest = (tag.attempt, request.read_at).max(*latest);
+        }
+    }
+
+    pub(super) fn redirected(&mut self, now: Micros, request: Pending, address: &str) {
+        if let Some((client, _)) = request.acquire.map(|acquire| acquire.id) {
+            self.redirects.insert(client, (address.to_owned(), now));
         }
     }
 
@@ -146,13 +155,21 @@ impl Losses {
         let has_refused = |node| service.was_interrupted(node, grant.confirmed_at);
         let was_avoided =
             |node| model.has_failed_since(node, earlier) || service.was_interrupted(node, earlier);
+        // The client may have used the keeper only until it could follow a redirect.
+        let redirect = grant
+            .request
+            .and_then(|((client, _), _)| self.redirects.get(&client));
+        let was_dialing = is_cut_off(denier)
+            && redirect.is_some_and(|(address, time)| {
+                *address == node_address(denier) && (earlier..grant.confirmed_at).contains(time)
+            });
         if keepers().any(has_failed) {
             Some(Case::LostWithNode)
         } else if keepers().any(is_cut_off) {
             Some(Case::LostCutOff)
         } else if is_split && keepers().any(has_refused) {
             Some(Case::LostBeforeMerge)
-        } else if is_split && keepers().chain([denier]).any(was_avoided) {
+        } else if is_split && (was_dialing || keepers().chain([denier]).any(was_avoided)) {
             Some(Case::LostBetweenSides)
         } else {
             // A key of a set can be outranked before the application receives it.

@@ -732,7 +732,10 @@ impl Checker {
                 }
             }
             Reply::Cancelled { found, .. } => self.coverage.add(Case::Cancel, found),
-            Reply::Redirect { opcode, .. } => {
+            Reply::Redirect {
+                opcode, address, ..
+            } => {
+                self.losses.redirected(now, request, address);
                 self.coverage.hit(Case::Redirect);
                 self.coverage.add(
                     Case::ObserverRedirected,
