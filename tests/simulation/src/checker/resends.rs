@@ -4,8 +4,10 @@ use crate::time::{Micros, SECOND};
 use fairlock_protocol::{Request, Token};
 use std::collections::BTreeMap;
 
-/// The renewal of a very short lease is resent every 25 ms (Leases 7), and may follow redirects.
 const MAX_PER_SECOND: u32 = 60;
+/// The renewal of a very short lease is resent every 25 ms (Leases 7), and each may follow a
+/// redirect. Concurrent renewals of one lock for the same duration also count as one request.
+const MAX_RENEWALS_PER_SECOND: u32 = 120;
 
 /// What the transmissions of one request have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,7 +38,11 @@ impl Resends {
         {
             let count = self.counts.entry((client, request)).or_default();
             *count += 1;
-            if *count > MAX_PER_SECOND {
+            let limit = match request {
+                Identity::Renewal(..) => MAX_RENEWALS_PER_SECOND,
+                _ => MAX_PER_SECOND,
+            };
+            if *count > limit {
                 return Err(format!(
                     "client {client} sent {request:?} {count} times in a second"
                 ));
