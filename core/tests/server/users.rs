@@ -265,7 +265,10 @@ fn password_flood_spares_cached_users() {
     );
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
-    assert_eq!(flood[0].read_line(), "E H - auth wrong or missing secret");
+    // A node that is behind need not read the first connection first.
+    let mut replies = flood.iter_mut().map(RawClient::read_line);
+    let checked = replies.find(|reply| !reply.starts_with("E H - busy "));
+    assert_eq!(checked.unwrap(), "E H - auth wrong or missing secret");
 }
 
 #[test]
