@@ -89,9 +89,6 @@ impl Priority {
                     if matches!(event, LinkEvent::Connected(_)) {
                         self.resync(peer);
                     }
-                    if self.links[&peer].is_rejected_by_active_peer() {
-                        self.election.record_active_rejection(cx.now.time, peer);
-                    }
                     self.dispatch(cx, ElectionEvent::Link(peer, event));
                 }
                 None => break,

@@ -50,6 +50,7 @@ impl Normalize for ElectionContext {
         for peer in self.peers.iter_mut() {
             n.deadlines([&mut peer.incarnation_trusted_until]);
             n.ages(&mut peer.synced_since, n.timing.preempt_delay_max);
+            n.ages(&mut peer.last_rejection, n.timing.discovery_timeout);
             peer.detector.normalize(n);
             peer.backoff.normalize(n);
         }

@@ -17,8 +17,8 @@ pub(super) struct ElectionPeer {
     pub(super) backoff: PreemptBackoff,
     /// Since when it has continuously been a synced standby of this node.
     pub(super) synced_since: Option<Time>,
-    /// When it last rejected this node while it was active.
-    pub(super) active_rejection_at: Option<Time>,
+    /// When it last rejected this node, even if it has stopped since.
+    pub(super) last_rejection: Option<Time>,
 }
 
 impl ElectionPeer {
@@ -63,7 +63,7 @@ impl Peers {
             detector: FailureDetector::new(now, timing),
             backoff: PreemptBackoff::default(),
             synced_since: None,
-            active_rejection_at: None,
+            last_rejection: None,
         };
         Self(ids.into_iter().map(peer).collect())
     }

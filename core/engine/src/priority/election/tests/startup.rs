@@ -138,6 +138,19 @@ fn waits_while_rejected() {
 }
 
 #[test]
+fn each_rejection_restarts_the_wait() {
+    let mut s = Scenario::converged(2);
+    s.world.journals = true;
+    s.node(Crash, 1);
+    reject_each_other(&mut s, 0, 1);
+    s.node(Start, 1);
+    s.run(60_000);
+    s.node(Crash, 0);
+    let waited = s.until_serving(1);
+    assert!((29_000..=30_000).contains(&waited), "{waited}");
+}
+
+#[test]
 fn one_rejecting_node_blocks_startup() {
     let mut s = Scenario::new(3);
     reject_each_other(&mut s, 0, 2);
