@@ -21,15 +21,11 @@ pub(crate) fn describe(setting: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the default data directory: systemd's state directory, or else the user's, with a
-/// subdirectory per cluster node. Returns `None` if the environment names neither.
+/// Returns the default data directory: systemd's state directory, or else the user's. Returns
+/// `None` if the environment names neither.
 ///
-/// The subdirectory is named after the port alone. A node with a new host name or IP address must
-/// find its old files and refuse them, or a whole cluster could start again without its locks.
-pub(crate) fn data_dir(
-    node: Option<&str>,
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Option<PathBuf> {
+/// It depends on no setting, so that a reconfigured node always finds its old files.
+pub(crate) fn data_dir(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let absolute = |name| {
         variable(name)
             .map(PathBuf::from)
@@ -45,18 +41,9 @@ pub(crate) fn data_dir(
                 }
             })
         })?;
-        let state = state.join("fairlock");
-        Some(match node.and_then(port) {
-            Some(port) => state.join(port.to_string()),
-            None => state,
-        })
+        Some(state.join("fairlock"))
     };
     absolute("STATE_DIRECTORY").or_else(user_state_dir)
-}
-
-fn port(address: &str) -> Option<u16> {
-    let (_, port) = address.rsplit_once(':')?;
-    port.parse().ok()
 }
 
 #[cfg(all(test, unix))]
@@ -65,23 +52,17 @@ mod tests {
 
     #[test]
     fn default_data_dir() {
-        let with_node = |node, pairs: &'static [(&str, &str)]| {
-            data_dir(node, move |name| {
+        let with = |pairs: &'static [(&str, &str)]| {
+            data_dir(move |name| {
                 let pair = pairs.iter().find(|(candidate, _)| *candidate == name);
                 pair.map(|(_, value)| OsString::from(value))
             })
         };
-        let with = |pairs| with_node(None, pairs);
         let service = &[
             ("STATE_DIRECTORY", "/var/lib/fairlock"),
             ("HOME", "/home/a"),
         ];
         assert_eq!(with(service), Some(PathBuf::from("/var/lib/fairlock")));
-        assert_eq!(with_node(Some("a:7420"), service), with(service));
-        assert_eq!(
-            with_node(Some("[::1]:7420"), &[("HOME", "/home/a")]),
-            Some(PathBuf::from("/home/a/.local/state/fairlock/7420"))
-        );
         assert_eq!(
             with(&[("XDG_STATE_HOME", "/state"), ("HOME", "/home/a")]),
             Some(PathBuf::from("/state/fairlock"))

@@ -204,8 +204,7 @@ impl Given {
         let overrides = overridden(&values);
         let settings = merge(values, |settings| {
             if settings.data_dir.is_none() && !settings.ephemeral {
-                let found =
-                    defaults::data_dir(settings.node.as_deref(), |name| std::env::var_os(name));
+                let found = defaults::data_dir(|name| std::env::var_os(name));
                 settings.data_dir = Some(found.ok_or_else(|| {
                     Failure::usage(format_args!(
                         "no default data directory because {} is unset; use --data-dir or --ephemeral",

@@ -13,7 +13,7 @@ TOKEN = re.compile(r"\b\d{18}\b")
 def start_cluster(sandbox):
     peers = "--peers 127.0.0.1:7420,127.0.0.1:7421"
     active = sandbox.serve(f"{peers} --node 127.0.0.1:7420")
-    sandbox.serve(f"{peers} --node 127.0.0.1:7421")
+    sandbox.serve(f"{peers} --node 127.0.0.1:7421 --data-dir standby")
     connection = sandbox.connect(7420)
 
     def status():

@@ -185,9 +185,16 @@ impl DataDir {
     }
 
     pub(super) fn recovery_error(&self, error: RecoveryError) -> ServerError {
-        match error.problem {
+        match &error.problem {
             // The advice for a damaged file would lose its locks.
             FormatError::Unsupported(_) => directory_error(&self.path)(io::Error::other(error)),
+            FormatError::OtherNode(owner, None) => ServerError::Journal {
+                path: self.directory(DiskDirectory::Journal),
+                problem: format!(
+                    "{error} (if it was active last and the other nodes are gone for good, set \
+                     both `node` and `peers` to {owner})"
+                ),
+            },
             FormatError::OtherNode(..) => ServerError::Journal {
                 path: self.directory(DiskDirectory::Journal),
                 problem: format!(
@@ -299,7 +306,7 @@ pub(super) fn check_mode(
     let text = match mode {
         ClusterMode::Priority if root.join(RAFT_DIRECTORY).exists() => {
             "was used with `cluster_mode = raft`, or converted to it by `fairlock recover`; use \
-             that mode, or an empty directory, which has none of its locks"
+             that mode, or stop all nodes and use an empty directory once all leases have ended"
         }
         ClusterMode::Raft if has_priority_state(root, node)? => {
             "was used with `cluster_mode = priority`; to change the mode and keep the locks, run \

@@ -136,7 +136,10 @@ class Server(Case):
         addresses = free_addresses(2)
         peers = ",".join(addresses)
         options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
-        nodes = [self.serve(*options, "--node", node, listen=node) for node in addresses]
+        nodes = [
+            self.serve(*options, "--node", node, "--data-dir", str(self.dir / name), listen=node)
+            for name, node in zip("ab", addresses)
+        ]
         self.env["FAIRLOCK_SERVERS"] = peers
         token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
         eventually(lambda: self.cli("status", "--json").count('"held":1') == 2)

@@ -149,9 +149,9 @@ pub enum FormatError {
     /// The file has an older or newer format.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedFormat),
-    /// The file belongs to the first node, and this is the second.
-    #[error("written by {0}, but this node is {1}")]
-    OtherNode(String, String),
+    /// The file belongs to the first node, and this is the second, or a node without peers.
+    #[error("written by {}, but this node is {}", .0, .1.as_deref().unwrap_or("without `peers`"))]
+    OtherNode(String, Option<String>),
     /// The file is damaged at this offset.
     #[error("corrupt record at byte {0}: {1}")]
     Corrupt(usize, &'static str),
@@ -203,7 +203,7 @@ impl<'a> Reader<'a> {
         }
         Err(FormatError::OtherNode(
             String::from_utf8_lossy(owner).into_owned(),
-            node.unwrap_or("a node without peers").to_owned(),
+            node.map(str::to_owned),
         ))
     }
 

@@ -27,6 +27,7 @@ mod logs;
 mod membership;
 mod modes;
 mod partitions;
+mod reconfigure;
 mod recover;
 mod resync;
 mod rotation;
