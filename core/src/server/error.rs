@@ -62,8 +62,8 @@ pub enum ServerError {
     },
     /// The term file is unreadable or corrupt.
     #[error(
-        "term file {}: {problem}; restore the file, or delete it to derive the term from the \
-                 journal, peers and wall clock",
+        "term file {}: {problem}; delete it to derive the term from the journal, peers and wall \
+         clock",
         path.display()
     )]
     TermFile {
@@ -74,7 +74,7 @@ pub enum ServerError {
     },
     /// The journal is unreadable, corrupt or from another node.
     #[error(
-        "journal {}: {problem}; restore it, or move it away to start without its locks",
+        "journal {}: {problem}; to start without its locks, move it away",
         path.display()
     )]
     Journal {

@@ -79,6 +79,7 @@ fn corrupt_term_file_is_rejected() {
         fs::write(&path, content).expect("write file");
         let error = start(dir.path()).expect_err("corrupt");
         assert!(matches!(error, ServerError::TermFile { .. }), "{error}");
+        assert!(!error.to_string().contains("restore"), "{error}");
         assert!(
             error
                 .to_string()

@@ -104,6 +104,7 @@ impl Setup {
             "{error}"
         );
         assert!(error.contains("move it away"), "{error}");
+        assert!(!error.contains("restore"), "{error}");
         error
     }
 }

@@ -74,10 +74,9 @@ pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
         } => {
             let names: Vec<_> = presented.iter().map(|name| strip_name_type(name)).collect();
             format!(
-                "valid for {}, not for {}; check the address or set {}",
+                "valid for {}, not for {}; connect by a name in the certificate",
                 names.join(", "),
-                expected.to_str(),
-                option("server_name")
+                expected.to_str()
             )
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
