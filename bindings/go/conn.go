@@ -2,6 +2,7 @@ package fairlock
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"io"
 	"log/slog"
@@ -193,8 +194,11 @@ func describe(err error) (layer, message string) {
 	if _, ok := errors.AsType[lookupError](err); ok {
 		return "dns", message
 	}
-	if isTLSError(err) {
+	if isTLSMismatch(err) {
 		return "tls", message
+	}
+	if isTLSError(err) {
+		return "handshake", message
 	}
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return "eof", message
@@ -206,12 +210,17 @@ func describe(err error) (layer, message string) {
 }
 
 func isTLSError(err error) bool {
-	if _, ok := errors.AsType[handshakeError](err); ok {
-		return true
-	}
+	_, ok := errors.AsType[handshakeError](err)
 	// In TLS 1.3, the server's rejection of a certificate arrives after the handshake.
-	op, ok := err.(*net.OpError)
-	return ok && op.Op == "remote error"
+	return ok || isTLSMismatch(err)
+}
+
+// isTLSMismatch reports whether either side rejected the other's certificate or TLS settings.
+func isTLSMismatch(err error) bool {
+	_, isUntrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	_, isPlaintext := errors.AsType[tls.RecordHeaderError](err)
+	op, ok := errors.AsType[*net.OpError](err)
+	return isUntrusted || isPlaintext || ok && op.Op == "remote error"
 }
 
 // reset closes a socket with a TCP reset, so that a request in its buffer cannot arrive long after

@@ -238,6 +238,35 @@ func TestReloadsTLSFiles(t *testing.T) {
 	receive(t, server.hellos)
 }
 
+func TestWarnsOfTLSMismatchOnly(t *testing.T) {
+	t.Parallel()
+	trusted, other := newCertificate(t), newCertificate(t)
+	serve := func(c certificate, auth tls.ClientAuthType) string {
+		config := &tls.Config{Certificates: []tls.Certificate{c.Certificate}, ClientAuth: auth}
+		return serveMock(tls.NewListener(listen(t, "127.0.0.1:0"), config)).addr
+	}
+	// A proxy does this while its server is down.
+	closing := listen(t, "127.0.0.1:0")
+	go func() {
+		for conn, err := closing.Accept(); err == nil; conn, err = closing.Accept() {
+			conn.Close()
+		}
+	}()
+	for address, level := range map[string]string{
+		serve(other, tls.NoClientCert):           "WARN",
+		serve(trusted, tls.RequireAnyClientCert): "WARN",
+		fairlocktest.Start(t).Addr:               "WARN",
+		closing.Addr().String():                  "DEBUG",
+	} {
+		logs := make(recorder, 100)
+		newClient(t, fairlock.Config{
+			Servers: address, CAFile: trusted.file, TLS: &tls.Config{ServerName: "localhost"},
+			Logger: logs.logger(slog.LevelDebug), ConnectTimeout: timeout,
+		})
+		wantText(t, logs.await(t, "connect_failed"), "level="+level)
+	}
+}
+
 func TestResetsSilentConnection(t *testing.T) {
 	t.Parallel()
 	listener := listen(t, "127.0.0.1:0")

@@ -179,14 +179,16 @@ extern "C" fn handle_bytes(connection: u32, bytes: Input) {
     });
 }
 
-/// `layer` is `dns`, `tls`, `tcp`, or `eof` if the server has closed the connection.
+/// `layer` is `dns`, `tcp`, `tls` for a mismatch, `handshake` for any other failure of the TLS
+/// handshake, or `eof` if the server has closed the connection.
 #[unsafe(no_mangle)]
 extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input) {
     let message = message.text().unwrap_or_default();
     let source = io::Error::other(message.clone());
     let error = match &layer.into_bytes()[..] {
         b"dns" => ConnectionError::unresolved(source),
-        b"tls" => ConnectionError::tls(message, source),
+        b"tls" => ConnectionError::tls(message, io::ErrorKind::InvalidData.into()),
+        b"handshake" => ConnectionError::tls(message, source),
         b"eof" => ConnectionError::closed(),
         _ => ConnectionError::io(source),
     };

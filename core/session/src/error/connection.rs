@@ -47,7 +47,8 @@ impl ConnectionError {
         }
     }
 
-    /// The server is reachable, but TLS failed.
+    /// The server is reachable, but TLS failed. As in rustls, `source` has the kind `InvalidData`
+    /// unless the handshake was only interrupted.
     pub fn tls(message: impl Into<String>, source: io::Error) -> Self {
         Self {
             layer: Layer::Tls,
@@ -61,9 +62,14 @@ impl ConnectionError {
         Self::new("connection closed by the server", source)
     }
 
-    /// Returns whether TLS failed, which usually indicates a configuration error.
+    /// Returns whether TLS failed, or its handshake was interrupted.
     pub fn is_tls(&self) -> bool {
         self.layer == Layer::Tls
+    }
+
+    /// Returns whether either side rejected the other's certificate or TLS settings.
+    pub fn is_tls_mismatch(&self) -> bool {
+        self.is_tls() && self.source.kind() == io::ErrorKind::InvalidData
     }
 
     /// Returns whether name resolution failed.

@@ -35,6 +35,17 @@ pub(crate) enum AttemptError {
     Other(String),
 }
 
+impl AttemptError {
+    /// Returns whether the server is running, but the credentials or certificates do not match.
+    pub(crate) fn is_misconfiguration(&self) -> bool {
+        match self {
+            Self::Transport(error) => error.is_tls_mismatch(),
+            Self::Rejected { code, .. } => code != ErrorCode::Busy.as_str(),
+            _ => false,
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ConnectionState {
     /// Disconnected, with no reconnect planned.

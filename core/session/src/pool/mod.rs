@@ -806,7 +806,15 @@ impl Pool {
             now + self.with_jitter(RECONNECT_INTERVAL)
         } else {
             let message = format!("cannot connect: {error}");
-            self.log(LogLevel::Debug, "connect_failed", &address, &message);
+            // While another node serves, no call reports this before the failover that it breaks.
+            let is_known = self.iter().any(|c| {
+                c.address == address && c.failure().is_some_and(AttemptError::is_misconfiguration)
+            });
+            let level = match error.is_misconfiguration() && !is_known {
+                true => LogLevel::Warn,
+                false => LogLevel::Debug,
+            };
+            self.log(level, "connect_failed", &address, &message);
             let backoff = self.with_jitter(self.backoff(slot));
             now.max(self[slot].attempt_started_at + backoff)
         };

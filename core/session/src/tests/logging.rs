@@ -36,6 +36,46 @@ fn logs_disconnect_failover_and_lost_lock() {
     assert_eq!(lost.key.unwrap(), b"k");
 }
 
+/// Lets three attempts to reach the standby end in `fail`, and returns the warnings.
+fn warnings_about_standby(fail: impl Fn(&mut Harness)) -> Vec<String> {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    for _ in 0..3 {
+        fail(&mut h);
+        h.advance_alive(4 * SECOND);
+    }
+    let warnings = h.logs.drain(..).filter(|log| log.level == LogLevel::Warn);
+    warnings.map(|log| log.message).collect()
+}
+
+#[test]
+fn standby_that_rejects_the_login_warns_once() {
+    let reject = |code| {
+        warnings_about_standby(|h| {
+            h.connect(1);
+            h.reply(1, &format!("E H - {code} no"));
+        })
+    };
+    let expected = "cannot connect: server rejected the connection: auth: no (server b:1)";
+    assert_eq!(reject("auth"), [expected]);
+    assert_eq!(reject("busy"), [""; 0]);
+    assert_eq!(warnings_about_standby(|h| h.refuse(1)), [""; 0]);
+}
+
+#[test]
+fn standby_that_fails_tls_warns_once_unless_interrupted() {
+    use std::io::ErrorKind::{InvalidData, TimedOut, UnexpectedEof};
+    for (kind, expected) in [(InvalidData, 1), (TimedOut, 0), (UnexpectedEof, 0)] {
+        let warnings = warnings_about_standby(|h| {
+            let error = ConnectionError::tls("failed", kind.into());
+            let id = h.sockets[&1].id;
+            h.session.handle_disconnected(id, error, h.now);
+            h.pump();
+        });
+        assert_eq!(warnings.len(), expected, "{kind}");
+    }
+}
+
 #[test]
 fn drop_logs_lock_that_was_taken() {
     for (reply, warnings) in [("ok", 0), ("stale", 1)] {
