@@ -7,9 +7,11 @@ use crate::values::{self, KeyArg};
 use fairlock::__internal::protocol::{Wait, limits};
 use fairlock::__internal::{Block, DEFAULT_ROWS, ServerList, parse_servers};
 use fairlock::{
-    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, Lock, Mode,
+    Acquire, CancelHandle, Client, ClientBuilder, Error, FollowRedirects, HeldLock, Lock, LogLevel,
+    LogRecord, Mode,
 };
 use std::io::{self, IsTerminal};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,14 +27,9 @@ impl ConnectionOptions {
         Ok(self.builder()?.build()?)
     }
 
-    /// Builds a client that also applies `--retry-for`, and reports an outage that a campaign
-    /// outlasts. Otherwise a wrong address would look like a long wait.
+    /// Builds a client that also applies `--retry-for`, and reports connection problems.
     pub(crate) fn acquire_client(&self, acquire: &LockOptions) -> Result<Client, Failure> {
-        let mut builder = self.builder()?.on_log(|record| {
-            if record.event == "outage" {
-                report(&record.message);
-            }
-        });
+        let mut builder = self.builder()?.on_log(connection_reporter());
         if let Some(time) = acquire.retry_for {
             builder = builder.retry_for(time);
         }
@@ -123,6 +120,25 @@ impl ConnectionOptions {
             builder = builder.tls(true);
         }
         Ok(builder)
+    }
+}
+
+/// Returns a logger for the problems that fail no call: an outage that a campaign outlasts, and a
+/// node that rejects the client while another accepts it.
+fn connection_reporter() -> impl Fn(&LogRecord) {
+    // Rejections wait for the first connection. Without one, the command's own error names them.
+    let postponed = Mutex::new(Some(Vec::new()));
+    move |record| {
+        let mut postponed = postponed.lock().unwrap_or_else(PoisonError::into_inner);
+        match record.event {
+            "outage" => report(&record.message),
+            "connect_failed" if record.level == LogLevel::Warn => match &mut *postponed {
+                Some(messages) => messages.push(record.message.clone()),
+                None => report(&record.message),
+            },
+            "connected" | "reconnected" => postponed.take().into_iter().flatten().for_each(report),
+            _ => {}
+        }
     }
 }
 

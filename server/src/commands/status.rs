@@ -6,10 +6,13 @@ use crate::arguments::{ConnectionOptions, StatusArgs};
 use crate::exit::{self, Failure};
 use crate::sys::terminal;
 use crate::text::{self, TextTable};
+use fairlock::__internal::net::ConnectionError;
+use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::{ErrorExt, escape_line};
-use fairlock::{CancelHandle, Client, Error, Role};
+use fairlock::{CancelHandle, Client, Error, ErrorKind, Role};
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -40,6 +43,8 @@ struct QueryError {
     reason: String,
     /// The full error, used if this is the only node.
     failure: Failure,
+    /// Whether the node is only unreachable or busy, which is no mistake of the operator.
+    is_down: bool,
 }
 
 impl NodeResponse {
@@ -200,19 +205,34 @@ fn combine_errors(responses: Vec<NodeResponse>) -> Failure {
 fn timeout_error(server: &str) -> QueryError {
     let reason = format!("timed out after {}s", QUERY_TIMEOUT.as_secs());
     let failure = Failure::new(exit::UNREACHABLE, format_args!("{server}: {reason}"));
-    QueryError { reason, failure }
+    QueryError {
+        reason,
+        failure,
+        is_down: true,
+    }
 }
 
 fn query_error(error: Error) -> QueryError {
     let reason = error.server_failure().map(str::to_owned);
+    let cause = error.source().and_then(|source| source.downcast_ref());
+    let is_down = match error.kind() {
+        ErrorKind::ConnectionFailed => !cause.is_some_and(ConnectionError::is_tls_mismatch),
+        ErrorKind::Refused { code } => code.as_str() == ErrorCode::Busy.as_str(),
+        _ => false,
+    };
     QueryError {
+        is_down,
         reason: reason.unwrap_or_else(|| error.to_string()),
         failure: error.into(),
     }
 }
 
 fn problem_warning(response: &NodeResponse) -> Option<String> {
-    let error = response.result.as_ref().ok()?.problem.as_ref()?;
+    let error = match &response.result {
+        Ok(status) => status.problem.as_ref()?,
+        Err(error) if error.is_down => return None,
+        Err(error) => &error.reason,
+    };
     Some(format!("{} has a problem: {error}", response.server))
 }
 
@@ -351,10 +371,7 @@ fn table_lines(responses: &[NodeResponse]) -> io::Result<Vec<u8>> {
             Err(error) => {
                 let none = || "-".to_owned();
                 let reason = escape_line(&error.reason);
-                let role = match error.failure.code {
-                    exit::UNREACHABLE => "down",
-                    _ => "error",
-                };
+                let role = if error.is_down { "down" } else { "error" };
                 [
                     address,
                     role.to_owned(),

@@ -1,5 +1,6 @@
 //! Cluster configuration, status, failover and rolling restarts.
 
+use crate::support::Server;
 use fairlock_test_support::{
     Cluster, Node, Process, TempDir, eventually, fairlock, free_address, outcome,
 };
@@ -36,6 +37,35 @@ fn status_fails_on_two_active_nodes() {
         let status = outcome(fairlock(["status", "--servers", &cluster.list()]));
         status.code == 1 && status.err.contains("split brain: multiple active nodes")
     });
+}
+
+#[test]
+fn status_and_run_report_a_node_that_rejects_the_login() {
+    let healthy = Server::start();
+    let rejecting = Server::start_with(&[], &[("FAIRLOCK_SECRET", "other")]);
+    let servers = format!("--servers={},{}", healthy.address, rejecting.address);
+    let status = outcome(fairlock(["status", &servers]));
+    assert_eq!(status.code, 1, "{status:?}");
+    assert!(status.err.contains(&rejecting.address), "{status:?}");
+
+    let mut run = Process::start(fairlock(["run", &servers, "k", "--", "sleep", "60"]));
+    run.wait_for_stderr(&rejecting.address);
+    let refused = rejecting.run(&["run", "k", "--", "true"]);
+    assert_eq!(refused.err.lines().count(), 1, "{refused:?}");
+}
+
+#[test]
+fn status_accepts_a_busy_node() {
+    let healthy = Server::start();
+    let busy = Node::ephemeral(&["--max-connections=1"]);
+    let mut occupant = busy.connect();
+    occupant.expect_no_reply();
+    let servers = format!("--servers={},{}", healthy.address, busy.address());
+    let status = outcome(fairlock(["status", &servers]));
+    assert!(
+        status.code == 0 && status.out.contains("busy"),
+        "{status:?}"
+    );
 }
 
 #[test]

@@ -46,6 +46,27 @@ fn exposed_node_warns_of_missing_protection() {
 }
 
 #[test]
+fn status_reports_a_node_that_fails_tls() {
+    let dir = certificate_dir("tls-status");
+    let healthy = start(&dir, &[]);
+    let [ca, certificate, key] =
+        ["ca.pem", "elsewhere.pem", "elsewhere.key"].map(|name| dir.file(name));
+    let misnamed = Server::start_with(&["--tls-cert", &certificate, "--tls-key", &key], &[]);
+    for (node, reason) in [
+        (misnamed, "connect by a name in the certificate"),
+        (Server::start(), "does not use TLS"),
+    ] {
+        let servers = format!("--servers={},{}", healthy.address, node.address);
+        let status = outcome(fairlock(["status", &servers, "--ca-file", &ca]));
+        assert!(
+            status.code == 1 && status.err.contains(reason),
+            "{status:?}"
+        );
+        assert!(status.out.contains(" error "), "{status:?}");
+    }
+}
+
+#[test]
 fn tls_error_has_no_connectivity_hint() {
     let dir = certificate_dir("tls-advice");
     let server = start(&dir, &[]);
