@@ -90,8 +90,6 @@ pub enum Record {
     ReleaseRemembered { token: Token, release: StaleRelease },
     /// In Raft mode, the following records were created this much later than the preceding ones.
     Elapsed { micros: u64 },
-    /// In Raft mode, the leader stopped serving in order to hand off.
-    HandoffStarted,
     /// The tombstone from a `ReleaseRemembered` was evicted.
     ReleaseForgotten { token: Token, release: StaleRelease },
     /// A grant has lost a conflict. It keeps the key until it is released or expires.
@@ -117,7 +115,6 @@ impl Record {
             | Record::TermStarted { .. }
             | Record::LeasesRestarted { .. }
             | Record::Elapsed { .. }
-            | Record::HandoffStarted
             | Record::DedupInserted { .. }
             | Record::DedupRemoved { .. }
             | Record::TokensReleased { .. }

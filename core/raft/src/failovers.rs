@@ -1,7 +1,6 @@
 //! Delays the preemption by a node that keeps failing as the leader (Raft mode 7).
 //!
-//! Every failover restarts the leases, so such a node would keep a dead holder's lock alive. The
-//! other members count its failures, because a node that crashes forgets its own backoff.
+//! The other members count its failures, because a node that crashes forgets its own backoff.
 
 use crate::backoff::MAX_DELAY;
 use std::collections::BTreeMap;

@@ -20,11 +20,6 @@ impl Engine {
         self.append(now, Hash32::default(), Record::Elapsed { micros });
     }
 
-    /// Logs that this engine stops serving for a handoff. Requires [`Self::record_time`].
-    pub(crate) fn record_handoff(&mut self, now: Time) {
-        self.commit(now, Record::HandoffStarted);
-    }
-
     /// Returns whether there are records to take.
     pub fn has_records(&self) -> bool {
         !self.records.is_empty()

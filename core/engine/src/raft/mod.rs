@@ -32,9 +32,6 @@ use fairlock_protocol::{MemberHealth, MemberRole, Millis, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-/// A handoff that takes more failure timeouts than this counts as a failover, because holders could
-/// not renew meanwhile.
-const HANDOFF_TIMEOUT_FACTOR: u64 = 2;
 /// After this many failure timeouts without a quorum, an election is no longer the likely cause.
 const OUTAGE_FACTOR: u64 = 3;
 /// With more software versions than this on record, those of non-members are forgotten.
@@ -70,7 +67,8 @@ pub(crate) struct Batches {
 /// This node's part in a Raft cluster.
 pub struct Raft {
     config: ClusterConfig,
-    started_at: Time,
+    /// When this process started, or when a lack of quorum last became an outage.
+    interrupted_at: Time,
     state: EpochPhase,
     status: RaftStatus,
     /// The software version of each node that has connected. That can precede its membership.
@@ -97,7 +95,7 @@ impl Raft {
     pub(crate) fn new(config: ClusterConfig, now: Time) -> Self {
         Self {
             config,
-            started_at: now,
+            interrupted_at: now,
             state: EpochPhase::Following,
             status: RaftStatus::default(),
             releases: BTreeMap::new(),
@@ -161,12 +159,12 @@ impl Raft {
                 self.commit_times.record(micros);
             }
             RaftEvent::Freeze => {
-                // This record is in the last batch, and lets the successor keep the deadlines
-                // (Raft mode 4).
+                // This record is in the last batch, so even a successor that has just started or
+                // caught up knows the exact deadlines (Raft mode 4).
                 if let EpochPhase::Leading(epoch) = self.state {
                     self.state = EpochPhase::Freezing(epoch);
                     cx.engine.set_paused(true);
-                    cx.engine.record_handoff(cx.now.time);
+                    cx.engine.record_time(cx.now.time);
                 }
             }
             RaftEvent::SteppedDown => self.demote(cx.engine),
@@ -206,6 +204,9 @@ impl Raft {
             self.last_led_term = new.term;
             self.leader_changes += 1;
         }
+        if let Some(time) = self.election_deadline().filter(|time| *time <= cx.now.time) {
+            self.interrupted_at = time;
+        }
         self.quorum_lost_at = (!new.has_quorum).then(|| self.quorum_lost_at.unwrap_or(cx.now.time));
         // A voter that has just caught up cannot tell how old the last entry is.
         if matches!(self.state, EpochPhase::Leading(_)) && live_voters(new) > live_voters(&old) {
@@ -219,13 +220,11 @@ impl Raft {
             true => self.config.failover_grace,
             false => RESTART_GRACE,
         };
-        let limit = Millis(self.config.timing.failure_timeout.0 * HANDOFF_TIMEOUT_FACTOR);
-        // An arrival from before this process started was timed by the wall clock, so it may be
-        // too early, and would shorten the leases.
-        let recent = |arrived| arrived >= self.started_at && cx.now.time.since(arrived) <= limit;
-        // Every acknowledged renewal is committed, so keeping the deadlines is safe.
+        // Every acknowledged renewal is committed, so keeping the deadlines is safe. The
+        // exceptions are a last record from before this process started, whose age comes from the
+        // wall clock, and one from before an outage, during which holders could not renew.
         let leases = match cx.engine.table().clock() {
-            Some(clock) if clock.handing_off && recent(clock.arrived) => Leases::Exact,
+            Some(clock) if clock.arrived >= self.interrupted_at => Leases::Exact,
             _ => Leases::Restart,
         };
         self.state = EpochPhase::Leading(epoch);
@@ -258,9 +257,7 @@ impl Raft {
         let (EpochPhase::Leading(epoch) | EpochPhase::Freezing(epoch)) = self.state else {
             return;
         };
-        // During a handoff, a new term would clear the timers that were recorded for the successor.
-        if self.state == EpochPhase::Leading(epoch)
-            && cx.engine.needs_next_term()
+        if cx.engine.needs_next_term()
             && cx.engine.advance_term(cx.now.time, next_term(cx)).is_err()
         {
             log_rate_limited!(cx.now.time, error, "terms exhausted");

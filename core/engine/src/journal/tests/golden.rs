@@ -112,7 +112,6 @@ fn history() -> [Vec<Record>; 2] {
         Record::DedupRemoved { request: request(9) },
         Record::ReleaseForgotten { token: token(21), release },
         Record::Elapsed { micros: 600 },
-        Record::HandoffStarted,
         Record::Outranked { key: key("doc"), token: token(3) },
     ];
     [snapshot, changes]

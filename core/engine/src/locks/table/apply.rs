@@ -45,7 +45,6 @@ impl LockTable {
                 .clock
                 .get_or_insert(LogClock::starting_at(arrived))
                 .advance(arrived, micros),
-            Record::HandoffStarted => self.clock.as_mut().ok_or(Inconsistent)?.handing_off = true,
             Record::Seeded { seed } => {
                 self.merge_metadata(Metadata {
                     seed: Some(seed),

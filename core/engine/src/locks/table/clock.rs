@@ -15,8 +15,6 @@ pub(crate) struct LogClock {
     /// The local time at which that record arrived. It was created no later, so a deadline that is
     /// converted with this value can be late, but never early.
     pub(crate) arrived: Time,
-    /// Whether the last record began a handoff.
-    pub(crate) handing_off: bool,
 }
 
 impl LogClock {
@@ -24,14 +22,12 @@ impl LogClock {
         Self {
             time: now,
             arrived: now,
-            handing_off: false,
         }
     }
 
     pub(super) fn advance(&mut self, now: Time, micros: u64) {
         self.time = Time(self.time.0.saturating_add(micros));
         self.arrived = self.arrived.max(now);
-        self.handing_off = false;
     }
 
     pub(super) fn to_local(self, time: Time) -> Time {

@@ -16,9 +16,7 @@ impl LockTable {
     /// Returns the first position that a record changes, or `None` if it only changes metadata.
     pub(in crate::locks) fn position_of(&self, record: &Record) -> Option<SnapshotPosition> {
         Some(match record {
-            Record::Seeded { .. } | Record::TermStarted { .. } | Record::HandoffStarted => {
-                return None;
-            }
+            Record::Seeded { .. } | Record::TermStarted { .. } => return None,
             Record::Elapsed { .. } | Record::LeasesRestarted { .. } => SnapshotPosition::START,
             Record::TokensReleased { first, .. } => SnapshotPosition::Released(*first),
             Record::ReleaseRemembered { token, release }
