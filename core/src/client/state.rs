@@ -17,6 +17,7 @@ use fairlock_session::{
 };
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,8 +32,8 @@ const MAX_SLEEP_WITH_LOCKS: Micros = 250_000;
 
 /// Receives the result of a call.
 pub(super) type Completion = Box<dyn FnOnce(Result<CallOutcome, Error>) + Send>;
-type PendingDial =
-    Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, ConnectionError>> + Send>>;
+type DialResult = Result<Box<dyn Transport>, ConnectionError>;
+type PendingDial = Pin<Box<dyn Future<Output = DialResult> + Send>>;
 
 /// Code that may call the client, and so runs once the mutex is unlocked.
 #[expect(clippy::large_enum_variant, reason = "saves an allocation per call")]
@@ -258,7 +259,7 @@ impl ClientState {
         self.drain_events();
         let connected = self.transports.len();
         self.dials.retain(|&connection, dial| {
-            match dial.as_mut().poll(cx) {
+            match poll_dial(dial, cx) {
                 Poll::Pending => return true,
                 Poll::Ready(Ok(transport)) => {
                     self.transports.insert(connection, transport);
@@ -393,6 +394,15 @@ impl ClientState {
     }
 }
 
+/// Treats a panic as a failed dial. A restarted driver would poll the dial and panic again, and so
+/// never reach its timeouts.
+fn poll_dial(dial: &mut PendingDial, cx: &mut Context<'_>) -> Poll<DialResult> {
+    catch_unwind(AssertUnwindSafe(|| dial.as_mut().poll(cx))).unwrap_or_else(|_| {
+        let error = io::Error::other("panicked while connecting");
+        Poll::Ready(Err(connection_error(error)))
+    })
+}
+
 fn poll_read(
     transport: &mut Box<dyn Transport>,
     buffer: &mut [u8],
@@ -426,5 +436,36 @@ fn close(mut transport: Box<dyn Transport>, reset: bool) {
     } else {
         // Sends TLS `close_notify` if the socket has room for it.
         let _ = Pin::new(&mut transport).poll_shutdown(&mut Context::from_waker(Waker::noop()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::driver;
+    use fairlock_protocol::ClientId;
+    use fairlock_session::config::{ClientOptions, Env};
+    use fairlock_test_support::TIMEOUT;
+
+    #[tokio::test]
+    async fn reconnects_after_a_panic_in_a_dial() {
+        let server = crate::Server::builder().start().await.unwrap();
+        let address = server.address().to_string();
+        let variable = |name: &str| (name == "FAIRLOCK_SERVERS").then(|| address.clone().into());
+        let client = ClientOptions::default().resolve(Env(&variable), false);
+        let config = LoadedConfig::new(client.unwrap(), None, None).unwrap();
+        let session = config
+            .client
+            .session(ClientId([1; 16]), 1, config.name(), None);
+        let shared = SharedClient::new(Session::new(session, Timestamp(clock::now())), &config);
+
+        let (complete, connected) = tokio::sync::oneshot::channel();
+        shared.with(|state, now| {
+            let completion: Completion = Box::new(|result| _ = complete.send(result.is_ok()));
+            state.submit(Command::Connect, completion, now);
+            *state.dials.values_mut().next().unwrap() = Box::pin(async { panic!("broken dial") });
+        });
+        tokio::spawn(driver::run(shared));
+        assert_eq!(tokio::time::timeout(TIMEOUT, connected).await, Ok(Ok(true)));
     }
 }
