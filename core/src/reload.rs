@@ -5,7 +5,9 @@
 //! replacing a symbolic link, as Kubernetes does, counts as a change.
 
 use crate::sys::fs::FileFingerprints;
+use crate::sys::thread;
 use std::fmt::Display;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -114,7 +116,7 @@ impl<T: Clone + Send + 'static> Reloader<T> {
         true
     }
 
-    /// Runs [`reload`](Self::reload) on the blocking pool and waits for at most `timeout`. A
+    /// Runs [`reload`](Self::reload) on a new thread and waits for at most `timeout`. A
     /// reload that takes longer counts as failed until it completes.
     pub(crate) async fn reload_in_background<E: Display>(
         self: &Arc<Self>,
@@ -128,16 +130,21 @@ impl<T: Clone + Send + 'static> Reloader<T> {
         let this = self.clone();
         let reload = async move {
             let guard = this.reloading.clone().lock_owned().await;
-            tokio::task::spawn_blocking(move || {
+            let (done, finished) = tokio::sync::oneshot::channel();
+            thread::spawn("fairlock-reload", move || {
                 this.reload(force, read);
                 drop(guard);
-            })
-            .await
+                let _ = done.send(());
+            })?;
+            finished.await.map_err(io::Error::other)
         };
-        if tokio::time::timeout(timeout, reload).await.is_err() {
-            let mut current = self.current();
-            current.status.error = Some(format!("timed out reading {:?}", current.paths));
-        }
+        let result = tokio::time::timeout(timeout, reload).await;
+        let mut current = self.current();
+        current.status.error = Some(match result {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => format!("cannot read {:?}: {error}", current.paths),
+            Err(_) => format!("timed out reading {:?}", current.paths),
+        });
     }
 
     fn current(&self) -> MutexGuard<'_, Loaded<T>> {

@@ -15,9 +15,6 @@ use std::task::{Context, Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long a stopping runtime waits for name lookups and file reads.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
-
 thread_local! {
     /// On the runtime's thread: the fork generation in which it started.
     static STARTED_IN: Cell<Option<u32>> = const { Cell::new(None) };
@@ -59,7 +56,6 @@ impl RuntimeSlot {
 fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     STARTED_IN.set(Some(fork::generation()));
     let runtime = tokio::runtime::Builder::new_current_thread()
-        .thread_name("fairlock-pool")
         .enable_all()
         .build();
     let runtime = match runtime {
@@ -72,7 +68,6 @@ fn run(started: oneshot::Sender<io::Result<Runtime>>) {
         _stop_on_drop: stop_tx,
     }));
     let _ = runtime.block_on(stop_rx);
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
 }
 
 /// Runs `task` to completion on the background runtime.

@@ -1,5 +1,6 @@
 //! Name resolution that tolerates slow and failing name servers.
 
+use crate::sys::thread;
 use fairlock_session::Address;
 use std::collections::HashMap;
 use std::io;
@@ -13,6 +14,8 @@ use tokio::time::{Instant, timeout};
 const MAX_CACHED_NAMES: usize = 1024;
 /// How long callers share a running lookup before they start another. Each occupies a thread.
 const LOOKUP_RETRY: Duration = Duration::from_secs(2);
+
+type Cache = watch::Sender<HashMap<Address, CachedLookup>>;
 
 #[derive(Debug, Default)]
 struct CachedLookup {
@@ -35,7 +38,7 @@ impl CachedLookup {
 #[derive(Debug)]
 pub(super) struct Resolver {
     lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
-    cache: watch::Sender<HashMap<Address, CachedLookup>>,
+    cache: Cache,
 }
 
 impl Resolver {
@@ -86,18 +89,22 @@ impl Resolver {
             return;
         }
         let (lookup, cache, name) = (self.lookup, self.cache.clone(), address.clone());
-        tokio::task::spawn_blocking(move || {
-            let result = lookup(name.as_str()).map_err(Arc::new);
-            cache.send_modify(|cache| {
-                if let Some(entry) = cache.get_mut(&name) {
-                    entry.pending_since = None;
-                    if result.is_ok() || !entry.is_resolved() {
-                        entry.result = Some(result);
-                    }
-                }
-            });
-        });
+        let run = move || finish_lookup(&cache, &name, lookup(name.as_str()));
+        if let Err(error) = thread::spawn("fairlock-dns", run) {
+            finish_lookup(&self.cache, address, Err(error));
+        }
     }
+}
+
+fn finish_lookup(cache: &Cache, name: &Address, result: io::Result<Vec<SocketAddr>>) {
+    cache.send_modify(|cache| {
+        if let Some(entry) = cache.get_mut(name) {
+            entry.pending_since = None;
+            if result.is_ok() || !entry.is_resolved() {
+                entry.result = Some(result.map_err(Arc::new));
+            }
+        }
+    });
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The task that reloads the credentials, periodically and on request, and passes them to the node.
 //!
-//! Files are accessed on the blocking pool, because a file system can hang.
+//! Files are accessed on other threads, because a file system can hang.
 
 use super::clock;
 use super::command::{CommandSender, DriverCommand};

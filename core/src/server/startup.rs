@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 
 /// Enough for one poll to report every socket, so that all are read before the timers run.
 const MAX_EVENTS_PER_POLL: usize = 1 << 17;
-/// How long to wait for the blocking pool, where name resolution or a reload may hang.
+/// How long to wait for the blocking pool, where a check of file permissions may hang.
 const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server thread's ends of the channels to its handle.
@@ -45,8 +45,12 @@ pub(super) fn run(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_io_events_per_tick(MAX_EVENTS_PER_POLL)
+        .thread_keep_alive(Duration::MAX)
         .build()?;
     let result = runtime.block_on(runtime.spawn(async {
+        // If the process is out of threads, `spawn_blocking` panics unless the pool already has
+        // one. That would end the reloads, or leave a login unanswered, so start one and keep it.
+        tokio::task::spawn_blocking(|| ());
         let (driver, view) = open(settings, channels).await?;
         driver.run(|| on_started(view)).await
     }));

@@ -8,6 +8,8 @@ use std::io;
 use std::thread::{Builder, JoinHandle};
 
 /// Spawns a thread with signals blocked.
+///
+/// Fails if the process is out of threads. Tokio's `spawn_blocking` would panic instead.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -16,7 +18,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     let previous = imp::swap_mask(&imp::asynchronous_signals());
     let thread = Builder::new().name(name.to_owned()).spawn(body);
     imp::swap_mask(&previous);
-    thread
+    thread.map_err(|error| io::Error::new(error.kind(), format!("cannot start a thread: {error}")))
 }
 
 /// Runs `body` with `pthread_cancel` postponed until the caller's next cancellation point.

@@ -8,6 +8,7 @@ mod client;
 mod signals;
 #[path = "../client/support.rs"]
 mod support;
+mod thread_limit;
 mod tls;
 
 /// Configures the test harness before `main`. A mutex would not do, because the harness would still
