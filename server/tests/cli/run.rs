@@ -533,6 +533,30 @@ fn killing_run_kills_child_in_another_session() {
 }
 
 #[test]
+fn sigterm_stops_child_in_another_session() {
+    let server = Server::start();
+    let text = "setsid sh -c 'echo $$; exec sleep 60' & wait";
+    let mut process = Process::start(server.fairlock(script(text)));
+    let child = pid_of(&process.line());
+    process.signal(Signal::TERM);
+    assert_eq!(process.status().signal(), Some(15));
+    assert!(!is_alive(child));
+}
+
+#[test]
+fn reload_by_sighup_leaves_daemon_outside_job() {
+    let server = Server::start();
+    let text =
+        "trap exit=1 HUP; setsid sh -c 'echo $$; exec sleep 60' & until [ $exit ]; do :; done";
+    let mut process = Process::start(server.fairlock(script(text)));
+    let daemon = pid_of(&process.line());
+    process.signal(Signal::HUP);
+    assert_eq!(process.status().code(), Some(0));
+    assert!(is_alive(daemon));
+    kill_process(daemon, Signal::KILL).expect("kill");
+}
+
+#[test]
 fn nested_run_forwards_signal_once() {
     let server = Server::start();
     let text = "trap 'n=x$n' TERM; echo $PPID; until [ $n ]; do :; done; sleep 0.5; echo $n";

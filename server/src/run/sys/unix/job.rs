@@ -168,6 +168,13 @@ impl ProcessTree {
             self.signalled
                 .extend(members.iter().map(|member| member.pid));
         }
+        // As after a loss, the signal may end the parent of another session, such as `su`. SIGHUP
+        // does not end `su`, and a daemon that takes it for a reload would keep the lock forever.
+        if signal.is_terminating() && number != Signal::SIGHUP {
+            let children = self.members(Reach::Children);
+            let sessions = children.iter().flat_map(|child| getsid(Some(child.pid)));
+            self.stopping_sessions.extend(sessions);
+        }
         let has_received = signal.sent_to_group.then_some(self.group);
         self.signal(number, Reach::Session, |member| {
             select(member.pid) && !member.is_nested && !is_in_group(member.pid, has_received)
