@@ -556,6 +556,19 @@ fn reload_by_sighup_leaves_daemon_outside_job() {
     kill_process(daemon, Signal::KILL).expect("kill");
 }
 
+/// `su` and `runuser` suspend themselves when they see that their child has stopped.
+#[test]
+fn parent_does_not_see_its_child_paused() {
+    let server = Server::start();
+    let text = r#"bash -c 'set -m; trap : TERM; sh -c "echo; exec sleep 60"; echo $?' & wait"#;
+    for _ in 0..50 {
+        let mut process = Process::start(server.fairlock(script(text)));
+        process.line();
+        process.signal(Signal::TERM);
+        assert_eq!(process.wait().out, "143\n");
+    }
+}
+
 #[test]
 fn nested_run_forwards_signal_once() {
     let server = Server::start();

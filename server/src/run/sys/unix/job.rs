@@ -204,21 +204,30 @@ impl ProcessTree {
         let deadline = Instant::now() + PAUSE_TIMEOUT;
         for _ in 0..MAX_SCANS {
             let known = paused.len();
-            for member in self.members(reach).iter().filter(|member| select(member)) {
-                match kill(member.pid, Signal::SIGSTOP) {
-                    Ok(()) => _ = paused.insert(member.pid, member.depth),
-                    Err(Errno::EPERM) => _ = self.refused.get_or_insert(member.pid),
-                    Err(_) => {}
+            let mut members = self.members(reach);
+            members.retain(&select);
+            // Parents stop first, because `su` suspends itself if it sees that its child has
+            // stopped. That does not matter if it is about to be killed.
+            for level in members.chunk_by(|a, b| a.depth == b.depth || signal == Signal::SIGKILL) {
+                for member in level {
+                    match kill(member.pid, Signal::SIGSTOP) {
+                        Ok(()) => _ = paused.insert(member.pid, member.depth),
+                        Err(Errno::EPERM) => _ = self.refused.get_or_insert(member.pid),
+                        Err(_) => {}
+                    }
+                }
+                // A process that is inside `fork` or `wait` completes it before it stops.
+                for member in level
+                    .iter()
+                    .filter(|member| paused.contains_key(&member.pid))
+                {
+                    while Instant::now() < deadline && processes::is_runnable(member.pid) {
+                        thread::sleep(Duration::from_millis(1));
+                    }
                 }
             }
             if paused.len() == known {
                 break;
-            }
-            // A process that is inside `fork` completes it before it stops.
-            for pid in paused.keys() {
-                while Instant::now() < deadline && processes::is_runnable(*pid) {
-                    thread::sleep(Duration::from_millis(1));
-                }
             }
         }
         if reach == Reach::Children {
