@@ -62,6 +62,11 @@ exported_symbols() {
         <(grep -oE '\bfairlock_[a-z_]+\(' include/fairlock.h | tr -d '(' | sort -u)
 }
 
+# The exit and fork handlers stay registered after dlclose().
+never_unloaded() {
+    readelf -d "$prefix/lib/libfairlock.so" | grep NODELETE
+}
+
 compile() { # SOURCE [C++ STANDARD]
     local compiler=(cc -std=c99)
     [[ $1 == *.c ]] || compiler=(c++ "-std=${2:-c++11}")
@@ -137,7 +142,7 @@ job() { # NAME COMMAND...
     ) >"$tmp/$1.log" 2>&1 &
 }
 
-for name in installed_files staged_install exported_symbols static_link readme; do
+for name in installed_files staged_install exported_symbols never_unloaded static_link readme; do
     job "$name" "$name"
 done
 for source in {locks,errors,callbacks,cancel,threads,fork,exit,tls,cluster}.c raii.cpp; do
