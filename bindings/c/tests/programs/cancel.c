@@ -103,6 +103,16 @@ static void unexpected(void *data, fairlock_status status, fairlock_lock *lock)
     CHECK(!"unexpected callback");
 }
 
+static void freeing_a_token_deselects_it(void)
+{
+    token = fairlock_cancel_token_new();
+    fairlock_use_cancel_token(token);
+    fairlock_cancel_token_free(fairlock_cancel_token_new());
+    CHECK(fairlock_use_cancel_token(token) == token);
+    fairlock_cancel_token_free(token);
+    CHECK(fairlock_use_cancel_token(NULL) == NULL);
+}
+
 static void token_affects_only_its_threads(void)
 {
     fairlock_server *server = start_server();
@@ -190,6 +200,7 @@ int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(token_cancels_every_request),
+        TEST(freeing_a_token_deselects_it),
         TEST(token_affects_only_its_threads),
         TEST(pthread_cancel_is_postponed),
         {NULL, NULL},
