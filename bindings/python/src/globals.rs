@@ -16,9 +16,13 @@ pub(crate) struct Globals {
     pub(crate) errors: Py<PyModule>,
     /// `sys.modules`. It is not a `dict` while a Temporal workflow runs.
     pub(crate) modules: Py<PyAny>,
+    /// Whether `asyncio.current_task` is written in C.
+    pub(crate) current_task_is_native: bool,
     // The interned names that every `with` block looks up.
     pub(crate) asyncio: Py<PyString>,
     pub(crate) current_task: Py<PyString>,
+    pub(crate) tasks: Py<PyString>,
+    pub(crate) current_tasks: Py<PyString>,
     pub(crate) get_running_loop: Py<PyString>,
     pub(crate) enclosing: Py<PyString>,
     pub(crate) get: Py<PyString>,
@@ -35,8 +39,11 @@ pub(crate) fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let globals = Globals {
         errors: py.import("fairlock._errors")?.unbind(),
         modules: py.import("sys")?.getattr("modules")?.unbind(),
+        current_task_is_native: py.version_info() >= (3, 12),
         asyncio: intern("asyncio"),
         current_task: intern("current_task"),
+        tasks: intern("tasks"),
+        current_tasks: intern("_current_tasks"),
         get_running_loop: intern("_get_running_loop"),
         enclosing: intern("_enclosing"),
         get: intern("get"),

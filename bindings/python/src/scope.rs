@@ -25,7 +25,15 @@ pub(crate) fn current_task(py: Python<'_>) -> PyResult<usize> {
     {
         let event_loop = asyncio.call_method0(&globals().get_running_loop)?;
         if !event_loop.is_none() {
-            return Ok(current_task.call1((event_loop,))?.as_ptr().addr());
+            let task = if globals().current_task_is_native {
+                current_task.call1((event_loop,))?
+            } else {
+                // This crate must not call the Python function, so it does the same lookup.
+                let module = asyncio.getattr(&globals().tasks)?;
+                let tasks = module.getattr(&globals().current_tasks)?;
+                tasks.call_method1(&globals().get, (event_loop,))?
+            };
+            return Ok(task.as_ptr().addr());
         }
     }
     Ok(0)
@@ -133,9 +141,9 @@ impl Scope {
         let mut blocks = guard(&slf.get().blocks);
         let mut enclosing = Vec::new();
         // A task inherits the blocks of whichever task created it, and asyncio creates one to close
-        // an abandoned generator. Before Python 3.12, a signal can interrupt the search for the
-        // task, so it is skipped if there is no choice. The mutex then stays locked, because
-        // without the GIL another thread could begin a block in between.
+        // an abandoned generator. The search for the task is skipped if there is no choice. The
+        // mutex then stays locked, because without the GIL another thread could begin a block in
+        // between.
         if blocks.len() > 1 {
             // Python code can run the garbage collector, which can end another block.
             drop(blocks);

@@ -111,6 +111,18 @@ async def main():
 threading.Thread(target=lambda: Loop().run_until_complete(main()), daemon=True).start()
 started.wait()
 """,
+    "looking up the current task": SLOW_SHUTDOWN
+    + """
+def stall(frame, event, argument):
+    while frame.f_code.co_name == "current_task": on_lost(None)
+async def main():
+    scope = fairlock.AsyncClient().lock(sys.argv[1])
+    sys.setprofile(stall)
+    async with scope: pass
+    started.set()
+threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
+started.wait()
+""",
     "a running server": """
 server = fairlock.Server()
 client = fairlock.Client(server.address)
