@@ -25,7 +25,7 @@ final class Calls {
     this.number = number;
     this.log = log;
     this.beforeAcquire = beforeAcquire;
-    cleanable = Threads.CLEANER.register(this, new Request("client.free").add(number)::call);
+    cleanable = Threads.cleaner().register(this, new Request("client.free").add(number)::call);
   }
 
   static Bytes[] keys(Collection<String> keys) {

@@ -47,7 +47,7 @@ public final class LockHandle implements AutoCloseable {
   LockHandle(Calls client, Reply grant) {
     number = grant.number();
     grants = grant.list(reply -> new Grant(reply.text(), reply.number()));
-    cleanable = Threads.CLEANER.register(this, free(number, client));
+    cleanable = Threads.cleaner().register(this, free(number, client));
   }
 
   /** Returns the key, without the client's namespace. For a set, this is the first key. */

@@ -1,8 +1,10 @@
 package io.fairlock;
 
 import java.util.Map;
+import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 
@@ -15,6 +17,7 @@ import java.util.concurrent.atomic.AtomicLong;
  */
 final class Poller {
   private static final Map<Long, Pending> PENDING = new ConcurrentHashMap<>();
+  private static final Queue<Runnable> RETRIES = new ConcurrentLinkedQueue<>();
   private static final AtomicLong LAST_ID = new AtomicLong();
   private static final AtomicBoolean RUNNING = new AtomicBoolean();
 
@@ -36,8 +39,18 @@ final class Poller {
     return pending;
   }
 
+  /** Repeats an action that could not start a thread, at least once a second, until it can. */
+  static void retry(Runnable action) {
+    RETRIES.add(action);
+    startIfNeeded();
+  }
+
+  private static boolean hasWork() {
+    return !PENDING.isEmpty() || !RETRIES.isEmpty();
+  }
+
   private static void startIfNeeded() {
-    if (!RUNNING.get() && !PENDING.isEmpty() && RUNNING.compareAndSet(false, true)) {
+    if (!RUNNING.get() && hasWork() && RUNNING.compareAndSet(false, true)) {
       try {
         Threads.POLLER.execute(Poller::run);
       } catch (OutOfMemoryError e) {
@@ -49,13 +62,25 @@ final class Poller {
 
   private static void run() {
     try {
-      while (!PENDING.isEmpty()) {
+      while (hasWork()) {
         deliverBatch();
+        runRetries();
       }
     } finally {
       RUNNING.set(false);
       // A request may have seen this thread as running after its last check.
       startIfNeeded();
+    }
+  }
+
+  private static void runRetries() {
+    try {
+      while (!RETRIES.isEmpty()) {
+        RETRIES.element().run();
+        RETRIES.remove();
+      }
+    } catch (OutOfMemoryError e) {
+      // The process is still out of threads.
     }
   }
 

@@ -9,6 +9,7 @@ import io.fairlock.programs.HoldLock;
 import io.fairlock.programs.SafepointPause;
 import io.fairlock.programs.ShutdownHook;
 import io.fairlock.programs.SlowLogger;
+import io.fairlock.programs.ThreadLimit;
 import io.fairlock.programs.VirtualThreads;
 import java.io.File;
 import java.io.IOException;
@@ -175,6 +176,12 @@ class PackedJarIT extends Fixture {
             ClassLoaders.class.getName());
     // The exit prints the warning of the last close if the logger has not received it yet.
     assertEquals("unloaded\n", finish(host).replaceAll("fairlock: .* stay held .*\n", ""));
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"-DfirstCall=true", "-DfirstCall=false"})
+  void clientRecoversFromTheThreadLimit(String phase) throws Exception {
+    assertEquals("", finish(start(ThreadLimit.class, phase, "-Xss1g", "-Xlog:disable")));
   }
 
   private Process start(Class<?> program, String... options) throws IOException {

@@ -1,0 +1,69 @@
+package io.fairlock.programs;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.LockOptions;
+import io.fairlock.LostReason;
+import java.lang.ref.Reference;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+
+/**
+ * Uses a client while the JVM cannot start a thread, and afterwards. Root has no thread limit, so
+ * this needs {@code -Xss1g}, and limits the address space instead.
+ */
+public final class ThreadLimit {
+  public static void main(String[] arguments) throws Exception {
+    System.setProperty("java.util.logging.config.file", "/dev/null");
+    if (Boolean.getBoolean("firstCall")) {
+      firstCall();
+    } else {
+      callbacks();
+    }
+  }
+
+  private static void firstCall() throws Exception {
+    denyThreads();
+    try {
+      FairlockClient.builder().build();
+      throw new AssertionError("a thread has started");
+    } catch (OutOfMemoryError expected) {
+      limitAddressSpace("unlimited");
+    }
+    try (var client = FairlockClient.builder().build()) {
+      client.lock("key").close();
+    }
+  }
+
+  private static void callbacks() throws Exception {
+    var lost = new CompletableFuture<LostReason>();
+    var options = LockOptions.defaults().lease(Duration.ofSeconds(1)).onLost(lost::complete);
+    try (var client = FairlockClient.builder().build()) {
+      client.locked("key");
+      denyThreads();
+      var locked = client.async().locked("key");
+      var lock = client.lock("key", options);
+      // This waits until the first lease has expired.
+      client.lock("key").close();
+      limitAddressSpace("unlimited");
+      locked.get(20, SECONDS);
+      lost.get(20, SECONDS);
+      Reference.reachabilityFence(lock);
+    }
+  }
+
+  /** Leaves room for allocations, but not for another stack. */
+  private static void denyThreads() throws Exception {
+    String stat = Files.readString(Path.of("/proc/self/stat"));
+    long virtualBytes = Long.parseLong(stat.split(" ")[22]);
+    limitAddressSpace(Long.toString(virtualBytes + (900 << 20)));
+  }
+
+  private static void limitAddressSpace(String bytes) throws Exception {
+    String pid = "--pid=" + ProcessHandle.current().pid();
+    new ProcessBuilder("prlimit", pid, "--as=" + bytes + ":").inheritIO().start().waitFor();
+  }
+}
