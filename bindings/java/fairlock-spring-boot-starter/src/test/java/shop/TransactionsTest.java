@@ -62,6 +62,7 @@ import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.ResourceHolderSupport;
 import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -353,6 +354,28 @@ class TransactionsTest {
       Executable fence = () -> fenced.execute(lock, status -> 1);
       runInTwoCallbacks(() -> assertThrows(IllegalArgumentException.class, fence));
     }
+  }
+
+  @Test
+  void completedJdbcTransactionIsRefusedLikeOneOfJpa() {
+    var jdbc = new TransactionTemplate(new JdbcTransactionManager(db.getDataSource()));
+    runInTwoCallbacks(jdbc, () -> assertRefusedInTransaction(() -> orders.run(1, () -> {})));
+  }
+
+  @Test
+  void transactedMessageListenerCanLockAndFence() {
+    // Kafka's and RabbitMQ's containers bind such a resource, and accept no callbacks.
+    var producer = new ResourceHolderSupport() {};
+    producer.setSynchronizedWithTransaction(true);
+    TransactionSynchronizationManager.bindResource("broker", producer);
+    try {
+      orders.runInTransaction(() -> account().balance++);
+      orders.run(
+          1, () -> fenced.execute(CurrentLock.get("order:1"), status -> account().balance++));
+    } finally {
+      TransactionSynchronizationManager.unbindResource("broker");
+    }
+    assertEquals(2, balance());
   }
 
   @Test
@@ -670,9 +693,13 @@ class TransactionsTest {
     assertTrue(warnings.get(0).contains("REQUIRES_NEW"));
   }
 
-  /** The first callback also runs a transaction, which changes the state that the second sees. */
   void runInTwoCallbacks(Runnable action) {
-    var separate = new TransactionTemplate(plain.getTransactionManager());
+    runInTwoCallbacks(plain, action);
+  }
+
+  /** The first callback also runs a transaction, which changes the state that the second sees. */
+  void runInTwoCallbacks(TransactionTemplate transactions, Runnable action) {
+    var separate = new TransactionTemplate(transactions.getTransactionManager());
     separate.setPropagationBehavior(TransactionTemplate.PROPAGATION_REQUIRES_NEW);
     var completed = new AtomicInteger();
     Runnable callback =
@@ -680,7 +707,7 @@ class TransactionsTest {
           action.run();
           separate.executeWithoutResult(status -> completed.incrementAndGet());
         };
-    plain.executeWithoutResult(
+    transactions.executeWithoutResult(
         status -> {
           account();
           afterCompletion(callback);

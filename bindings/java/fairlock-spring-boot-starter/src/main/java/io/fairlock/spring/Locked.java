@@ -31,6 +31,9 @@ import java.lang.annotation.Target;
  * {@code @EnableTransactionManagement(order = 0)}, a method's own transaction begins first, so put
  * this annotation on its caller.
  *
+ * <p>A listener's Kafka, JMS or RabbitMQ transaction is allowed, unless its manager has
+ * synchronization turned on. The lock is released before that transaction commits.
+ *
  * <p>Until the lock is released, the thread's other calls for its key share the grant. After a loss
  * they throw {@link LockLostException} without running, whatever {@link #throwOnLost} says.
  *

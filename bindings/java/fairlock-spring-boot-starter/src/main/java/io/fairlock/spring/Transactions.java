@@ -1,9 +1,10 @@
 package io.fairlock.spring;
 
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.test.context.transaction.TestTransaction;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
-import org.springframework.transaction.support.ResourceHolderSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
 
@@ -13,6 +14,8 @@ final class Transactions {
       isPresent("org.springframework.transaction.TransactionManager");
   private static final boolean HAS_TESTS =
       isPresent("org.springframework.test.context.transaction.TestTransaction");
+  private static final boolean HAS_JDBC =
+      isPresent("org.springframework.jdbc.datasource.ConnectionHolder");
   static final boolean HAS_JPA =
       isPresent("org.springframework.orm.jpa.EntityManagerHolder")
           && isPresent("jakarta.persistence.EntityManager");
@@ -33,7 +36,7 @@ final class Transactions {
     // A callback that runs its own transaction clears the flag, but restores the resources.
     return TransactionSynchronizationManager.isActualTransactionActive()
         || TransactionSynchronizationManager.getResourceMap().values().stream()
-            .anyMatch(Transactions::belongsToTransaction);
+            .anyMatch(Transactions::belongsToDatabaseTransaction);
   }
 
   /** Returns whether this thread has a transaction only because its test is transactional. */
@@ -54,9 +57,14 @@ final class Transactions {
     }
   }
 
-  private static boolean belongsToTransaction(Object resource) {
-    return resource instanceof ResourceHolderSupport holder
-        && holder.isSynchronizedWithTransaction();
+  /** Other resources prove nothing: a message broker's open transaction has no callbacks either. */
+  private static boolean belongsToDatabaseTransaction(Object resource) {
+    if (HAS_JDBC && resource instanceof ConnectionHolder connection) {
+      return connection.isSynchronizedWithTransaction();
+    }
+    return HAS_JPA
+        && resource instanceof EntityManagerHolder entities
+        && entities.isSynchronizedWithTransaction();
   }
 
   static boolean isPresent(String name) {
