@@ -153,8 +153,8 @@ final class LockedAdvisor extends StaticMethodMatcherPointcutAdvisor {
           ("%s could lose updates, because it would acquire lock \"%s\" inside a transaction;"
                   + " remove @Transactional from its callers, put @Locked on the method that"
                   + " begins the transaction (on that method's caller if"
-                  + " @EnableTransactionManagement sets an order), or use client.lockAll before the"
-                  + " transaction for several keys")
+                  + " @EnableTransactionManagement sets an order), or for several keys replace"
+                  + " @Locked with client.lockAll around the transaction")
               .formatted(method, key));
     }
     if (OpenInView.hasEntities()) {
