@@ -646,7 +646,7 @@ def post(view):
 @pytest.fixture
 def warned(monkeypatch):
     """The list of warnings, as in a process that has issued none."""
-    monkeypatch.setattr("fairlock._atomic._has_warned", False)
+    monkeypatch.setattr("fairlock._atomic._warned", set())
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("ignore")
         warnings.simplefilter("always", RuntimeWarning)
@@ -692,6 +692,36 @@ def test_release_inside_atomic_warns_once(alias, client, key, warned, form):
                 with client.lock(key) if form == "scope" else client.acquire(key):
                     pass
     assert len(warned) == 1
+
+
+@pytest.mark.dialects("sqlite")
+def test_each_place_inside_atomic_warns(alias, client, key, warned):
+    @client.lock(key)
+    @transaction.atomic(alias)
+    def refresh():
+        pass
+
+    @client.lock(key)
+    @transaction.atomic(alias)
+    def withdraw():
+        pass
+
+    # Django also calls all views from one line.
+    for view in [refresh, withdraw] * 2:
+        with transaction.atomic(alias), contextlib.ExitStack() as stack:
+            view()
+            stack.enter_context(client.lock(f"{key}:cache"))
+            stack.enter_context(client.lock(f"{key}:account"))
+    assert [warning.filename for warning in warned] == [__file__] * 4
+    assert len({warning.lineno for warning in warned}) == 4
+
+
+@pytest.mark.dialects("sqlite")
+def test_warnings_of_generated_code_are_limited(alias, client, key, warned):
+    with transaction.atomic(alias):
+        for number in range(110):
+            exec(compile("client.acquire(key).release()", f"<template {number}>", "exec"))
+    assert len(warned) == 100
 
 
 @pytest.mark.dialects("sqlite")

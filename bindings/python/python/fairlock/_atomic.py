@@ -1,29 +1,46 @@
-"""Warns once if a lock ends before a Django transaction commits."""
+"""Warns once for each place where a lock ends before a Django transaction commits."""
 
 import sys
 import warnings
+from types import FunctionType
 
 from . import _convert
 from ._base import BaseLock
 
-_has_warned = False
+_MAX_PLACES = 100  # Generated code can have any number of them.
+_warned: set[tuple[str, int]] = set()
 
 
-def warn_in_transaction(lock: BaseLock) -> None:
+def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     """Call this where a lock is released, or where the block that will release it begins."""
-    global _has_warned
     # Django loads this module with its first connection. A permit protects no data.
-    if "django.db.backends.base.base" not in sys.modules or _has_warned or lock._limit:
+    if "django.db.backends.base.base" not in sys.modules or lock._limit or not _in_atomic_block():
         return
-    if _in_atomic_block():
-        _has_warned = True
-        warnings.warn(
-            f"lock {_convert.describe(lock._handle.keys)} is released before Django commits the "
-            "enclosing transaction, which can lose updates; put atomic() inside the lock, and "
-            "exempt the view from ATOMIC_REQUESTS with @transaction.non_atomic_requests",
-            RuntimeWarning,
-            stacklevel=3,
-        )
+    module, file, line = _find_place(decorated)
+    # Python's own filter would repeat the warning for every key.
+    if (file, line) in _warned or len(_warned) >= _MAX_PLACES:
+        return
+    _warned.add((file, line))
+    message = (
+        f"lock {_convert.describe(lock._handle.keys)} is released before Django commits the "
+        "enclosing transaction, which can lose updates; put atomic() inside the lock, and "
+        "exempt the view from ATOMIC_REQUESTS with @transaction.non_atomic_requests"
+    )
+    warnings.warn_explicit(message, RuntimeWarning, file, line, module)
+
+
+def _find_place(decorated: object) -> tuple[str, str, int]:
+    """Return the module, file and line at which the application uses the lock."""
+    # A decorated function is not on the stack yet, and Django calls all views from one line.
+    if isinstance(decorated, FunctionType):
+        code = decorated.__code__
+        return str(decorated.__module__), code.co_filename, code.co_firstlineno
+    frame = sys._getframe(1)
+    while True:
+        module = str(frame.f_globals.get("__name__"))
+        if frame.f_back is None or not module.startswith(("fairlock.", "contextlib")):
+            return module, frame.f_code.co_filename, frame.f_lineno
+        frame = frame.f_back
 
 
 def _in_atomic_block() -> bool:

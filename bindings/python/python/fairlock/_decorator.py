@@ -53,7 +53,9 @@ class Decorator(BaseLockScope):
 
         @functools.wraps(function)
         def wrapper(*args: Any, **kwargs: Any) -> Any:
-            with BlockingScope(self._client, keys(*args, **kwargs), self._options):
+            scope = BlockingScope(self._client, keys(*args, **kwargs), self._options)
+            scope._decorated = inner
+            with scope:
                 return checked(function(*args, **kwargs), Awaitable)
 
         return cast(F, wrapper)

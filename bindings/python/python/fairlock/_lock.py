@@ -88,6 +88,8 @@ class Lock(BaseLock):
 
 
 class BlockingScope(BaseLockScope):
+    _decorated: object = None  # The function that a decorator runs in this scope.
+
     if not TYPE_CHECKING:  # Type checkers would otherwise accept `async with`.
 
         def __aenter__(self, *_):
@@ -104,7 +106,7 @@ class BlockingScope(BaseLockScope):
                 start_callbacks(options)
                 handle = run(self._acquire())
                 lock = Lock(self._client, handle, options)
-                warn_in_transaction(lock)
+                warn_in_transaction(lock, self._decorated)
             block = lock._new_block(options.raise_on_lost, task)
             self._enter(block)
             if handle is not None and options.on_lost is not None:
