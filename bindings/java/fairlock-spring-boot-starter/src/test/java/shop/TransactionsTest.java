@@ -678,6 +678,33 @@ class TransactionsTest {
   }
 
   @Test
+  void warnsOnceForEachPlaceUpToALimit() {
+    var warnings = new ArrayList<String>();
+    var logger = Logger.getLogger("io.fairlock");
+    try (var fresh = run("places.db")) {
+      logger.setFilter(record -> record.getThrown() != null && !warnings.add(record.getMessage()));
+      var client = fresh.getBean(FairlockClient.class);
+      var transactions = fresh.getBean(TransactionTemplate.class);
+      for (String key : List.of("a", "b", "c")) {
+        transactions.executeWithoutResult(
+            status -> {
+              client.tryLock("cache:" + key).get().close();
+              client.tryLock("account:" + key).get().close();
+            });
+      }
+      assertEquals(2, warnings.size());
+      // Many @Transactional methods can lock through one line of a utility.
+      for (int i = 0; i < 110; i++) {
+        transactions.setName("method" + i);
+        transactions.executeWithoutResult(status -> client.tryLock("key").get().close());
+      }
+      assertEquals(100, warnings.size());
+    } finally {
+      logger.setFilter(null);
+    }
+  }
+
+  @Test
   void warnsOfALockAfterTheCommit() {
     var warnings = new ArrayList<String>();
     var logger = Logger.getLogger("io.fairlock");

@@ -29,9 +29,9 @@ import org.springframework.util.function.SingletonSupplier;
 
 /**
  * Creates a {@link FairlockClient} from the {@code fairlock.*} properties. The client connects in
- * the background, so the application starts even if no server is reachable. It warns once if it
- * locks inside a transaction or after an open-in-view {@code EntityManager} has loaded entities.
- * This also enables {@link Locked}.
+ * the background, so the application starts even if no server is reachable. It warns once for each
+ * place that locks inside a transaction or after an open-in-view {@code EntityManager} has loaded
+ * entities. This also enables {@link Locked}.
  *
  * <p>If their libraries are present, this also creates a health indicator, the timers {@code
  * fairlock.wait} and {@code fairlock.hold}, a {@link FencedTransactionTemplate}, a {@link

@@ -1,13 +1,22 @@
 package io.fairlock.spring;
 
-import java.util.concurrent.atomic.AtomicBoolean;
+import java.lang.StackWalker.StackFrame;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import org.jspecify.annotations.Nullable;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Warns once about each way in which Spring makes a correct lock lose updates. */
+/** Warns once for each place where Spring can make a correct lock lose updates. */
 final class TransactionWarning implements Runnable {
   private static final System.Logger LOGGER = System.getLogger("io.fairlock");
 
-  private final AtomicBoolean warnedOfTransaction = new AtomicBoolean();
-  private final AtomicBoolean warnedOfEntityManager = new AtomicBoolean();
+  /** An application can generate any number of transaction names. */
+  private static final int MAX_WARNINGS = 100;
+
+  private final Set<Warning> logged = ConcurrentHashMap.newKeySet();
+
+  /** The transaction's name distinguishes the methods that lock through one line of a utility. */
+  private record Warning(String message, @Nullable String transaction, String caller) {}
 
   @Override
   public void run() {
@@ -16,23 +25,36 @@ final class TransactionWarning implements Runnable {
     }
     if (Transactions.isOpen()) {
       warn(
-          warnedOfTransaction,
           "a lock is being acquired inside a transaction, which can lose updates by reading before"
               + " the acquire or committing after the release; lock first, for example with @Locked"
               + " on the outermost @Transactional method, or use FencedTransactionTemplate; in a"
               + " listener that runs after the commit, write only with REQUIRES_NEW");
     } else if (OpenInView.mayHaveEntities()) {
       warn(
-          warnedOfEntityManager,
           "a lock is being acquired while an open-in-view EntityManager is bound, which can lose"
               + " updates by returning entities that it loaded before the lock; "
               + OpenInView.REMEDY);
     }
   }
 
-  private static void warn(AtomicBoolean warned, String message) {
-    if (warned.compareAndSet(false, true)) {
+  private void warn(String message) {
+    String transaction = TransactionSynchronizationManager.getCurrentTransactionName();
+    if (logged.size() < MAX_WARNINGS && logged.add(new Warning(message, transaction, caller()))) {
       LOGGER.log(System.Logger.Level.WARNING, message, new Throwable("the lock is acquired here"));
     }
+  }
+
+  private static String caller() {
+    return StackWalker.getInstance()
+        .walk(frames -> frames.filter(TransactionWarning::isApplication).findFirst())
+        .map(frame -> frame.getClassName() + ":" + frame.getLineNumber())
+        .orElse("");
+  }
+
+  private static boolean isApplication(StackFrame frame) {
+    String name = frame.getClassName();
+    return !name.startsWith("io.fairlock.")
+        && !name.startsWith("org.springframework.")
+        && !name.startsWith("java.");
   }
 }
