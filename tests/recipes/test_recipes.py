@@ -442,6 +442,14 @@ def test_celery_releases_a_task_that_cannot_be_queued(client, tasks, monkeypatch
     assert not client.locked("export:acme")
 
 
+def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
+    result = tasks.request_export("acme")
+    address = sandbox.env["FAIRLOCK_SERVERS"] = sandbox.map_ports("127.0.0.1:7439")
+    spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
+    eventually(lambda: result.state == "RETRY")
+    assert address in capfd.readouterr().err
+
+
 def test_eager_celery_task_logs_no_loss(sandbox, client):
     sandbox.env["PYTHONPATH"] = RECIPE_MODULES
     program = (

@@ -1,5 +1,7 @@
 """Run with: celery --app tasks worker"""
 
+import logging
+
 import celery
 import celery.signals
 import fairlock
@@ -47,6 +49,13 @@ def export(task, customer, token):
             retry = task.retry((customer, str(lock.token)), exc=error, throw=False)
             lock.detach()
             raise retry from error
+
+
+@celery.signals.task_retry.connect
+def log_outage(reason, **_):
+    # Celery logs retries at the INFO level, which a worker hides by default.
+    if isinstance(reason.exc, fairlock.ConnectionFailed):
+        logging.warning("%s", reason)
 
 
 @celery.signals.task_revoked.connect
