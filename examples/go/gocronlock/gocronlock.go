@@ -4,6 +4,7 @@ package gocronlock
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -24,11 +25,13 @@ func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	ctx, cancel := context.WithTimeout(ctx, l.MinHold/2)
 	defer cancel()
 	lock, ok, err := l.Client.TryAcquire(ctx, "cron:"+job, fairlock.MinHold(l.MinHold))
-	if err == nil && !ok {
-		err = errors.New("another process has this job")
-	}
 	if err != nil {
+		// gocron discards the error.
+		slog.Warn("skipped a job", "job", job, "min_hold", l.MinHold, "error", err)
 		return nil, err
+	}
+	if !ok {
+		return nil, errors.New("another process has this job")
 	}
 	return jobLock{lock}, nil
 }

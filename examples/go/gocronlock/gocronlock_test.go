@@ -3,6 +3,8 @@ package gocronlock
 import (
 	"context"
 	"errors"
+	"log"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,6 +50,24 @@ func TestLockerGivesUpWithinMinHold(t *testing.T) {
 	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "job")
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("got %v, want an error at the deadline", err)
+	}
+}
+
+func TestLockerLogsErrorsButNotContention(t *testing.T) {
+	server := fairlocktest.Start(t)
+	locker := Locker{server.NewClient(t), time.Hour}
+	var output strings.Builder
+	original := log.Writer()
+	log.SetOutput(&output)
+	for range 2 {
+		locker.Lock(t.Context(), "contended")
+	}
+	server.Kill()
+	_, err := Locker{server.NewClient(t), 200 * time.Millisecond}.Lock(t.Context(), "report")
+	log.SetOutput(original)
+	logged := output.String()
+	if !strings.Contains(logged, "job=report") || strings.Contains(logged, "job=contended") {
+		t.Fatalf("logged %q, want only the job that failed with %v", logged, err)
 	}
 }
 
