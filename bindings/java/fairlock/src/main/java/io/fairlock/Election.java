@@ -60,6 +60,9 @@ public final class Election {
    * leader with a {@link java.util.concurrent.locks.Lock}. Unlocking it resigns. The server does
    * not report a leader as a stuck lock, however long the other candidates retry.
    *
+   * <p>Frameworks may discard errors, so {@code tryLock(time, unit)} also logs the first of
+   * consecutive failures as a warning.
+   *
    * <p>The options must not limit the wait. This call does not contact a server.
    */
   public FencedLock asLock(String value, LockOptions options) {

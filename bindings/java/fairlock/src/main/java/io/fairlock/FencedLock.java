@@ -1,5 +1,7 @@
 package io.fairlock;
 
+import static java.lang.System.Logger.Level.WARNING;
+
 import io.fairlock.LockOptions.GrantMode;
 import java.time.Duration;
 import java.util.Collections;
@@ -90,6 +92,9 @@ public final class FencedLock implements Lock {
    */
   private final Map<Thread, Hold> entered = Collections.synchronizedMap(new WeakHashMap<>());
 
+  /** Whether the last timed {@code tryLock} failed. */
+  private volatile boolean failing;
+
   FencedLock(Calls client, Bytes key, LockOptions options) {
     this(client, key, null, options);
   }
@@ -150,9 +155,20 @@ public final class FencedLock implements Lock {
     try {
       lockInterruptibly(
           nanos > MAX_WAIT_NANOS ? options : options.deadlineNanoTime(System.nanoTime() + nanos));
+      failing = false;
       return true;
     } catch (WaitTimeoutException e) {
+      failing = false;
       return false;
+    } catch (ConnectionFailedException | RefusedException | IllegalArgumentException e) {
+      // Spring's leader initiator retries forever, and logs errors only at the debug level.
+      if (candidate != null && !failing) {
+        String message = "cannot campaign for \"" + key + "\": " + e.getMessage();
+        client.log.publishLater(
+            new LogRecord(WARNING, "outage", message, key.toString(), null, null, null, null));
+      }
+      failing = true;
+      throw e;
     }
   }
 

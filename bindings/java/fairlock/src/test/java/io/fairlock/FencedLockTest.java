@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
@@ -64,6 +65,34 @@ class FencedLockTest extends Fixture {
     assertEquals(LostReason.CLOSED, assertThrows(LockLostException.class, leader::unlock).reason());
     assertTrue(follower.tryLock(30, TimeUnit.SECONDS));
     follower.unlock();
+  }
+
+  @Test
+  void lockOfAnElectionLogsTheFirstFailureOfEachOutage() throws Exception {
+    String address = Server.freeAddress();
+    var outages = new LinkedBlockingQueue<String>();
+    Consumer<LogRecord> listener =
+        record -> {
+          if (record.event().equals("outage")) {
+            outages.add(record.message());
+          }
+        };
+    try (var candidate = FairlockClient.builder().servers(address).onLog(listener).build()) {
+      FencedLock leader = candidate.election("k").asLock("alpha", DEFAULTS);
+      for (int outage = 0; outage < 2; outage++) {
+        for (int attempt = 0; attempt < 3; attempt++) {
+          assertThrows(
+              ConnectionFailedException.class, () -> leader.tryLock(50, TimeUnit.MILLISECONDS));
+        }
+        String message = outages.take();
+        assertTrue(message.contains(address), message);
+        try (var started = Server.builder().listen(address).start()) {
+          assertTrue(leader.tryLock(30, TimeUnit.SECONDS));
+          leader.unlock();
+        }
+        assertNull(outages.peek());
+      }
+    }
   }
 
   @Test
