@@ -35,7 +35,8 @@ function publish(record, exiting) {
   if (record.outcome !== undefined) return locksChannel.publish(record)
   if (channel.hasSubscribers) return channel.publish(record)
   const concernsLock = record.key !== undefined || record.event === 'locks_held'
-  if (record.level !== 'warn' || !concernsLock) return
+  // A campaign with a wrong address would otherwise seem to hang without a reason.
+  if (record.level !== 'warn' || !(concernsLock || record.event === 'outage')) return
   const warning = new Error(record.message)
   warning.name = 'FairlockWarning'
   warning.code = `FAIRLOCK_${record.event.toUpperCase()}`

@@ -116,6 +116,14 @@ test('a loss that is found at exit causes a warning', async () => {
   assert.match(errors, /FairlockWarning: lock lost/)
 })
 
+test('a campaign that reaches no server causes a warning', async () => {
+  const { errors } = await runScript(`import { Client } from '../index.mjs'
+    const client = new Client({ servers: '127.0.0.1:1', retryForMs: 100 })
+    process.once('warning', () => client.close())
+    await client.election('leader').campaign('me').catch(() => {})`)
+  assert.match(errors, /FairlockWarning: cannot reach .*127\.0\.0\.1:1/)
+})
+
 test('a pending acquire prevents exit', async (t) => {
   const client = newClient(t, server)
   const key = newKey()

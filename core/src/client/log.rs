@@ -20,7 +20,7 @@ fn has_subscriber() -> bool {
 pub(super) fn trace(record: &LogRecord) {
     let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
     // The program would otherwise seem to hang without a reason.
-    if matches!(event, "holder_disconnected" | "long_wait") && !has_subscriber() {
+    if matches!(event, "holder_disconnected" | "long_wait" | "outage") && !has_subscriber() {
         let _ = writeln!(io::stderr(), "fairlock: {message}");
     }
     let key = record.key.as_deref().map(String::from_utf8_lossy);

@@ -3,6 +3,8 @@
 #define _XOPEN_SOURCE 700
 #include "mock_server.h"
 
+#include <poll.h>
+
 static void wait_timeout(void)
 {
     fairlock_server *server = start_server();
@@ -616,11 +618,47 @@ static void disconnected_holder_is_reported_on_stderr(void)
     OK(fairlock_server_stop(server));
 }
 
+static void *campaign_without_server(void *token)
+{
+    fairlock_client *client = open_client_at("127.0.0.1:1");
+    fairlock_lock *lock;
+    fairlock_use_cancel_token(token);
+    CHECK(fairlock_campaign(client, KEY("leader"), KEY("me"), NULL, &lock) == FAIRLOCK_CANCELLED);
+    fairlock_use_cancel_token(NULL);
+    fairlock_client_close(client);
+    return NULL;
+}
+
+static void outage_of_campaign_is_reported_on_stderr(void)
+{
+    int original = dup(STDERR_FILENO), captured[2];
+    CHECK(pipe(captured) == 0 && dup2(captured[1], STDERR_FILENO) >= 0);
+    fairlock_cancel_token *token = fairlock_cancel_token_new();
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, campaign_without_server, token) == 0);
+
+    /* The line can arrive in several writes. */
+    char line[512] = "";
+    struct pollfd output = {.fd = captured[0], .events = POLLIN};
+    for (char *next = line; next < line + sizeof line - 1; next++) {
+        if (poll(&output, 1, 30000) != 1 || read(output.fd, next, 1) != 1 || *next == '\n')
+            break;
+    }
+    CHECK(dup2(original, STDERR_FILENO) >= 0 && close(original) == 0);
+    CHECK(strstr(line, "127.0.0.1:1") != NULL);
+
+    fairlock_cancel(token);
+    CHECK(pthread_join(thread, NULL) == 0);
+    fairlock_cancel_token_free(token);
+    CHECK(close(captured[0]) == 0 && close(captured[1]) == 0);
+}
+
 int main(int argc, char **argv)
 {
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
         TEST(disconnected_holder_is_reported_on_stderr),
+        TEST(outage_of_campaign_is_reported_on_stderr),
         TEST(status_strings),
         TEST(wait_timeout),
         TEST(connection_failed),
