@@ -3,7 +3,7 @@
 
 use crate::Mode;
 use fairlock_test_support::{
-    Cluster, Outcome, TempDir, certificates, eventually, fairlock, free_address, outcome, wait_for,
+    Cluster, Process, TempDir, certificates, eventually, fairlock, free_address, outcome, wait_for,
 };
 use serde_json::Value;
 use std::process::Command;
@@ -178,9 +178,9 @@ impl Hosts {
             dir,
         };
         (0..size).for_each(|index| hosts.start_node(index, config));
+        let mut watch = Process::start(hosts.client(config, &["status", "--json", "--watch"]));
         eventually("synced standbys", || {
-            let status = hosts.run(config, &["status", "--json"]);
-            let status: Value = serde_json::from_str(&status.out).unwrap_or_default();
+            let status: Value = serde_json::from_str(&watch.line()).expect("JSON");
             let first = &status["nodes"][0];
             let standbys = first["standbys"].as_array().map(Vec::len);
             first["role"] == "active" && standbys == Some(size - 1)
@@ -251,7 +251,7 @@ impl Hosts {
         }
     }
 
-    fn run(&self, config: Config, arguments: &[&str]) -> Outcome {
+    fn client(&self, config: Config, arguments: &[&str]) -> Command {
         let mut command = fairlock(arguments);
         command
             .current_dir(self.dir.path())
@@ -259,18 +259,19 @@ impl Hosts {
         if let With(_, options) = config {
             command.args(options.split_whitespace());
         }
-        outcome(command)
+        command
     }
 
     fn acquire(&self, config: Config, key: &str) {
-        let grant = self.run(config, &["acquire", "--lease=1h", "--retry-for=15", key]);
+        let arguments = ["acquire", "--lease=1h", "--retry-for=15", key];
+        let grant = outcome(self.client(config, &arguments));
         assert_eq!(grant.code, 0, "{grant:?}");
     }
 
     fn assert_held(&self, config: Config) {
         for key in ["before", "midway"] {
             let code = wait_for("an active node", || {
-                let code = self.run(config, &["acquire", "--no-wait", key]).code;
+                let code = outcome(self.client(config, &["acquire", "--no-wait", key])).code;
                 matches!(code, 0 | NOT_ACQUIRED).then_some(code)
             });
             assert_eq!(code, NOT_ACQUIRED, "{key} was granted twice");
