@@ -27,9 +27,9 @@ impl ConnectionOptions {
         Ok(self.builder()?.build()?)
     }
 
-    /// Builds a client that also applies `--retry-for`, and reports connection problems.
+    /// Builds a client that also applies `--retry-for`.
     pub(crate) fn acquire_client(&self, acquire: &LockOptions) -> Result<Client, Failure> {
-        let mut builder = self.builder()?.on_log(connection_reporter());
+        let mut builder = self.builder()?;
         if let Some(time) = acquire.retry_for {
             builder = builder.retry_for(time);
         }
@@ -91,7 +91,7 @@ impl ConnectionOptions {
     }
 
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let mut builder = Client::builder();
+        let mut builder = Client::builder().on_log(connection_reporter());
         if let Some(servers) = self.servers()? {
             builder = builder.servers(servers);
         }

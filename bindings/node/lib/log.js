@@ -9,6 +9,9 @@ const channel = diagnostics.channel('fairlock')
 const locksChannel = diagnostics.channel('fairlock:locks')
 const logsLocks = () => locksChannel.hasSubscribers
 
+/** The events that name no key, but block or endanger locks. */
+const LOCK_EVENTS = new Set(['connect_failed', 'locks_held', 'outage'])
+
 let scheduled = false
 
 /** Publishes one record per event loop iteration, so that losses overtake the remaining ones. */
@@ -34,9 +37,8 @@ function publish(record, exiting) {
   serializable(record)
   if (record.outcome !== undefined) return locksChannel.publish(record)
   if (channel.hasSubscribers) return channel.publish(record)
-  const concernsLock = record.key !== undefined || record.event === 'locks_held'
-  // A campaign with a wrong address would otherwise seem to hang without a reason.
-  if (record.level !== 'warn' || !(concernsLock || record.event === 'outage')) return
+  const concernsLock = record.key !== undefined || LOCK_EVENTS.has(record.event)
+  if (record.level !== 'warn' || !concernsLock) return
   const warning = new Error(record.message)
   warning.name = 'FairlockWarning'
   warning.code = `FAIRLOCK_${record.event.toUpperCase()}`

@@ -116,6 +116,17 @@ test('a loss that is found at exit causes a warning', async () => {
   assert.match(errors, /FairlockWarning: lock lost/)
 })
 
+test('a node that rejects the login causes a warning', async () => {
+  const { errors } = await runScript(`import { createServer } from 'node:net'
+    import { Client } from '../index.mjs'
+    const node = createServer((socket) => socket.on('error', () => {}).end('E H - auth no\\n'))
+    await new Promise((resolve) => node.listen(0, '127.0.0.1', resolve))
+    const client = new Client({ servers: '127.0.0.1:' + node.address().port })
+    await client.connect().catch(() => {})
+    process.exit()`)
+  assert.match(errors, /FairlockWarning: cannot connect: .*auth/)
+})
+
 test('a campaign that reaches no server causes a warning', async () => {
   const { errors } = await runScript(`import { Client } from '../index.mjs'
     const client = new Client({ servers: '127.0.0.1:1', retryForMs: 100 })

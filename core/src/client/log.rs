@@ -19,8 +19,12 @@ fn has_subscriber() -> bool {
 
 pub(super) fn trace(record: &LogRecord) {
     let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
-    // The program would otherwise seem to hang without a reason.
-    if matches!(event, "holder_disconnected" | "long_wait" | "outage") && !has_subscriber() {
+    // The program would otherwise hang, or lose its locks in a failover, without a visible reason.
+    let is_essential = matches!(
+        event,
+        "connect_failed" | "holder_disconnected" | "long_wait" | "outage"
+    );
+    if is_essential && record.level == LogLevel::Warn && !has_subscriber() {
         let _ = writeln!(io::stderr(), "fairlock: {message}");
     }
     let key = record.key.as_deref().map(String::from_utf8_lossy);
