@@ -179,6 +179,10 @@ impl DataDir {
         }
         let read = |file| match fs::read(self.file(file)) {
             Ok(bytes) => Ok((file, bytes)),
+            // The file is intact, so the error must not advise removing it.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Err(directory_error(&self.file(file))(error))
+            }
             Err(error) => Err(self.file_error(file, &error)),
         };
         names.into_iter().map(read).collect()
