@@ -7,7 +7,7 @@
 #
 # Environment:
 #   DESTDIR  staging directory, for building packages
-#   BINARY   install this binary instead of building a release
+#   BINARY   the binary to install (default: the archive's, or in a checkout a new release build)
 #
 # The systemd files and /etc/fairlock are only for root on Linux, and for prefixes outside $HOME.
 # An existing /etc/fairlock/fairlock.toml is kept. For the C library, see bindings/c/install.sh.
@@ -36,7 +36,9 @@ project=$(cd "$here/.." && pwd)
 destdir=${DESTDIR:-}
 binary=${BINARY:-}
 
-if [ -z "$binary" ]; then
+if [ -z "$binary" ] && [ ! -e "$project/Cargo.toml" ]; then
+    binary=$project/fairlock
+elif [ -z "$binary" ]; then
     (cd "$project" && cargo build --release --locked --package fairlock-server)
     binary=${CARGO_TARGET_DIR:-$project/target}/release/fairlock
 fi
