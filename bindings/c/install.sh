@@ -25,7 +25,7 @@ if [ "${BUILD:-yes}" = yes ]; then
     case $(rustc --print host-tuple) in
     *-musl) export RUSTFLAGS="${RUSTFLAGS:-} -Ctarget-feature=-crt-static" ;;
     esac
-    cargo build --manifest-path "$here/Cargo.toml" --profile "$profile"
+    cargo build --locked --manifest-path "$here/Cargo.toml" --profile "$profile"
 fi
 [ "$profile" != dev ] || profile=debug
 build_dir=${BUILD_DIR:-${CARGO_TARGET_DIR:-$here/../../target}/$profile}
@@ -72,9 +72,11 @@ esac
 done
 
 configure() { # file, directory under LIBDIR, replacement for the prefix
+    relocate=
+    [ "${RELOCATABLE:-no}" != yes ] || relocate="s|$prefix|$3|g"
     sed -e "s|@PREFIX@|$prefix|" -e "s|@LIBDIR@|$libdir|" -e "s|@INCLUDEDIR@|$includedir|" \
         -e "s|@VERSION@|$version|" -e "s|@SHARED@|$shared|" -e "s|@STATIC@|$static|" \
-        -e "s|@SYSTEM_LIBS@|$system_libs|" -e "${RELOCATABLE:+s|$prefix|$3|g}" \
+        -e "s|@SYSTEM_LIBS@|$system_libs|" -e "$relocate" \
         "$here/$1.in" >"$lib/$2/$1"
     chmod 644 "$lib/$2/$1"
 }

@@ -48,7 +48,7 @@ installed_files() {
 }
 
 staged_install() {
-    BUILD=no PREFIX=/opt/fairlock DESTDIR=$tmp/stage ./install.sh
+    BUILD=no RELOCATABLE=no PREFIX=/opt/fairlock DESTDIR=$tmp/stage ./install.sh
     [ "$(ls -A "$tmp/stage")" = opt ]
     cd "$tmp/stage/opt/fairlock/lib"
     [ -e libfairlock.so ]
