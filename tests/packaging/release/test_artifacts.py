@@ -110,6 +110,15 @@ def test_server(dist, tmp_path):
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 
+@linux
+def test_server_archive_installs_the_service(dist, tmp_path):
+    archive, root = unpack(only(dist, ARCHIVE), tmp_path / "archive"), tmp_path / "root"
+    run("env", f"DESTDIR={root}", "packaging/install.sh", cwd=archive)
+    assert VERSION in run(root / "usr/local/bin/fairlock", "--version")
+    assert (root / "usr/local/lib/systemd/system/fairlock.service").is_file()
+    assert (root / "etc/fairlock/fairlock.toml").is_file()
+
+
 class TestPython:
     @pytest.mark.alpine
     def test_install(self, dist):
