@@ -145,6 +145,16 @@ def test_cluster_needs_tls_and_the_secret(cluster, mode):
                 cluster.shell(acquire.replace(option, ""))
 
 
+def test_status_looks_as_in_the_guide(cluster):
+    def layout(text):
+        """Hide the cluster ID, the versions, the numbers and the padding."""
+        return re.sub(r"(?<= )([\d.]+|[0-9a-f]{16})(?=\s)", "N", re.sub(" +", " ", text))
+
+    expected = layout(cluster.localize(cluster.steps["healthy"]))
+    with cluster.running():
+        wait_until(lambda: layout(cluster.fairlock("status")), f"^{re.escape(expected)}$")
+
+
 def test_report_is_written(cluster, start_report):
     with cluster.running():
         output = output_of(start_report(pages=2))
