@@ -27,7 +27,7 @@ pub use coverage::Coverage;
 pub use fault::{Crash, DiskState, Fault};
 pub use network::{Host, Path, Socket};
 pub use plan::{ClusterMode, Faults, Plan};
-pub use run::{Run, run_seed};
+pub use run::{Run, run_seed, run_seed_accepting_losses};
 pub use search::{Report, run_seeds};
 pub use time::{MS, Micros, SECOND};
 pub use trace::print_trace;

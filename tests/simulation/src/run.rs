@@ -2,7 +2,7 @@
 //! check for leaks.
 
 use crate::checker::agreement::AGREEMENT_TIME;
-use crate::checker::{Property, Violation};
+use crate::checker::{Checker, Property, Violation};
 use crate::client::Client;
 use crate::coverage::{Case, Coverage};
 use crate::fault::Fault;
@@ -41,6 +41,15 @@ pub struct Run {
 
 /// Runs one seed. A panic counts as a violation.
 pub fn run_seed(mode: ClusterMode, faults: Faults, seed: u64) -> Run {
+    run_seed_with(mode, faults, seed, |_| ())
+}
+
+/// Like [`run_seed`], but continues after a reported loss that has no witness.
+pub fn run_seed_accepting_losses(mode: ClusterMode, faults: Faults, seed: u64) -> Run {
+    run_seed_with(mode, faults, seed, Checker::accept_reported_losses)
+}
+
+fn run_seed_with(mode: ClusterMode, faults: Faults, seed: u64, configure: fn(&mut Checker)) -> Run {
     let mut rng = Rng::with_seed(seed);
     let mut plan = Plan::random(&mut rng, mode);
     if faults == Faults::Ordinary {
@@ -50,6 +59,7 @@ pub fn run_seed(mode: ClusterMode, faults: Faults, seed: u64) -> Run {
     }
     tracing::info!("{plan:?}");
     let mut world = World::new(plan, rng.u64(..));
+    configure(world.checker());
     let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, rng))).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let message = text

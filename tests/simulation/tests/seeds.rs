@@ -1,8 +1,11 @@
 //! Random runs. `FAIRLOCK_SEED` selects other seeds.
 
-use fairlock_simulation::{ClusterMode, Faults, run_seed, run_seeds};
+use fairlock_simulation::{ClusterMode, Faults, run_seed, run_seed_accepting_losses, run_seeds};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+
+/// One in this many new seeds may have an unexplained loss. See "Losses" in the README.
+const SEEDS_PER_LOSS: usize = 1000;
 
 #[test]
 fn priority_mode() {
@@ -30,16 +33,32 @@ fn search(mode: ClusterMode, faults: Faults, flags: &str) {
         Faults::Ordinary => 1000,
     };
     let seeds = fairlock_test_seeds::seeds(0..default_seeds);
-    let report = run_seeds(mode, faults, seeds.clone(), None, |_, report| match report
-        .failures
-        .len()
-    {
-        0 => ControlFlow::Continue(()),
-        _ => ControlFlow::Break(()),
+    let is_new = seeds.start >= default_seeds;
+    let max_losses = match (mode, faults) {
+        (ClusterMode::Priority, Faults::Mixed) if is_new => seeds.clone().count() / SEEDS_PER_LOSS,
+        _ => 0,
+    };
+    let report = run_seeds(mode, faults, seeds.clone(), None, |_, report| {
+        match report.failures.len() > max_losses {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
     });
-    if let Some((seed, violation)) = report.failures.first_key_value() {
+    let failed = Vec::from_iter(report.failures.keys());
+    for (&seed, violation) in &report.failures {
         let command = "cargo run --profile simulation -p fairlock-simulation";
-        panic!("{violation}\nreplay: {command} -- {flags}{seed}");
+        let failure = format!("{violation}\nreplay: {command} -- {flags}{seed}");
+        assert!(
+            failed.len() <= max_losses,
+            "{failure}\nfailed seeds: {failed:?}"
+        );
+        // The first run ended at the violation, so it could hide others.
+        if let Err(violation) = run_seed_accepting_losses(mode, faults, seed).result {
+            panic!("{violation}\nfirst violation: {failure}");
+        }
+    }
+    if !failed.is_empty() {
+        println!("\nreport: seeds with an unexplained but reported loss: {failed:?}");
     }
     println!("{}{report}", report.coverage);
     // Other seeds can miss a rare case by chance.

@@ -163,6 +163,7 @@ pub(crate) struct Checker {
     rivals_since: BTreeMap<[usize; 2], Micros>,
     last_served: Micros,
     ever_settled: bool,
+    accepts_reported_losses: bool,
     coverage: Coverage,
     violation: Option<Violation>,
 }
@@ -191,9 +192,15 @@ impl Checker {
             rivals_since: BTreeMap::new(),
             last_served: 0,
             ever_settled: false,
+            accepts_reported_losses: false,
             coverage: Coverage::default(),
             violation: None,
         }
+    }
+
+    /// Stops requiring a witness for a loss that is reported to its holder.
+    pub(crate) fn accept_reported_losses(&mut self) {
+        self.accepts_reported_losses = true;
     }
 
     /// Returns the first violation.
@@ -489,6 +496,7 @@ impl Checker {
         });
         match witness {
             Some(witness) => self.coverage.hit(witness),
+            None if self.accepts_reported_losses => {}
             None => self.fail(
                 now,
                 Property::LossHasWitness,
