@@ -5,7 +5,7 @@ use fairlock::__internal::engine::metrics::Limit;
 use fairlock::__internal::protocol::ErrorCode;
 use fairlock::__internal::server::{hash_secret, view};
 use fairlock::Server;
-use fairlock_test_support::{RawClient, TIMEOUT, TempDir, until};
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir, until, wait_for};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -226,6 +226,15 @@ fn pipelined_requests_wait_for_auth() {
     silent.expect_eof();
 }
 
+/// Neither waits for the reply nor consumes it.
+fn has_busy_reply(client: &RawClient) -> bool {
+    let (socket, mut reply) = (client.socket(), [0; 16]);
+    socket.set_nonblocking(true).expect("set mode");
+    let len = socket.peek(&mut reply).unwrap_or(0);
+    socket.set_nonblocking(false).expect("set mode");
+    reply[..len].starts_with(b"E H - busy ")
+}
+
 #[test]
 fn password_flood_spares_cached_users() {
     fairlock_test_support::allow_open_files(4096);
@@ -248,9 +257,11 @@ fn password_flood_spares_cached_users() {
     for (number, client) in flood.iter_mut().enumerate() {
         client.send_line(&format!("H 1 auth=h:{number}"));
     }
-    let last = flood.last_mut().expect("nonempty");
-    assert!(last.read_line().starts_with("E H - busy "));
-    last.expect_eof();
+    // The node may read the connections in any order.
+    let index = wait_for("a busy reply", || flood.iter().position(has_busy_reply));
+    let mut refused = flood.remove(index);
+    refused.read_line();
+    refused.expect_eof();
     let node = view(&server).status().expect("server running");
     let busy = node
         .counters
@@ -265,7 +276,6 @@ fn password_flood_spares_cached_users() {
     );
     let mut root = hello(&server, "root", '1');
     root.acquire("A k 30 -");
-    // A node that is behind need not read the first connection first.
     let mut replies = flood.iter_mut().map(RawClient::read_line);
     let checked = replies.find(|reply| !reply.starts_with("E H - busy "));
     assert_eq!(checked.unwrap(), "E H - auth wrong or missing secret");
