@@ -5,6 +5,7 @@
 
 mod blocked;
 mod client;
+mod permissions;
 mod signals;
 #[path = "../client/support.rs"]
 mod support;

@@ -7,8 +7,8 @@ use fairlock::server::Settings;
 use fairlock::{Client, Server};
 use fairlock_test_support::{RawClient, TempDir, eventually, forked};
 
-/// Runs `test` in a forked child, as a user to which the limit applies.
-fn unprivileged(test: impl FnOnce()) {
+/// Runs `test` in a forked child, as a user to which limits and permissions apply.
+pub(crate) fn unprivileged(test: impl FnOnce()) {
     const NOBODY: libc::uid_t = 65534;
     forked(|| {
         // SAFETY: a system call with valid arguments. It fails unless the user is root.

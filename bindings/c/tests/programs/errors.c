@@ -618,6 +618,44 @@ static void disconnected_holder_is_reported_on_stderr(void)
     OK(fairlock_server_stop(server));
 }
 
+/* Redirects stderr to a pipe. */
+struct capture {
+    int original, pipe[2];
+};
+
+static struct capture capture_stderr(void)
+{
+    struct capture capture = {.original = dup(STDERR_FILENO)};
+    CHECK(pipe(capture.pipe) == 0 && dup2(capture.pipe[1], STDERR_FILENO) >= 0);
+    return capture;
+}
+
+/* Waits for one line, which can arrive in several writes, and restores stderr. */
+static void expect_line(struct capture capture, const char *text)
+{
+    char line[512] = "";
+    struct pollfd output = {.fd = capture.pipe[0], .events = POLLIN};
+    for (char *next = line; next < line + sizeof line - 1; next++) {
+        if (poll(&output, 1, 30000) != 1 || read(output.fd, next, 1) != 1 || *next == '\n')
+            break;
+    }
+    CHECK(dup2(capture.original, STDERR_FILENO) >= 0 && close(capture.original) == 0);
+    CHECK(close(capture.pipe[0]) == 0 && close(capture.pipe[1]) == 0);
+    CHECK(strstr(line, text) != NULL);
+}
+
+static void rejected_login_is_reported_on_stderr(void)
+{
+    static const char *const settings[] = {"secret", "right", NULL};
+    fairlock_server *server;
+    OK(fairlock_server_start(NULL, settings, &server));
+    struct capture capture = capture_stderr();
+    fairlock_client *client = open_client_at(fairlock_server_address(server));
+    expect_line(capture, "wrong or missing secret");
+    fairlock_client_close(client);
+    OK(fairlock_server_stop(server));
+}
+
 static void *campaign_without_server(void *token)
 {
     fairlock_client *client = open_client_at("127.0.0.1:1");
@@ -631,26 +669,15 @@ static void *campaign_without_server(void *token)
 
 static void outage_of_campaign_is_reported_on_stderr(void)
 {
-    int original = dup(STDERR_FILENO), captured[2];
-    CHECK(pipe(captured) == 0 && dup2(captured[1], STDERR_FILENO) >= 0);
+    struct capture capture = capture_stderr();
     fairlock_cancel_token *token = fairlock_cancel_token_new();
     pthread_t thread;
     CHECK(pthread_create(&thread, NULL, campaign_without_server, token) == 0);
-
-    /* The line can arrive in several writes. */
-    char line[512] = "";
-    struct pollfd output = {.fd = captured[0], .events = POLLIN};
-    for (char *next = line; next < line + sizeof line - 1; next++) {
-        if (poll(&output, 1, 30000) != 1 || read(output.fd, next, 1) != 1 || *next == '\n')
-            break;
-    }
-    CHECK(dup2(original, STDERR_FILENO) >= 0 && close(original) == 0);
-    CHECK(strstr(line, "127.0.0.1:1") != NULL);
+    expect_line(capture, "127.0.0.1:1");
 
     fairlock_cancel(token);
     CHECK(pthread_join(thread, NULL) == 0);
     fairlock_cancel_token_free(token);
-    CHECK(close(captured[0]) == 0 && close(captured[1]) == 0);
 }
 
 int main(int argc, char **argv)
@@ -658,6 +685,7 @@ int main(int argc, char **argv)
     static const struct test tests[] = {
         TEST(last_error_is_thread_local),
         TEST(disconnected_holder_is_reported_on_stderr),
+        TEST(rejected_login_is_reported_on_stderr),
         TEST(outage_of_campaign_is_reported_on_stderr),
         TEST(status_strings),
         TEST(wait_timeout),
