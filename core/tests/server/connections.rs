@@ -25,10 +25,12 @@ fn half_close_delivers_pending_replies() {
 
 #[test]
 fn slow_consumer_is_disconnected() {
-    // A small limit is reached before the kernel closes a connection that is full for 10 s.
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
     let mut holder = RawClient::connect(server.address());
     let mut slow = RawClient::connect(server.address());
+    // A fixed size keeps the kernel from growing the buffer as the client reads.
+    let fixed = socket2::SockRef::from(slow.socket()).set_recv_buffer_size(64 << 10);
+    fixed.expect("set buffer size");
     let pad = "k".repeat(480);
     let count = 24_000;
     let mut releases = Vec::new();
@@ -52,11 +54,15 @@ fn slow_consumer_is_disconnected() {
     // Each release grants a key to the slow client, until its output buffer overflows.
     let mut bystander = RawClient::connect(server.address());
     let mut worst = Duration::ZERO;
+    let mut sink = vec![0; 128 << 10];
     for block in releases.chunks(1000) {
         holder.send(block.concat().as_bytes());
         for _ in block {
             assert!(holder.read_line().ends_with(" ok"));
         }
+        // The client reads a quarter of its grants. If it read none for 10 s, the kernel would close
+        // the connection before the server does.
+        let _ = slow.socket().read(&mut sink);
         let started = Instant::now();
         bystander.expect_no_reply();
         worst = worst.max(started.elapsed());
@@ -66,7 +72,6 @@ fn slow_consumer_is_disconnected() {
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
     // The server closes the connection and revokes the unsent grants.
-    let mut sink = vec![0; 1 << 20];
     let started = Instant::now();
     while slow.socket().read(&mut sink).is_ok_and(|count| count > 0) {
         assert!(started.elapsed() < TIMEOUT);
