@@ -54,6 +54,22 @@ fn terms_only_increase() {
 }
 
 #[test]
+fn snapshot_keeps_the_term_of_a_merged_grant_that_has_ended() {
+    let (mut f, []) = setup();
+    f.merge(&Grant {
+        token: Token::new(9 << 32).unwrap(),
+        ..foreign(1, "k", 1)
+    });
+    f.advance(LEASE);
+    let chunk = SnapshotCursor::default().next_chunk(f.engine.table(), f.now, usize::MAX);
+    let mut loader = SnapshotLoader::default();
+    loader.load_chunk(f.now, 1, &chunk.unwrap()).unwrap();
+    let mut standby = Engine::new(EngineConfig::default(), 2);
+    standby.install(loader.finish().unwrap());
+    assert_eq!(standby.highest_term(), 9);
+}
+
+#[test]
 fn requests_next_term_halfway() {
     let (mut f, [a]) = setup();
     for number in [2, 3] {

@@ -149,6 +149,21 @@ fn other_node_is_rejected() {
     }
 }
 
+/// A Raft node can start in a directory that has no state of the other mode (Raft mode 14).
+#[test]
+fn only_a_term_or_an_entry_counts_as_state() {
+    let changes: [fn(&mut Harness); 2] = [|node| node.journal.persist_term(1), Harness::promote];
+    for change in changes {
+        let mut node = Harness::new(config(Durability::Write));
+        assert_eq!(node.restart(), Position::default());
+        node.settle();
+        assert!(holds_no_state(None, &node.disk.files()));
+        change(&mut node);
+        node.settle();
+        assert!(!holds_no_state(None, &node.disk.files()));
+    }
+}
+
 #[test]
 fn wall_clock_affects_ages_but_not_leases() {
     let node = Harness::with_keys(Durability::Write, 1);

@@ -68,6 +68,18 @@ fn password_check_outlasts_its_connection() {
 }
 
 #[test]
+fn connection_limit_applies_after_the_password_check() {
+    let mut server = Harness::start(|config| {
+        config.users = Some(vec![user("app", "pw", &[])]);
+        config.max_connections = 1;
+    });
+    let [first, second] = [(); 2].map(|()| hello(&mut server, "auth=app:pw").0);
+    run_checks(&mut server);
+    assert_prefix(&server.read(first), "H 1 ");
+    assert_prefix(&server.read(second), "E ? - busy ");
+}
+
+#[test]
 fn removing_a_credential_closes_only_its_connections() {
     type Reload = fn(&[&str]) -> Input<'static>;
     fn app(values: &[&str], credential: fn(Secret) -> Credential) -> Input<'static> {

@@ -90,6 +90,20 @@ fn input_postpones_idle_timeout() {
 }
 
 #[test]
+fn idle_timeout_waits_for_input_after_a_pause() {
+    let mut server = Harness::start(|_| {});
+    let [live, silent] = [(); 2].map(|()| server.connect());
+    for client in [live, silent] {
+        server.request(client, HELLO);
+    }
+    server.pause(60_000);
+    server.advance(49);
+    assert_eq!(server.request(live, "P"), "P");
+    server.advance(100);
+    assert!(server.sockets[&silent].closed && !server.sockets[&live].closed);
+}
+
+#[test]
 fn input_during_pause_precedes_expiry() {
     let mut server = Harness::start(|_| {});
     let client = server.connect();

@@ -1,4 +1,4 @@
-//! Handoffs that an administrator requests.
+//! Handoffs at shutdown and on request.
 
 use super::harness::{Group, Harness, assert_prefix};
 use super::raft::leader;
@@ -19,6 +19,30 @@ fn request(group: &mut Group<3>, node: usize, line: &str, millis: u64) -> String
     let early = group.nodes[node].request(client, line);
     group.run(millis);
     early + &group.nodes[node].read(client)
+}
+
+#[test]
+fn shutdown_keeps_lease_deadlines() {
+    let mut group = start();
+    request(&mut group, 0, "A k 2 -", 1000);
+    group.nodes[0].input(Input::Shutdown);
+    group.run(990);
+    assert_prefix(&request(&mut group, 1, "I k", 20), "I k held ");
+    assert_eq!(request(&mut group, 1, "I k", 0), "I k free 0");
+}
+
+#[test]
+fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
+    let mut group = start();
+    let client = group.nodes[0].connect();
+    group.nodes[0].acquire(client, "A k 30 -\nA k 30 0");
+    group.nodes[0].input(Input::Shutdown);
+    group.run(50);
+    assert_eq!(group.nodes[0].read(client), "M A k b:1");
+    assert_eq!(group.nodes[0].exit, None);
+    group.nodes[0].input(Input::Eof(client));
+    group.run(10);
+    assert_eq!(group.nodes[0].exit, Some(Ok(())));
 }
 
 #[test]
@@ -118,4 +142,12 @@ fn raft_leader_refuses_learners_and_reports_failures() {
         &node.read(client),
         "E G - member public:1 did not take over",
     );
+}
+
+#[test]
+fn request_fails_during_a_membership_change() {
+    let mut node = leader();
+    let [first, second] = [(); 2].map(|()| node.connect());
+    assert_eq!(node.request(first, "G add node:3"), "");
+    assert_prefix(&node.request(second, "G handoff node:1"), "E G - busy ");
 }

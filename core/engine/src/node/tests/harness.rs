@@ -161,6 +161,12 @@ impl Harness {
         panic!("the node never becomes idle");
     }
 
+    /// Pauses the process for `millis`. Its timers then fire before it reads any input.
+    pub(super) fn pause(&mut self, millis: u64) {
+        self.now.time = self.now.time.after(Millis(millis));
+        self.input(Input::Timeout);
+    }
+
     /// Ends a step.
     pub(super) fn drain_outputs(&mut self) {
         while let Some(output) = self.node.poll_output(self.now) {

@@ -203,6 +203,22 @@ fn pause_does_not_hide_a_split_brain() {
 }
 
 #[test]
+fn earlier_pause_does_not_hide_a_split_brain() {
+    let mut pair = Pair::new(|config| config.cluster.timing.preempt = false);
+    pair.run(500);
+    let operator = pair.nodes[0].connect();
+    pair.nodes[0].request(operator, "G handoff b:1");
+    pair.run(500);
+    pair.nodes[1].pause(600);
+    pair.run(500);
+    pair.isolate(0);
+    pair.run(2000);
+    pair.blocked.clear();
+    pair.run(2000);
+    assert_eq!(split_brains(&pair), [1, 1]);
+}
+
+#[test]
 fn conflict_names_both_clients_and_notifies_the_loser() {
     let mut pair = Pair::new(|_| {});
     pair.run(5000);

@@ -202,6 +202,7 @@ fn stalled_merge_fails_waiters_and_resumes() {
     pair.blocked = vec![(1, 0)];
     pair.run(SETTLE);
     assert_prefix(&pair.nodes[1].read(client), "E A k9 unavailable ");
+    assert_eq!(held(&pair.nodes[1]), tokens);
     pair.blocked.clear();
     pair.run(SETTLE);
     assert_eq!(held(&pair.nodes[0]), tokens);
@@ -278,6 +279,32 @@ fn failover_during_handoff_merges() {
     pair.run(SETTLE);
     assert_eq!(held(&pair.nodes[1]), [token]);
     assert_eq!(pair.nodes[0].exit, Some(Ok(())));
+}
+
+#[test]
+fn pause_above_half_the_failure_timeout_defers_requests() {
+    for (millis, reply) in [(500, "I k free 0"), (501, "")] {
+        let mut pair = start::<2>();
+        let server = &mut pair.nodes[0];
+        let client = server.connect();
+        server.pause(millis);
+        assert_eq!(server.request(client, "I k"), reply);
+    }
+}
+
+#[test]
+fn paused_node_merges_into_its_replacement() {
+    let mut pair = start::<2>();
+    let token = acquire(&mut pair.nodes[0], "k");
+    pair.reset(0, 1);
+    pair.nodes[1].advance(SETTLE);
+    assert!(held(&pair.nodes[1]).is_empty());
+    pair.nodes[0].pause(SETTLE);
+    pair.run(1000);
+    assert_eq!(
+        request(&mut pair.nodes[1], &format!("K k {token} 1")),
+        "K k ok"
+    );
 }
 
 fn cluster_id(server: &mut Harness) -> Option<String> {

@@ -3,6 +3,7 @@
 use super::harness::Harness;
 use crate::cluster::{DialError, Membership, ServingState};
 use crate::journal::{Durability, MemoryDisk};
+use crate::raft::{RaftEvent, RaftStatus};
 use crate::secret::Secret;
 use crate::{Config, Input, SocketId};
 use fairlock_protocol::{Millis, Role};
@@ -277,6 +278,47 @@ fn one_of_two_conflicting_nodes_stops() {
 }
 
 #[test]
+fn excluded_node_keeps_locks_and_waiters_until_the_conflict_ends() {
+    let mut network = Network::cluster("a", "ab");
+    let client = network.host('a').connect();
+    let token = network.host('a').acquire(client, "A k 600 -\nA k 600 0");
+    network.start('b', 'b', "b");
+    network.run(1000);
+    network.assert_keeps_serving("b");
+    assert_eq!(network.host('a').node.role(), Role::Starting);
+
+    network.connections.clear();
+    network.start('b', 'b', "ab");
+    network.run(2000);
+    let replies = network.host('a').request(client, &format!("R k {token}"));
+    assert!(
+        replies.starts_with("A k ") && replies.ends_with("\nR k ok"),
+        "{replies}"
+    );
+}
+
+#[test]
+fn starting_nodes_that_reject_each_other_both_wait() {
+    let mut network = Network::default();
+    network.start('a', 'a', "ab");
+    network.start('b', 'b', "ba");
+    network.assert_keeps_serving("");
+}
+
+#[test]
+fn rejecting_peer_blocks_startup_unless_it_is_excluded() {
+    // Node `c` knows only `b`, which is either a standby of `a` or excluded by it.
+    for (list, serving) in [("ab", "a"), ("a", "ac")] {
+        let mut network = Network::cluster("a", list);
+        network.start('b', 'b', "ab");
+        network.run(500);
+        network.start('c', 'c', "cb");
+        network.run(4000);
+        assert_eq!(network.serving(), serving);
+    }
+}
+
+#[test]
 fn rejected_nodes_wait_for_the_active_peer() {
     for returns in [true, false] {
         let mut network = Network::cluster("a", "a");
@@ -330,6 +372,29 @@ fn accepted_node_keeps_serving() {
     network.start('a', 'a', "a");
     network.run(STEP);
     network.assert_keeps_serving("ab");
+}
+
+#[test]
+fn accepted_nodes_are_excluded_while_a_raft_peer_knows_a_leader() {
+    let mut network = Network::cluster("ab", "abc");
+    let config = Config {
+        raft: true,
+        cluster_secrets: network.secret.as_slice().to_vec(),
+        ..Config::default()
+    };
+    let follower = Harness::new(config, Durability::Ephemeral);
+    network.hosts.insert('c', follower);
+    for (leader, serving) in [(Some("d:1".into()), ""), (None, "a")] {
+        let status = RaftStatus {
+            leader,
+            ..RaftStatus::default()
+        };
+        network
+            .host('c')
+            .input(Input::Raft(RaftEvent::Status(status)));
+        network.run(1000);
+        network.assert_keeps_serving(serving);
+    }
 }
 
 #[test]

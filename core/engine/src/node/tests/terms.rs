@@ -1,7 +1,8 @@
-//! The renewal of terms while a peer is absent (Fencing tokens 3).
+//! The age of terms, and their renewal while a peer is absent (Fencing tokens 3).
 
 use super::harness::{Group, Harness, Pair};
-use crate::journal::DiskQueue;
+use crate::Config;
+use crate::journal::{DiskQueue, Durability};
 use fairlock_protocol::Role;
 
 /// Returns the term of a new grant.
@@ -10,6 +11,18 @@ fn grant(node: &mut Harness) -> u64 {
     let token = node.acquire(client, "A k 30 -");
     node.request(client, &format!("R k {token}"));
     token >> 32
+}
+
+#[test]
+fn slowly_written_term_is_used_for_up_to_30_seconds() {
+    for (seconds, term) in [(30, 1), (31, 32)] {
+        let mut server = Harness::new(Config::default(), Durability::Write);
+        server.stalled = Some(DiskQueue::Term);
+        server.advance(u64::from(seconds) * 1000);
+        server.now.wall += seconds;
+        server.resume_disk();
+        assert_eq!(grant(&mut server), term);
+    }
 }
 
 #[test]
@@ -39,6 +52,20 @@ fn tokens_overtake_those_of_an_absent_peer() {
     assert!(grant(old) > fence);
     assert_eq!(old.read(client), "");
     assert_eq!(old.counters().promotions, 1);
+}
+
+#[test]
+fn renewal_changes_no_lock_or_lease() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let server = &mut pair.nodes[0];
+    let client = server.connect();
+    server.acquire(client, "A held 600 -\nA held 600 0");
+    server.advance(32_000);
+    let before = server.request(client, "I held");
+    let first = grant(server);
+    assert!(grant(server) > first);
+    assert_eq!(server.request(client, "I held"), before);
 }
 
 /// After a full outage, the journal with the higher term wins (Durability 7).

@@ -208,6 +208,15 @@ fn skips_node_with_bad_disk() {
 }
 
 #[test]
+fn skips_excluded_node() {
+    let mut s = Scenario::converged(3);
+    s.inject(1, ElectionEvent::Excluded(true));
+    s.node(Crash, 0);
+    s.run(3000);
+    assert_eq!(s.promotions()[1..], [(2, PromotionReason::Failover)]);
+}
+
+#[test]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 fn random_crashes_never_split() {
     random_walks(|step| matches!(step, Step::Node(Crash | Start | Grant, _)));

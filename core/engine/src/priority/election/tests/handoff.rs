@@ -1,6 +1,7 @@
 //! Handoffs for graceful shutdown, preemption and disk failure, and on request.
 
 use super::scenario::*;
+use fairlock_protocol::Millis;
 
 fn is_commit(step: HandoffStep) -> bool {
     matches!(step, HandoffStep::Commit(_))
@@ -14,6 +15,15 @@ fn restarted_first_node(size: usize) -> Scenario {
     s.node(Start, 0);
     s.until(|s| s.election(0).replica().synced);
     s.run(0);
+    s
+}
+
+/// Node 0 is active, and its only standby needs `millis` more to sync.
+fn syncing_standby(millis: u64) -> Scenario {
+    let mut s = Scenario::converged(2);
+    s.world.node_mut(1).synced = false;
+    s.run(250);
+    s.world.node_mut(1).sync_retry = Some(s.world.now.after(Millis(millis)));
     s
 }
 
@@ -58,6 +68,22 @@ fn shutdown_without_live_peers() {
 }
 
 #[test]
+fn shutdown_waits_for_syncing_standby() {
+    let mut s = syncing_standby(1900);
+    s.node(Shutdown, 0);
+    assert_eq!(s.until_serving(1), 1900);
+    assert_eq!(s.promotions()[1..], [(1, PromotionReason::Handoff)]);
+}
+
+#[test]
+fn shutdown_gives_up_on_syncing_standby_after_drain_timeout() {
+    let mut s = syncing_standby(2100);
+    s.node(Shutdown, 0);
+    assert_eq!(s.until(|s| s.mode(0) != ServingMode::Serve), 2000);
+    assert_eq!(s.mode(0), ServingMode::Leave(None));
+}
+
+#[test]
 fn tries_next_successor() {
     let mut s = Scenario::converged(3);
     s.node(Pause, 1);
@@ -73,6 +99,20 @@ fn skips_standby_behind_backlog() {
     let node = s.world.node_mut(0);
     node.log = vec![node.last()];
     s.run(500);
+    s.node(Shutdown, 0);
+    assert_eq!(s.until_serving(2), 0);
+}
+
+#[test]
+fn skips_standby_that_last_synced_before_the_promotion() {
+    let mut s = Scenario::converged(3);
+    let outdated = s.election(1).heartbeat();
+    s.node(Handoff, 2);
+    s.until_serving(2);
+    s.assert_converges();
+    s.run(0);
+    s.link(Stall, 0, 1);
+    s.inject_heartbeat(1, 0, outdated);
     s.node(Shutdown, 0);
     assert_eq!(s.until_serving(2), 0);
 }
@@ -239,6 +279,40 @@ fn chosen_node_is_not_preempted_until_the_active_node_changes() {
     assert_eq!(s.until_serving(0), 2000);
     s.node(Handoff, 0);
     assert!(!s.election(0).is_preemption_suspended());
+}
+
+#[test]
+fn chosen_node_hands_off_on_shutdown_or_fault() {
+    for event in [ElectionEvent::Shutdown, ElectionEvent::JournalFailed(true)] {
+        let mut s = Scenario::converged(2);
+        s.node(Handoff, 1);
+        s.run(0);
+        s.node(Handoff, 1);
+        assert!(s.election(1).is_preemption_suspended());
+        s.inject(1, event);
+        assert_eq!(s.until_serving(0), 0);
+        assert_eq!(s.promotions()[2..], [(0, PromotionReason::Handoff)]);
+    }
+}
+
+#[test]
+fn requested_handoff_waits_one_failure_timeout_for_the_target_to_sync() {
+    for (millis, active) in [(999, 1), (1001, 0)] {
+        let mut s = syncing_standby(millis);
+        s.node(Handoff, 1);
+        s.run(1500);
+        assert_eq!(s.world.serving(), [active]);
+    }
+}
+
+#[test]
+fn requested_handoff_survives_a_failed_preemption() {
+    let mut s = restarted_first_node(3);
+    s.until_in_flight(1, 0, |step| step == HandoffStep::Offer);
+    s.node(Handoff, 2);
+    s.node(Crash, 0);
+    s.run(500);
+    assert_eq!(s.world.serving(), [2]);
 }
 
 #[test]

@@ -16,6 +16,18 @@ fn lower_priority_steps_down() {
 }
 
 #[test]
+fn winner_leaves_a_term_that_both_have_used() {
+    let mut s = Scenario::new(2);
+    s.node(Isolate, 0);
+    (0..2).for_each(|node| s.node(Start, node));
+    s.until(|s| s.world.serving() == [0, 1]);
+    let shared = s.term(0);
+    assert_eq!(s.term(1), shared);
+    s.assert_converges();
+    assert!(s.term(0) > shared);
+}
+
+#[test]
 fn winner_freezes_until_term_is_persisted() {
     let mut s = Scenario::split(2);
     s.world.hosts[0].disk = Disk::Hung;
@@ -157,4 +169,17 @@ fn stale_heartbeats_demote_only_one() {
         1
     );
     assert_eq!(s.world.serving().len(), 1);
+}
+
+#[test]
+fn replacement_stays_active_if_the_paused_node_missed_its_heartbeats() {
+    let mut s = Scenario::converged(2);
+    let stale = s.election(0).heartbeat();
+    s.node(Pause, 0);
+    s.run(2000);
+    s.world.link_mut(1, 0).packets.clear();
+    s.inject_heartbeat(0, 1, stale);
+    s.step(Step::Resume(0));
+    s.always(100, |s| s.is_active(1));
+    assert_eq!(s.mode(0), ServingMode::Redirect(id(1)));
 }

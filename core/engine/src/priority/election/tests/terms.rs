@@ -1,4 +1,4 @@
-//! Term advances that clients or the token counter cause.
+//! Term advances that peers, clients or the token counter cause.
 
 use super::scenario::*;
 
@@ -9,6 +9,45 @@ fn overtaken_term_is_skipped() {
     s.inject(0, ElectionEvent::TermSeen(1001));
     s.until_serving(0);
     assert_eq!(s.term(0), 1002);
+}
+
+/// Node 0 is active, and node 2 has reported `term` to it as a standby of `active`.
+fn reported_by_standby(active: usize, term: u32) -> Scenario {
+    let mut s = Scenario::converged(3);
+    let heartbeat = Heartbeat {
+        term,
+        active: Some((id(active), s.election(active).incarnation())),
+        ..s.election(2).heartbeat()
+    };
+    s.inject_heartbeat(2, 0, heartbeat);
+    s.run(1000);
+    s
+}
+
+#[test]
+fn term_of_own_standby_is_overtaken() {
+    let s = reported_by_standby(0, 1000);
+    assert_eq!(s.term(0), 1001);
+}
+
+#[test]
+fn term_of_a_rivals_standby_only_bounds_the_next_term() {
+    let mut s = reported_by_standby(1, 1000);
+    assert_eq!(s.term_advances(), 0);
+    s.inject(0, ElectionEvent::LowOnTokens(true));
+    s.run(0);
+    assert_eq!(s.term(0), 1001);
+}
+
+#[test]
+fn excluded_node_starts_a_term_when_it_resumes() {
+    let mut s = Scenario::converged(1);
+    s.inject(0, ElectionEvent::Excluded(true));
+    s.always(1000, |s| s.world.serving().is_empty());
+    let term = s.term(0);
+    s.inject(0, ElectionEvent::Excluded(false));
+    assert_eq!(s.until_serving(0), 0);
+    assert!(s.term(0) > term);
 }
 
 #[test]
