@@ -444,11 +444,14 @@ public final class FairlockClient implements AutoCloseable {
      */
     public FairlockClient build() {
       NativeLibrary.load();
+      // This can fail for lack of a thread, and nothing would then free the native client.
+      Threads.cleaner();
       Reply reply = new Request("client.new").addOptions(options).call();
       long number = reply.number();
       var log = new ClientLog(reply.number(), onLog, logLocks);
+      var calls = new Calls(number, log, beforeAcquire);
       log.follow();
-      return new FairlockClient(new Calls(number, log, beforeAcquire), reply.list(Reply::text));
+      return new FairlockClient(calls, reply.list(Reply::text));
     }
 
     private Builder set(String name, Object value) {

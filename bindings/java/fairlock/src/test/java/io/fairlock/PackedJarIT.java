@@ -24,6 +24,8 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Assumptions;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -180,6 +182,7 @@ class PackedJarIT extends Fixture {
 
   @ParameterizedTest
   @ValueSource(strings = {"-DfirstCall=true", "-DfirstCall=false"})
+  @EnabledOnOs(OS.LINUX)
   void clientRecoversFromTheThreadLimit(String phase) throws Exception {
     assertEquals("", finish(start(ThreadLimit.class, phase, "-Xss1g", "-Xlog:disable")));
   }

@@ -64,6 +64,9 @@ public final class ThreadLimit {
 
   private static void limitAddressSpace(String bytes) throws Exception {
     String pid = "--pid=" + ProcessHandle.current().pid();
-    new ProcessBuilder("prlimit", pid, "--as=" + bytes + ":").inheritIO().start().waitFor();
+    var prlimit = new ProcessBuilder("prlimit", pid, "--as=" + bytes + ":").inheritIO().start();
+    if (prlimit.waitFor() != 0) {
+      throw new AssertionError("cannot set the limit");
+    }
   }
 }
