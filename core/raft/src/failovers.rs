@@ -1,6 +1,7 @@
 //! Delays the preemption by a node that keeps failing as the leader (Raft mode 7).
 //!
-//! The other members count its failures, because a node that crashes forgets its own backoff.
+//! Such a node would interrupt the service each time it returned. The other members count its
+//! failures, because a node that crashes forgets its own backoff.
 
 use crate::backoff::MAX_DELAY;
 use std::collections::BTreeMap;

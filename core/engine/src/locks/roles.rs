@@ -15,7 +15,7 @@ use std::ops::Range;
 pub enum Leases {
     /// Every lease starts again, because renewals may have been lost (Clustering 8, Durability 3).
     Restart,
-    /// Deadlines are kept, as in a handoff (Clustering 9).
+    /// Deadlines are kept, as in a handoff (Clustering 9) or a Raft failover (Raft mode 4).
     Exact,
 }
 

@@ -28,7 +28,7 @@ import net.javacrumbs.shedlock.support.LockException;
  * neither. A task can still unlock after the client has been closed.
  *
  * <p>A minimum hold cannot be lengthened. If an extension lengthens {@code lockAtLeastFor},
- * unlocking therefore replaces the lease with the rest of that time, and a failover starts it
+ * unlocking therefore replaces the lease with the rest of that time, and a failover can start it
  * again. If the client is closed or reaches no server, that unlock throws, and {@code
  * lockAtMostFor} applies.
  *
