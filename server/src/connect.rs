@@ -48,6 +48,8 @@ impl ConnectionOptions {
         let mut builder = self
             .builder()?
             .servers(format!("{scheme}{server}"))
+            // The caller reports this node's errors.
+            .on_log(|_| ())
             .connect_timeout(NODE_CONNECT_TIMEOUT)
             .retry_for(NODE_CONNECT_TIMEOUT)
             .follow_redirects(FollowRedirects::Listed);

@@ -44,7 +44,7 @@ struct QueryError {
     /// The full error, used if this is the only node.
     failure: Failure,
     /// Whether the node is only unreachable or busy, which is no mistake of the operator.
-    is_down: bool,
+    is_transient: bool,
 }
 
 impl NodeResponse {
@@ -208,20 +208,20 @@ fn timeout_error(server: &str) -> QueryError {
     QueryError {
         reason,
         failure,
-        is_down: true,
+        is_transient: true,
     }
 }
 
 fn query_error(error: Error) -> QueryError {
     let reason = error.server_failure().map(str::to_owned);
     let cause = error.source().and_then(|source| source.downcast_ref());
-    let is_down = match error.kind() {
+    let is_transient = match error.kind() {
         ErrorKind::ConnectionFailed => !cause.is_some_and(ConnectionError::is_tls_mismatch),
         ErrorKind::Refused { code } => code.as_str() == ErrorCode::Busy.as_str(),
         _ => false,
     };
     QueryError {
-        is_down,
+        is_transient,
         reason: reason.unwrap_or_else(|| error.to_string()),
         failure: error.into(),
     }
@@ -230,7 +230,7 @@ fn query_error(error: Error) -> QueryError {
 fn problem_warning(response: &NodeResponse) -> Option<String> {
     let error = match &response.result {
         Ok(status) => status.problem.as_ref()?,
-        Err(error) if error.is_down => return None,
+        Err(error) if error.is_transient => return None,
         Err(error) => &error.reason,
     };
     Some(format!("{} has a problem: {error}", response.server))
@@ -371,7 +371,11 @@ fn table_lines(responses: &[NodeResponse]) -> io::Result<Vec<u8>> {
             Err(error) => {
                 let none = || "-".to_owned();
                 let reason = escape_line(&error.reason);
-                let role = if error.is_down { "down" } else { "error" };
+                let role = match error.failure.code {
+                    _ if !error.is_transient => "error",
+                    exit::UNREACHABLE => "down",
+                    _ => "busy",
+                };
                 [
                     address,
                     role.to_owned(),

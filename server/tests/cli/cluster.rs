@@ -63,7 +63,7 @@ fn status_accepts_a_busy_node() {
     let servers = format!("--servers={},{}", healthy.address, busy.address());
     let status = outcome(fairlock(["status", &servers]));
     assert!(
-        status.code == 0 && status.out.contains("busy"),
+        status.code == 0 && status.out.contains(" busy "),
         "{status:?}"
     );
 }
