@@ -140,11 +140,12 @@ impl<T: Clone + Send + 'static> Reloader<T> {
         };
         let result = tokio::time::timeout(timeout, reload).await;
         let mut current = self.current();
-        current.status.error = Some(match result {
+        let error = match result {
             Ok(Ok(())) => return,
             Ok(Err(error)) => format!("cannot read {:?}: {error}", current.paths),
             Err(_) => format!("timed out reading {:?}", current.paths),
-        });
+        };
+        current.status.error = Some(error);
     }
 
     fn current(&self) -> MutexGuard<'_, Loaded<T>> {

@@ -40,9 +40,12 @@ impl AttemptError {
     pub(crate) fn is_misconfiguration(&self) -> bool {
         match self {
             Self::Transport(error) => error.is_tls_mismatch(),
-            Self::Rejected { code, .. } => code != ErrorCode::Busy.as_str(),
-            _ => false,
+            _ => self.is_rejection(),
         }
+    }
+
+    fn is_rejection(&self) -> bool {
+        matches!(self, Self::Rejected { code, .. } if code != ErrorCode::Busy.as_str())
     }
 }
 
@@ -286,8 +289,7 @@ impl Connection {
 
     /// Returns whether the server has rejected the client for a reason that will not pass by itself.
     pub(crate) fn is_rejected(&self) -> bool {
-        let busy = ErrorCode::Busy.as_str();
-        matches!(self.failure(), Some(AttemptError::Rejected { code, .. }) if code != busy)
+        self.failure().is_some_and(AttemptError::is_rejection)
     }
 
     /// Returns why the connection is down, or else why a request has failed on it since `since`.
