@@ -260,6 +260,10 @@ fn refuses_other_mode() {
             "{text}"
         );
     }
+    let text = error(cluster.try_start(0, |settings| settings.peers = None));
+    assert!(text.contains("`raft`: requires `peers`"), "{text}");
+    let text = error(cluster.try_start(0, |settings| settings.data_dir = None));
+    assert!(text.contains("`raft`: requires `data_dir`"), "{text}");
     assert!(!cluster.directory(0).exists());
 
     (0..2).for_each(|index| cluster.start(index));
