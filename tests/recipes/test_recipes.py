@@ -447,7 +447,8 @@ def test_celery_worker_logs_a_wrong_address(sandbox, tasks, capfd):
     address = sandbox.env["FAIRLOCK_SERVERS"] = sandbox.map_ports("127.0.0.1:7439")
     spawn_python(sandbox, "celery --app tasks worker -c 1 --without-mingle")
     eventually(lambda: result.state == "RETRY")
-    assert address in capfd.readouterr().err
+    # Celery stores the state before it sends the signal.
+    eventually(lambda: address in capfd.readouterr().err)
 
 
 def test_eager_celery_task_logs_no_loss(sandbox, client):
