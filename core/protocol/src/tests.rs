@@ -307,6 +307,9 @@ const REPLIES: &[&str] = &[
     "S role=active node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 cluster=00c0ffee00c0ffee",
     "W k 100000 #7",
     "g a:1 17 learner lagging 5 #7",
+    "g a:1 17 leader synced 0",
+    "g a:1 17 follower isolated 0",
+    "g a:1 17 follower unreachable 5",
     "G 1 #7",
     "S role=standby node=a:1 active=- term=1 held=0 waiting=0 connections=1 standbys=- server=0.1.0 mode=raft voters=3",
     "l k 5 1 0 - 127.0.0.1:4711 age=1 #7",
@@ -495,6 +498,15 @@ fn dash_denotes_no_name_or_prefix() {
             Prefix::parse(field.as_bytes()).map(Prefix::encoded),
             Ok(start.as_bytes())
         );
+    }
+}
+
+#[test]
+fn user_names_are_bounded_and_need_no_escaping() {
+    let longest = "u".repeat(limits::USER_BYTES);
+    assert!(is_user_name("café") && is_user_name(&longest));
+    for name in ["", "a b", "a\u{a0}b", "a:b", "a\x1b", &(longest + "u")] {
+        assert!(!is_user_name(name), "{name:?}");
     }
 }
 

@@ -52,3 +52,24 @@ impl Backoff {
         self.last = Some((Instant::now() + delay, delay));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_successor_is_passed_over_for_up_to_five_minutes() {
+        let second = Duration::from_secs(1);
+        let mut backoff = Backoff::new(second);
+        for delay in [4, 20, 84, 300, 300] {
+            backoff.nominate();
+            advance(2 * second).await;
+            backoff.update(false);
+            advance((delay - 1) * second).await;
+            assert!(backoff.is_active(), "{delay}");
+            advance(second).await;
+            assert!(!backoff.is_active(), "{delay}");
+        }
+    }
+}

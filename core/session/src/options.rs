@@ -144,3 +144,53 @@ impl AcquireOptions {
         Err(Error::invalid_argument(problem))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::ErrorKind;
+
+    const SECOND: Option<Duration> = Some(Duration::from_secs(1));
+
+    #[track_caller]
+    fn assert_invalid(expected: &str, set: impl FnOnce(&mut AcquireOptions)) {
+        let mut options = AcquireOptions::default();
+        set(&mut options);
+        let target = Target::Key(Key::encode(b"k").unwrap());
+        let Err(error) = options.command(target) else {
+            panic!("accepted {options:?}");
+        };
+        assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+
+    #[test]
+    fn errors_name_the_option() {
+        assert_invalid("lease", |o| o.lease = Some(Duration::MAX));
+        assert_invalid("deadline", |o| o.deadline = Some(Duration::MAX));
+        assert_invalid("min_hold", |o| o.min_hold = Duration::MAX);
+        assert_invalid("max_hold", |o| o.max_hold = Some(Duration::ZERO));
+        assert_invalid("limit", |o| o.limit = Some(0));
+        assert_invalid("weight", |o| o.weight = Some(1));
+        assert_invalid("value", |o| o.value = vec![b'x'; 513]);
+    }
+
+    #[test]
+    fn wait_and_deadline_are_mutually_exclusive() {
+        assert_invalid("cannot both be set", |o| {
+            o.wait = SECOND;
+            o.deadline = SECOND;
+        });
+    }
+
+    #[test]
+    fn try_accepts_neither_wait_nor_deadline() {
+        for (wait, deadline) in [(SECOND, None), (None, SECOND)] {
+            assert_invalid("does not wait", |o| {
+                o.is_try = true;
+                o.wait = wait;
+                o.deadline = deadline;
+            });
+        }
+    }
+}

@@ -46,6 +46,25 @@ async fn leader_that_cannot_receive_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_node_preempts_after_the_delay_unless_disabled() {
+    for (delay, leader) in [(Some(Duration::from_secs(3)), 0), (None, 1)] {
+        let mut world = World::new(2, 0);
+        world.preempt_delay = delay;
+        world.start(0);
+        world.start(1);
+        world.settle(0, 2).await;
+        world.request(0, RaftRequest::Leave);
+        world.settle(1, 2).await;
+        world.kill(0).await;
+        world.start(0);
+        world.run_for(2000).await;
+        assert_eq!(world.leader(), Some(1));
+        world.run_for(4000).await;
+        assert_eq!(world.leader(), Some(leader));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 #[ignore = "needs an optimized build; use `tests/run simulation`"]
 async fn node_that_cannot_dial_is_unhealthy_and_never_chosen() {
     let mut world = World::running(3, 0).await;
@@ -616,6 +635,44 @@ async fn grows_and_shrinks() {
         world.change(2, MembershipChange::Remove("2".into())).await,
         "quorum",
     );
+}
+
+/// Adds a node that does not apply its log, and so cannot catch up.
+async fn add_busy_node(world: &mut World) -> Result<(), ChangeError> {
+    let index = world.nodes.len();
+    world.add_node();
+    world.start(index);
+    world.nodes[index].app.busy = true;
+    let add = MembershipChange::Add(index.to_string());
+    world.change(0, add).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_member_is_a_learner_until_it_has_caught_up() {
+    let mut world = World::running(1, 0).await;
+    let state = |world: &World| {
+        let member = &world.nodes[0].app.status.members[1];
+        (member.is_voter(), member.health)
+    };
+    add_busy_node(&mut world).await.unwrap();
+    world.run_for(2000).await;
+    assert_eq!(state(&world), (false, Some(MemberHealth::Lagging)));
+    world.kill(1).await;
+    world.run_for(2000).await;
+    assert_eq!(state(&world), (false, Some(MemberHealth::Unreachable)));
+    world.start(1);
+    world.settle(0, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_seventeenth_member() {
+    let mut world = World::running(1, 0).await;
+    world.nodes[0].app.idle = true;
+    for index in 1..16 {
+        add_busy_node(&mut world).await.unwrap();
+        world.kill(index).await;
+    }
+    assert_refused(add_busy_node(&mut world).await, "already has 16 members");
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,6 +95,33 @@ async fn leader_stays_if_every_disk_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_commits_through_followers_while_its_write_hangs() {
+    let mut world = slow_cluster(0).await;
+    let epoch = world.nodes[0].app.epoch;
+    let forever = Duration::from_secs(3600);
+    world.nodes[0].files.set_fsync_time(forever);
+    world.commit(3).await;
+    assert_eq!(world.nodes[0].app.epoch, epoch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_node_is_the_last_choice_of_successor() {
+    let mut world = slow_cluster(0).await;
+    world.nodes[1].files.set_fsync_time(Duration::from_secs(2));
+    world.commit(3).await;
+    // Without new entries, the slow node catches up.
+    world.nodes[0].app.idle = true;
+    world.run_for(3000).await;
+    world
+        .until(|world| world.nodes[0].app.status.members[1].is_synced())
+        .await;
+    world.request(0, RaftRequest::Leave);
+    // Sooner than the election that would follow a failed handoff.
+    world.run_for(900).await;
+    assert_eq!(world.nodes[0].app.status.leader.as_deref(), Some("2"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn election_outlasts_the_writes_of_its_votes() {
     let mut world = slow_cluster(2000).await;
     let term = world.nodes[0].app.status.term;
@@ -134,6 +161,21 @@ async fn members_change() {
         .await;
     let remove = MembershipChange::Remove("1".into());
     world.change(0, remove).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_member_is_listed_only_once_committed() {
+    let mut world = slow_cluster(2000).await;
+    let members = |world: &World| world.nodes[0].app.status.members.len();
+    // A proposal in flight would delay the start of the change.
+    world.nodes[0].app.idle = true;
+    world.run_for(5000).await;
+    world.add_node();
+    world.start(3);
+    world.request(0, RaftRequest::Change(MembershipChange::Add("3".into())));
+    world.run_for(1500).await;
+    assert_eq!(members(&world), 3);
+    world.until(|world| members(world) == 4).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -192,6 +192,7 @@ pub(super) struct World {
     pub(super) committed: Vec<u64>,
     /// By default, a node compacts its log after about ten entries.
     pub(super) compaction_bytes: usize,
+    pub(super) preempt_delay: Option<Duration>,
 }
 
 impl World {
@@ -203,6 +204,7 @@ impl World {
             rng: fastrand::Rng::with_seed(seed),
             committed: Vec::new(),
             compaction_bytes: 5000,
+            preempt_delay: Some(Duration::from_secs(2)),
         };
         (0..size).for_each(|_| world.add_node());
         world
@@ -231,7 +233,7 @@ impl World {
             peers: (0..self.nodes.len()).map(|peer| peer.to_string()).collect(),
             heartbeat_interval: Duration::from_millis(250),
             failure_timeout: Duration::from_secs(1),
-            preempt_delay: Some(Duration::from_secs(2)),
+            preempt_delay: self.preempt_delay,
             compaction_bytes: self.compaction_bytes,
             retained_bytes: 1200,
         };

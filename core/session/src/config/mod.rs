@@ -370,6 +370,18 @@ mod tests {
     }
 
     #[test]
+    fn environment_does_not_complete_a_client_certificate() {
+        let variables = ["FAIRLOCK_CERT_FILE", "FAIRLOCK_KEY_FILE"];
+        let env = |name: &str| variables.contains(&name).then(|| "other.pem".into());
+        for (cert_file, key_file) in [(Some("cert.pem"), None), (None, Some("key.pem"))] {
+            let mut options = ClientOptions::default();
+            options.tls.cert_file = cert_file.map(PathBuf::from);
+            options.tls.key_file = key_file.map(PathBuf::from);
+            assert_invalid(options.resolve(Env(&env), true), "must be set together");
+        }
+    }
+
+    #[test]
     fn never_falls_back_to_plaintext() {
         for option in ["TLS", "CA_FILE", "CERT_FILE", "KEY_FILE", "SERVER_NAME"] {
             let name = format!("FAIRLOCK_{option}");

@@ -332,6 +332,14 @@ mod tests {
     }
 
     #[test]
+    fn equality_compares_kind_and_message() {
+        let error = Error::from_wire("denied", "one");
+        assert_eq!(error, Error::from_wire("denied", "one"));
+        assert_ne!(error, Error::from_wire("denied", "two"));
+        assert_ne!(error, Error::invalid_argument(error.to_string()));
+    }
+
+    #[test]
     fn reformats_invalid_duration() {
         let error = Error::invalid_duration("max_hold", Duration::ZERO, "positive");
         assert_eq!(error.to_string(), "max_hold must be positive, got 0ns");

@@ -142,3 +142,23 @@ impl ReplayLog {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_latest_overdue_requests() {
+        let mut log = ReplayLog::default();
+        let key = Key::encode(b"k").unwrap();
+        for number in 0..=65_536 {
+            log.keep(Replay::Cancel {
+                key: key.clone(),
+                tag: Tag::first(number),
+            });
+        }
+        let probe = log.take_overdue(true);
+        assert!(matches!(probe[..], [Replay::Cancel { tag, .. }] if tag.number == 1));
+        assert_eq!(log.take_overdue(true).len(), 65_535);
+    }
+}

@@ -96,6 +96,20 @@ fn request_moves_to_connection_that_answers_first() {
 }
 
 #[test]
+fn request_moves_from_silent_standby_to_another() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "c:1", "a:1,b:1,c:1");
+    }
+    h.acquire("k", Wait::Forever);
+    assert_eq!(h.line(1), "A k 30 0 #1");
+    h.advance(2 * SECOND);
+    let ping = h.lines(0).pop().expect("a ping");
+    h.reply(0, &ping);
+    assert_eq!(h.line(0), "A k 30 0 #1.1");
+}
+
+#[test]
 fn pings_when_only_sending() {
     let mut h = Harness::connected(&["a:1"]);
     // The client keeps sending requests and receives nothing.
@@ -170,6 +184,15 @@ fn handshake_times_out() {
     assert_eq!(h.sockets[&0].id, id);
     h.advance(1);
     assert_ne!(h.sockets.get(&0).map(|socket| socket.id), Some(id));
+}
+
+#[test]
+fn longer_connect_timeout_allows_slow_handshake() {
+    let timeout = Duration::from_secs(6);
+    let mut h = Harness::with(&["a:1"], |config| config.connect_timeout = timeout);
+    h.advance(5 * SECOND);
+    h.accept_all();
+    assert_eq!((h.sockets.len(), h.resets), (2, 0));
 }
 
 #[test]

@@ -315,6 +315,24 @@ fn deferred_try_acquire_fails_after_retry_for() {
 }
 
 #[test]
+fn discovered_connection_adds_an_attempt_only_if_established() {
+    for (is_established, attempts) in [(false, 2), (true, 3)] {
+        let mut h = Harness::with(&["a:1"], |config| config.retry_for = Duration::ZERO);
+        for slot in [0, 1] {
+            h.accept_as(slot, "active", "a:1", "a:1,b:1");
+        }
+        if is_established {
+            h.accept_as(2, "standby", "a:1", "a:1,b:1");
+        } else {
+            h.refuse(2);
+        }
+        let call = h.acquire("k", Wait::No);
+        assert_eq!(defer_and_decline(&mut h, 100), attempts);
+        assert_eq!(h.error(call), ErrorKind::ConnectionFailed);
+    }
+}
+
+#[test]
 fn queued_waiter_gets_full_retry_for_after_earlier_declines() {
     let mut h = Harness::connected(&["a:1"]);
     let call = h.acquire("k", Wait::Forever);
@@ -385,6 +403,20 @@ fn failover_resends_pending_requests() {
     h.reply(0, "A k 200 #1");
     let all = h.all_lines();
     assert!(all.is_empty(), "{all:?}");
+}
+
+#[test]
+fn failover_replays_only_recent_cancels() {
+    for (passed, expected) in [(2_900 * MS, &["C k #1"][..]), (3_100 * MS, &[])] {
+        let mut h = cluster();
+        h.reply(2, "N a:1");
+        let call = h.acquire("k", Wait::Forever);
+        h.cancel(call);
+        h.reply(0, "C k ok #1");
+        h.advance(passed);
+        h.reply(2, "N b:1");
+        assert_eq!(h.lines(1), expected);
+    }
 }
 
 #[test]
@@ -654,7 +686,7 @@ fn busy_connection_to_unavailable_node_is_replaced() {
     let lock = h.hold("held", 30_000, false).lock;
     h.acquire("a", Wait::Forever);
     h.acquire("b", Wait::Forever);
-    h.all_lines();
+    let waiters = [h.line(0), h.line(1)];
     let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
     let before = sockets(&h);
     h.submit(Command::RenewLock { lock, lease: None });
@@ -665,6 +697,8 @@ fn busy_connection_to_unavailable_node_is_replaced() {
     );
     h.advance(100 * MS);
     assert_ne!(sockets(&h)[slot], before[slot]);
+    let retry = format!("{}.1", waiters[slot]);
+    assert!(h.lines(1 - slot).contains(&retry), "its waiter is resent");
 }
 
 #[test]

@@ -355,6 +355,17 @@ fn acquire(key: &str, lease_ms: u64, wait: Wait) -> Command {
     }
 }
 
+fn attach(key: &str, number: u64) -> Command {
+    let Command::Acquire { key, options } = acquire(key, 30_000, Wait::No) else {
+        unreachable!()
+    };
+    Command::Attach {
+        key,
+        token: token(number),
+        options,
+    }
+}
+
 /// Returns the tag of a request, including the `#`.
 fn tag(line: &str) -> &str {
     line.rsplit(' ').next().expect("a field")

@@ -5,11 +5,12 @@ use super::*;
 const NODES: [&str; 5] = ["a:1", "b:1", "c:1", "d:1", "e:1"];
 
 /// Returns one command of each kind.
-fn commands() -> [Command; 5] {
+fn commands() -> [Command; 6] {
     let (key, token, lease) = (|| Key::encode(b"k").expect("a key"), token(7), Millis(1000));
     [
         acquire("k", 30_000, Wait::No),
         acquire("k", 30_000, wait_ms(900)),
+        attach("k", 7),
         Command::Inspect { key: key() },
         Command::Renew {
             key: key(),
@@ -101,6 +102,7 @@ impl Cluster {
                 .then(|| format!("E {opcode} k unavailable {tag} none"))?,
             _ if node != self.active => format!("M {opcode} k {} {tag}", NODES[self.active]),
             "A" => format!("A k 100 {tag}"),
+            "D" => format!("D k 100 {tag}"),
             "I" => format!("I k free 0 {tag}"),
             _ => format!("{opcode} k ok {tag}"),
         })

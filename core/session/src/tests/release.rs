@@ -217,6 +217,26 @@ fn release_with_many_stale_replies_is_replayed_once() {
 }
 
 #[test]
+fn ok_after_stale_restarts_the_replay_window() {
+    let mut h = Harness::new(&["a:1"]);
+    for slot in [0, 1] {
+        h.accept_as(slot, "active", "a:1", "a:1,b:1");
+    }
+    let grant = h.hold("k", 60_000, false);
+    release(&mut h, grant.lock);
+    h.advance(250 * MS);
+    let (first, second) = (h.line(0), h.line(1));
+    h.reply(0, &format!("R k stale {}", tag(&first)));
+    h.advance(200 * MS);
+    h.reply(1, &format!("R k ok {}", tag(&second)));
+    h.accept_as(2, "standby", "a:1", "a:1,b:1");
+    h.advance_alive(2_900 * MS);
+    h.all_lines();
+    h.reply(2, "N b:1");
+    assert!(h.lines(2).iter().any(|line| line.starts_with("R k 100 ")));
+}
+
+#[test]
 fn stale_after_redirect_or_unavailable_is_stale() {
     for reply in ["M R k a:1 TAG", "E R k unavailable TAG none"] {
         let mut h = Harness::connected(&["a:1"]);
@@ -456,6 +476,25 @@ fn token_call_fails_fast_when_rejected() {
             assert!(error.to_string().contains("a:1"), "{error}");
         }
     }
+}
+
+#[test]
+fn release_of_a_handle_outlasts_rejection() {
+    let mut h = Harness::connected(&["a:1"]);
+    let grant = h.hold("k", 60_000, false);
+    h.disconnect(0);
+    h.disconnect(1);
+    let call = release(&mut h, grant.lock);
+    for slot in [0, 1] {
+        h.connect(slot);
+        h.reply(slot, "E ? - auth wrong secret");
+    }
+    h.advance(3_300 * MS);
+    assert_eq!(h.result(call), None);
+    h.accept(0);
+    let line = h.line(0);
+    h.reply(0, &format!("R k ok {}", tag(&line)));
+    assert_eq!(h.result(call), Some(Ok(CallOutcome::Confirmed)));
 }
 
 #[test]

@@ -143,6 +143,17 @@ fn losing_one_key_loses_set() {
 }
 
 #[test]
+fn log_names_the_key_that_was_lost() {
+    let mut h = Harness::connected(&["a:1"]);
+    let lock = h.hold_set();
+    h.submit(Command::RenewLock { lock, lease: None });
+    h.respond("K b 2", "K b stale");
+    let losses = h.logs.iter().filter(|log| log.event == "lock_lost");
+    let keys: Vec<_> = losses.map(|log| log.key.as_deref()).collect();
+    assert_eq!(keys, [Some(&b"b"[..])]);
+}
+
+#[test]
 fn release_of_taken_set_waits_for_every_key() {
     for is_scope in [false, true] {
         let mut h = Harness::connected(&["a:1"]);

@@ -34,6 +34,18 @@ fn frozen_server_is_not_contention() {
 }
 
 #[test]
+fn frozen_server_fails_attach_and_query_after_five_seconds() {
+    let key = Key::encode(b"k").expect("a key");
+    for command in [attach("k", 100), Command::Inspect { key }] {
+        let mut h = Harness::connected(&["a:1"]);
+        let call = h.submit(command);
+        let (error, elapsed) = failure(&mut h, call);
+        assert_eq!(error.kind(), &ErrorKind::ConnectionFailed);
+        assert_eq!(elapsed, 5 * SECOND);
+    }
+}
+
+#[test]
 fn error_does_not_understate_silence() {
     // Either connection may have been replaced last when the call fails.
     for retry_for in (2000..8000).step_by(500) {
@@ -182,17 +194,10 @@ fn run_with_slow_commits(h: &mut Harness, call: CallId, commit_time: Micros) -> 
 fn slow_commits_do_not_move_a_request_forever() {
     for commit_time in [2500 * MS, 3500 * MS, 4 * SECOND, 4500 * MS] {
         let key = || Key::encode(b"k").expect("a key");
-        let Command::Acquire { options, .. } = acquire("k", 30_000, Wait::No) else {
-            unreachable!()
-        };
         let commands = [
             acquire("k", 30_000, Wait::No),
             acquire("k", 30_000, Wait::Forever),
-            Command::Attach {
-                key: key(),
-                token: token(100),
-                options,
-            },
+            attach("k", 100),
             Command::Inspect { key: key() },
             Command::Release {
                 key: key(),
@@ -270,6 +275,21 @@ fn spare_connection_to_same_node_is_no_failover() {
     assert_eq!(h.lines(2), ["A k 30 0 #1.1"], "the grant is not released");
     h.reply(2, "A k 100 #1.1");
     h.grant(call);
+}
+
+#[test]
+fn refused_spare_connection_is_redialed_after_backoff() {
+    let mut h = Harness::connected(&["a:1"]);
+    h.acquire("k", Wait::Forever);
+    h.advance(3 * SECOND);
+    h.refuse(2);
+    h.advance(2_700 * MS - 1);
+    assert!(!h.sockets.contains_key(&2));
+    h.advance(600 * MS + 1);
+    h.accept(2);
+    let ping = h.line(2);
+    h.reply(2, &ping);
+    assert_eq!(h.line(2), "A k 30 0 #1.1");
 }
 
 #[test]

@@ -138,6 +138,17 @@ fn stays_with_node_that_reconnects_promptly() {
 }
 
 #[test]
+fn does_not_wait_for_node_that_has_failed_to_reconnect() {
+    let mut h = healthy();
+    h.disconnect(0);
+    h.refuse(0);
+    h.advance_alive(3_300 * MS);
+    assert!(h.sockets.contains_key(&0), "the next dial has started");
+    h.reply(1, "N b:1");
+    assert_eq!((h.next_route(), h.logged_failovers()), (1, 1));
+}
+
+#[test]
 fn late_reply_sends_nothing_to_other_nodes() {
     for mut h in [healthy(), split()] {
         let lock = h.hold("k", 60_000, false).lock;
@@ -194,6 +205,19 @@ fn announcement_ends_with_its_connection_or_a_correction() {
         h.refuse(0);
         assert_eq!(h.logged_failovers(), 0);
     }
+}
+
+#[test]
+fn announcement_after_a_correction_restarts_the_ping_timeout() {
+    let mut h = healthy();
+    h.reply(1, "N b:1");
+    h.reply(1, "N a:1");
+    h.advance(600 * MS);
+    h.reply(1, "N b:1");
+    h.advance_answering(&[1], 740 * MS);
+    assert_eq!(h.logged_failovers(), 0);
+    h.advance_answering(&[1], 20 * MS);
+    assert_eq!(h.logged_failovers(), 1);
 }
 
 #[test]
