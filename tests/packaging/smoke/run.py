@@ -137,8 +137,8 @@ class Server(Case):
         peers = ",".join(addresses)
         options = ["--peers", peers, "--failure-timeout", "3", "--discovery-timeout", "60"]
         nodes = [
-            self.serve(*options, "--node", node, "--data-dir", str(self.dir / name), listen=node)
-            for name, node in zip("ab", addresses)
+            self.serve(*options, "--node", node, "--data-dir", f"{self.dir}/{n}", listen=node)
+            for n, node in enumerate(addresses)
         ]
         self.env["FAIRLOCK_SERVERS"] = peers
         token = self.cli("acquire", "--retry-for", "30", "--lease", "300", "k")
