@@ -141,7 +141,8 @@ pub(crate) async fn check_peers_stopped(network: &Network, files: &Files) -> io:
             let reason = format!(
                 "this node was recovered, but {peer} was still serving when it started, so the \
                  recovery is not needed: empty this node's data directory, and let it rejoin. To \
-                 replace that cluster anyway, stop all its nodes and run `fairlock recover` again"
+                 replace that cluster anyway, stop all its nodes and run `fairlock recover` on the \
+                 one with the highest last entry"
             );
             files.write_refusal(&reason)?;
             Err(io::Error::other(reason))

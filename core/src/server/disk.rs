@@ -122,8 +122,9 @@ impl DataDir {
         create_directory(path).map_err(&error)?;
         let mut options = File::options();
         options.read(true).write(true).truncate(false).create(true);
-        let lock = CloseOnFork::open(|| options.open(path.join("lock")));
-        let (mut lock, guard) = lock.map_err(&error)?;
+        let lock_path = path.join("lock");
+        let lock = CloseOnFork::open(|| options.open(&lock_path));
+        let (mut lock, guard) = lock.map_err(directory_error(&lock_path))?;
         FileExt::try_lock(&lock).map_err(|error| lock_error(path, &lock, error))?;
         lock.set_len(0).map_err(&error)?;
         writeln!(lock, "{}", std::process::id()).map_err(&error)?;
@@ -310,11 +311,13 @@ pub(super) fn check_mode(
     let text = match mode {
         ClusterMode::Priority if root.join(RAFT_DIRECTORY).exists() => {
             "was used with `cluster_mode = raft`, or converted to it by `fairlock recover`; use \
-             that mode, or stop all nodes and use an empty directory once all leases have ended"
+             that mode with the previous `peers`, or follow docs/runbooks/change-mode.md to start \
+             with an empty directory, which has none of its locks"
         }
         ClusterMode::Raft if has_priority_state(root, node)? => {
-            "was used with `cluster_mode = priority`; to change the mode and keep the locks, run \
-             `fairlock recover` on one node, and empty the directories of the others"
+            "was used with `cluster_mode = priority`; to change the mode and keep the locks, stop \
+             all nodes, run `fairlock recover` on the one that was active last, and empty the \
+             directories of the others"
         }
         _ => return Ok(()),
     };
