@@ -544,6 +544,19 @@ fn sigterm_stops_child_in_another_session() {
 }
 
 #[test]
+fn supervisor_alone_signals_its_child_in_another_session() {
+    let server = Server::start();
+    let supervisor = r#"trap 'kill -USR1 $!' TERM; setsid sh -c "$WORKER" & wait; wait"#;
+    let worker = "trap 'echo clean; exit' USR1; echo; while :; do sleep 0.05; done";
+    let mut command = server.fairlock(script(r#"sh -c "$SUPERVISOR" & wait"#));
+    command.envs([("SUPERVISOR", supervisor), ("WORKER", worker)]);
+    let mut process = Process::start(command);
+    process.line();
+    process.signal(Signal::TERM);
+    assert_eq!(process.wait().out, "clean\n");
+}
+
+#[test]
 fn reload_by_sighup_leaves_daemon_outside_job() {
     let server = Server::start();
     let text =

@@ -49,6 +49,8 @@ struct JobMember {
     depth: usize,
     /// Whether it is in the session but an ancestor is not, like the job of a nested `run`.
     is_nested: bool,
+    /// Whether an ancestor is in the session but it is not, like the command of a running `su`.
+    is_supervised: bool,
 }
 
 /// Which descendants a scan finds.
@@ -178,7 +180,9 @@ impl ProcessTree {
         }
         let has_received = signal.sent_to_group.then_some(self.group);
         self.signal(number, Reach::Session, |member| {
-            select(member.pid) && !member.is_nested && !is_in_group(member.pid, has_received)
+            // `su` and a nested `run` forward the signal. A second one could interrupt a cleanup.
+            let is_forwarded = member.is_nested || member.is_supervised;
+            select(member.pid) && !is_forwarded && !is_in_group(member.pid, has_received)
         });
         true
     }
@@ -260,6 +264,7 @@ impl ProcessTree {
                 pid: self.command,
                 depth: 0,
                 is_nested: false,
+                is_supervised: false,
             });
         }
         members.sort_by_key(|member| member.depth);
@@ -271,11 +276,12 @@ impl ProcessTree {
         let in_session =
             |pid| getsid(Some(pid)).is_ok_and(|id| [self.session, self.command].contains(&id));
         let is_stopping = getsid(Some(pid)).is_ok_and(|id| self.stopping_sessions.contains(&id));
-        let mut belongs = in_session(pid) || is_stopping;
+        let belongs = in_session(pid) || is_stopping;
         if !belongs && reach == Reach::Session {
             return Ok(None);
         }
         let (mut ancestor, mut is_nested) = (pid, false);
+        let mut is_supervised = false;
         for depth in 0..MAX_DEPTH {
             let Some((parent, is_zombie)) = processes::parent(ancestor)? else {
                 break;
@@ -285,13 +291,14 @@ impl ProcessTree {
             }
             let is_top = parent.as_raw() <= 1;
             if parent == getpid() || is_top && self.owns_orphan(ancestor) {
-                return Ok(belongs.then_some(JobMember {
+                return Ok((belongs || is_supervised).then_some(JobMember {
                     pid,
                     depth,
                     is_nested: is_nested && in_session(pid),
+                    is_supervised: is_supervised && !in_session(pid),
                 }));
             }
-            belongs |= in_session(parent);
+            is_supervised |= in_session(parent);
             is_nested |= !in_session(parent);
             // A parent outside the job may never reap its zombies.
             if is_top || is_zombie && is_nested {
