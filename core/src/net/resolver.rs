@@ -1,5 +1,6 @@
 //! Name resolution that tolerates slow and failing name servers.
 
+use crate::sys::fork::delay_forks;
 use crate::sys::thread;
 use fairlock_session::Address;
 use std::collections::HashMap;
@@ -89,7 +90,7 @@ impl Resolver {
             return;
         }
         let (lookup, cache, name) = (self.lookup, self.cache.clone(), address.clone());
-        let run = move || finish_lookup(&cache, &name, lookup(name.as_str()));
+        let run = move || finish_lookup(&cache, &name, delay_forks(|| lookup(name.as_str())));
         if let Err(error) = thread::spawn("fairlock-dns", run) {
             finish_lookup(&self.cache, address, Err(error));
         }

@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
-pub(crate) use imp::CloseOnFork;
+pub(crate) use imp::{CloseOnFork, delay_forks};
 
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 
@@ -116,18 +116,26 @@ impl<T: Send + Sync> Drop for PerProcess<T> {
 #[cfg(unix)]
 mod imp {
     use super::GENERATION;
+    use crate::sys::clock;
     use crate::sys::thread::without_cancellation;
     use std::cell::Cell;
     use std::io;
     use std::mem::ManuallyDrop;
     use std::os::fd::AsRawFd;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
     use std::sync::{Mutex, MutexGuard, PoisonError};
+    use std::time::Duration;
 
     type DescriptorsGuard = MutexGuard<'static, Vec<bool>>;
 
     /// Whether a child must close the descriptor at each index. It never ends with `false`.
     static DESCRIPTORS: Mutex<Vec<bool>> = Mutex::new(Vec::new());
+
+    /// A lookup that takes longer is waiting for a name server, and must not stall the application.
+    const MAX_DELAY_MICROS: u64 = 100_000;
+    /// The number of running calls of [`delay_forks`], and until when a fork waits for them.
+    static DELAYING: AtomicUsize = AtomicUsize::new(0);
+    static DELAY_END: AtomicU64 = AtomicU64::new(0);
 
     thread_local! {
         /// Keeps `DESCRIPTORS` locked while this thread forks. Without a destructor, it remains
@@ -155,6 +163,10 @@ mod imp {
             .take()
             .unwrap_or_else(|| ManuallyDrop::new(descriptors()));
         FORK_GUARD.set(Some(guard));
+        let end = DELAY_END.load(Ordering::Relaxed);
+        while DELAYING.load(Ordering::Acquire) > 0 && clock::now() < end {
+            without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
+        }
     }
 
     extern "C" fn in_parent() {
@@ -163,6 +175,7 @@ mod imp {
 
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
+        DELAYING.store(0, Ordering::Relaxed);
         if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
             without_cancellation(|| {
                 for (fd, _) in (0..).zip(descriptors.drain(..)).filter(|(_, close)| *close) {
@@ -171,6 +184,22 @@ mod imp {
                 }
             });
         }
+    }
+
+    /// Makes a fork wait briefly for `call`.
+    ///
+    /// With glibc, a child that is forked during `pthread_create` can free memory twice, and one
+    /// that is forked during `getaddrinfo` can inherit a locked mutex.
+    pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
+        install_handlers();
+        // A fork holds this lock, so no call begins during one.
+        let guard = descriptors();
+        DELAY_END.store(clock::now() + MAX_DELAY_MICROS, Ordering::Relaxed);
+        DELAYING.fetch_add(1, Ordering::Relaxed);
+        drop(guard);
+        let result = call();
+        DELAYING.fetch_sub(1, Ordering::Release);
+        result
     }
 
     /// Closes a descriptor in forked children. Must be dropped before the descriptor is closed.
@@ -207,6 +236,16 @@ mod imp {
     }
 
     #[test]
+    fn fork_waits_for_a_call_but_not_forever() {
+        let started = clock::now();
+        delay_forks(|| {
+            before_fork();
+            in_parent();
+        });
+        assert!(clock::now() >= started + MAX_DELAY_MICROS);
+    }
+
+    #[test]
     fn tolerates_double_registration() {
         before_fork();
         before_fork();
@@ -222,6 +261,10 @@ mod imp {
     use std::io;
 
     pub(super) fn install_handlers() {}
+
+    pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
+        call()
+    }
 
     #[derive(Debug)]
     pub(crate) struct CloseOnFork;

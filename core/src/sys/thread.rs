@@ -3,6 +3,7 @@
 //! The kernel delivers a process's signals to any thread that does not block them. If that were a
 //! library thread, an application that uses `sigwait` would miss the signal or be killed by it.
 
+use super::fork::delay_forks;
 use std::ffi::c_int;
 use std::io;
 use std::thread::{Builder, JoinHandle};
@@ -16,7 +17,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 ) -> io::Result<JoinHandle<T>> {
     // The new thread inherits the mask, so it never runs with signals unblocked.
     let previous = imp::swap_mask(&imp::asynchronous_signals());
-    let thread = Builder::new().name(name.to_owned()).spawn(body);
+    let thread = delay_forks(|| Builder::new().name(name.to_owned()).spawn(body));
     imp::swap_mask(&previous);
     thread.map_err(|error| io::Error::new(error.kind(), format!("cannot start a thread: {error}")))
 }
