@@ -73,6 +73,8 @@ for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlo
     packaging/systemd/secret.conf; do
     install -m 644 "$project/$file" "$target/share/doc/fairlock/"
 done
+[ ! -e "$project/THIRD-PARTY-LICENSES" ] ||
+    install -m 644 "$project/THIRD-PARTY-LICENSES" "$target/share/doc/fairlock/"
 for folder in docs docs/runbooks; do
     install -d "$target/share/doc/fairlock/$folder"
     find "$project/$folder" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
