@@ -122,7 +122,7 @@ test('a node that rejects the login causes a warning', async () => {
     const node = createServer((socket) => socket.on('error', () => {}).end('E H - auth no\\n'))
     await new Promise((resolve) => node.listen(0, '127.0.0.1', resolve))
     const client = new Client({ servers: '127.0.0.1:' + node.address().port })
-    await client.connect().catch(() => {})
+    await client.acquire('k').catch(() => {})
     process.exit()`)
   assert.match(errors, /FairlockWarning: cannot connect: .*auth/)
 })
