@@ -32,13 +32,13 @@ def clean_env(extra=None):
     return base | (extra or {})
 
 
-def run(*command, env=None, **options):
+def run(*command, env=None, timeout=TIMEOUT, **options):
     return subprocess.run(
         [str(word) for word in command],
         env=clean_env(env),
         capture_output=True,
         text=True,
-        timeout=TIMEOUT,
+        timeout=timeout,
         **options,
     )
 
