@@ -49,6 +49,7 @@ impl Priority {
     fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
+        let is_serving = serving_term.is_some();
         let mut merges = self.merges.values();
         let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
         let renewal_due = self.term_renewal.poll(
@@ -63,7 +64,7 @@ impl Priority {
             Some(ElectionEvent::Excluded(!self.election.is_excluded()))
         } else if self.has_peers() && status != self.election.replica() {
             Some(ElectionEvent::ReplicaChanged(status))
-        } else if let Some(term) = self.client_terms.poll(cx.now.time, serving_term.is_some()) {
+        } else if let Some(term) = self.client_terms.poll(cx.now.time, is_serving, cx.engine) {
             Some(match serving_term {
                 Some(_) => ElectionEvent::TermSeen(term),
                 None => ElectionEvent::TermReported(term),
@@ -107,7 +108,7 @@ impl Priority {
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
             Effect::AdvanceTerm(term) => {
                 let reported = self.client_terms.highest();
-                if (cx.engine.term() + 1..term).contains(&reported) {
+                if (cx.engine.term()..term).contains(&reported) {
                     log_rate_limited!(
                         now,
                         info,

@@ -1,9 +1,10 @@
 //! Terms that no peer reports: those that clients have seen, and those that an absent peer may have
 //! used (Fencing tokens 3 and 6 in `docs/semantics.md`).
 
+use crate::locks::{Engine, term_of};
 use crate::log_rate_limited;
 use crate::time::{Now, Time};
-use fairlock_protocol::Millis;
+use fairlock_protocol::{Millis, Token};
 
 /// How far a client's term may be ahead of the wall clock: one year.
 const MAX_CLIENT_LEAD: u32 = 31_536_000;
@@ -16,7 +17,7 @@ const RENEWAL_DELAY: Millis = Millis(30_000);
 pub(super) struct ClientTerms {
     /// Replaces an implausible wall clock. Clients cannot move it.
     initial: u32,
-    highest: u32,
+    highest: Option<Token>,
     pending: bool,
     next_advance: Time,
 }
@@ -25,14 +26,15 @@ impl ClientTerms {
     pub(super) fn new(initial: u32) -> Self {
         Self {
             initial,
-            highest: 0,
+            highest: None,
             pending: false,
             next_advance: Time(0),
         }
     }
 
-    pub(super) fn report(&mut self, now: Now, term: u32, current: u32) {
-        if term <= current.max(self.highest) {
+    pub(super) fn report(&mut self, now: Now, token: Token, engine: &Engine) {
+        let term = term_to_exceed(token, engine);
+        if term <= engine.term() || Some(token) <= self.highest {
             return;
         }
         let base = if now.wall == 0 {
@@ -49,12 +51,12 @@ impl ClientTerms {
             );
             return;
         }
-        self.highest = term;
+        self.highest = Some(token);
         self.pending = true;
     }
 
     /// Returns a term to pass to the election. Only an active node is rate-limited.
-    pub(super) fn poll(&mut self, now: Time, active: bool) -> Option<u32> {
+    pub(super) fn poll(&mut self, now: Time, active: bool, engine: &Engine) -> Option<u32> {
         if !self.pending || (active && now < self.next_advance) {
             return None;
         }
@@ -62,7 +64,7 @@ impl ClientTerms {
         if active {
             self.next_advance = now.after(INTERVAL);
         }
-        Some(self.highest)
+        Some(term_to_exceed(self.highest?, engine))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -70,8 +72,17 @@ impl ClientTerms {
     }
 
     pub(super) fn highest(&self) -> u32 {
-        self.highest
+        self.highest.map_or(0, term_of)
     }
+}
+
+/// A cluster that has lost its state can reuse a term. If `token` is above those that the active
+/// node has issued in the same term, it counts as the next term, so that the node advances.
+fn term_to_exceed(token: Token, engine: &Engine) -> u32 {
+    let term = term_of(token);
+    let is_reused =
+        engine.is_active() && term == engine.term() && Some(token) > engine.table().highest_token();
+    term + u32::from(is_reused)
 }
 
 /// Decides when the active node renews its term, which moves its tokens up to the wall clock.

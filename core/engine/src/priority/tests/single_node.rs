@@ -33,8 +33,12 @@ fn term_writes(cluster: &mut Priority, host: &mut Host) -> Vec<u32> {
 }
 
 fn seen(term: u64) -> ClusterInput<'static> {
+    seen_token(term << 32)
+}
+
+fn seen_token(token: u64) -> ClusterInput<'static> {
     ClusterInput::TokenSeen {
-        token: Token::new(term << 32).unwrap(),
+        token: Token::new(token).unwrap(),
         trusted: true,
     }
 }
@@ -59,6 +63,39 @@ fn clients_advance_term_once_per_second() {
     assert_eq!(cluster.mode(), ServingMode::Serve);
     host.sleep(1000);
     assert_eq!(term_writes(&mut cluster, &mut host), [21]);
+}
+
+/// A cluster that has lost its state can start a term for the second time (Fencing tokens 6).
+#[test]
+fn higher_token_of_same_term_advances_term() {
+    // The higher token has a later counter, or is from a later node.
+    for lead in [1, 1 << 28] {
+        let (mut cluster, mut host) = start(0);
+        let issued = host.acquire("a").get();
+        cluster.handle(&mut host.cx(), seen_token(issued));
+        assert!(term_writes(&mut cluster, &mut host).is_empty());
+        cluster.handle(&mut host.cx(), seen_token(issued + lead));
+        assert_eq!(cluster.mode(), ServingMode::Freeze);
+        for term in term_writes(&mut cluster, &mut host) {
+            cluster.handle(&mut host.cx(), ClusterInput::TermWritten(term));
+        }
+        assert!(host.acquire("b").get() > issued + lead);
+    }
+}
+
+#[test]
+fn token_of_term_being_written_advances_term_again() {
+    let (mut cluster, mut host) = start(0);
+    let reported = (11 << 32) + 100;
+    cluster.handle(&mut host.cx(), seen(10));
+    assert_eq!(term_writes(&mut cluster, &mut host), [11]);
+    cluster.handle(&mut host.cx(), seen_token(reported));
+    cluster.handle(&mut host.cx(), ClusterInput::TermWritten(11));
+    host.sleep(1000);
+    for term in term_writes(&mut cluster, &mut host) {
+        cluster.handle(&mut host.cx(), ClusterInput::TermWritten(term));
+    }
+    assert!(host.acquire("a").get() > reported);
 }
 
 #[test]
