@@ -2,7 +2,7 @@
 
 use crate::nodes::{server, server_with};
 use fairlock::{Server, ServerError};
-use fairlock_test_support::{RawClient, TIMEOUT, TempDir, token};
+use fairlock_test_support::{RawClient, TIMEOUT, TempDir};
 use std::time::Instant;
 
 #[test]
@@ -34,15 +34,7 @@ fn shutdown_times_out_slow_consumer() {
         settings.drain_timeout = std::time::Duration::from_millis(300);
     });
     let mut client = RawClient::connect(server.address());
-    let pad = "k".repeat(500);
-    for number in 0..2000 {
-        client.send_line(&format!("A {pad}{number} 60 5"));
-    }
-    for _ in 0..2000 {
-        token(&client.read_line());
-    }
-    client.send("L - 100000\n".repeat(20).as_bytes());
-    client.read_line();
+    client.leave_replies_unread();
     let started = Instant::now();
     server.stop_blocking().expect("graceful shutdown");
     assert!(started.elapsed() < TIMEOUT);

@@ -53,28 +53,18 @@ fn signals_shut_down_gracefully() {
     }
 }
 
-/// An open connection prolongs the graceful shutdown. On a busy host it may still finish before the
-/// second signal, so the test retries.
 #[test]
 fn second_signal_exits_immediately() {
-    for _ in 0..10 {
-        let server = Server::start_with(&["--drain-timeout", "60"], &[]);
-        let mut client = TcpStream::connect(&server.address).expect("connect");
-        client.write_all(b"H 1\n").expect("write");
-        let mut reply = [0; 3];
-        client.read_exact(&mut reply).expect("read reply");
-        let mut process = server.process();
-        process.signal(Signal::TERM);
-        process.wait_for_stderr("leaving");
-        process.signal(Signal::INT);
-        let outcome = process.wait();
-        if outcome.code == 130 {
-            assert!(outcome.err.contains("exiting immediately"), "{outcome:?}");
-            return;
-        }
-        assert_eq!(outcome.code, 0, "{outcome:?}");
-    }
-    panic!("the shutdown always finished before the second signal");
+    let server = Server::start_with(&["--drain-timeout", "60"], &[]);
+    let mut client = RawClient::connect(&server.address);
+    client.leave_replies_unread();
+    let mut process = server.process();
+    process.signal(Signal::TERM);
+    process.wait_for_stderr("leaving");
+    process.signal(Signal::INT);
+    let outcome = process.wait();
+    assert_eq!(outcome.code, 130, "{outcome:?}");
+    assert!(outcome.err.contains("exiting immediately"), "{outcome:?}");
 }
 
 /// The implausible `seen` value makes the server write a log line.

@@ -50,6 +50,20 @@ impl RawClient {
         self.socket().local_addr().expect("connected socket")
     }
 
+    /// Requests more than the socket buffers hold, and stops reading. Unlike an idle connection,
+    /// this delays a graceful shutdown.
+    pub fn leave_replies_unread(&mut self) {
+        let pad = "k".repeat(500);
+        for number in 0..2000 {
+            self.send_line(&format!("A {pad}{number} 60 5"));
+        }
+        for _ in 0..2000 {
+            token(&self.read_line());
+        }
+        self.send("L - 100000\n".repeat(20).as_bytes());
+        self.read_line();
+    }
+
     /// Half-closes the connection.
     pub fn shutdown_write(&self) {
         self.socket()
