@@ -170,11 +170,11 @@ impl Survivors {
         Some(self.journals.as_ref()?.iter().find(has_change)?.node)
     }
 
-    /// Returns whether power loss may have cut short the term in which `node` issued `token`. A
-    /// hello with such a token does not keep the restarted node waiting (Clustering 3).
-    pub(super) fn may_have_lost_with_power(&self, token: Token, node: usize) -> bool {
-        let cut_terms = &self.processes[node].cut_terms;
-        usize::from(node_of(token)) == node && cut_terms.contains(&term_of(token))
+    /// Returns whether power loss may have cut short the term in which `token` was issued. A hello
+    /// with such a token does not keep the restarted issuer waiting (Clustering 3).
+    pub(super) fn may_have_lost_with_power(&self, token: Token) -> bool {
+        let issuer = &self.processes[usize::from(node_of(token))];
+        issuer.cut_terms.contains(&term_of(token))
     }
 
     /// Records that a node may have become active without the others' journals (Durability 7).
