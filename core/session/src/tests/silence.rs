@@ -261,6 +261,20 @@ fn late_grant_on_stalled_connection_is_no_second_grant() {
 }
 
 #[test]
+fn grant_to_several_attempts_is_released_once() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+    // After this delay, the grant needs a confirmation.
+    h.now += 4 * SECOND;
+    h.reply(1, "A k 100 #1");
+    h.reply(0, "A k 100 #1.1");
+    h.cancel(call);
+    let mut releases = h.all_lines();
+    releases.retain(|(_, line)| line.starts_with("R k 100 "));
+    assert_eq!(releases.len(), 1, "{releases:?}");
+}
+
+#[test]
 fn spare_connection_to_same_node_is_no_failover() {
     let mut h = Harness::new(&["a:1"]);
     for slot in [0, 1] {
