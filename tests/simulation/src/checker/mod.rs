@@ -599,7 +599,9 @@ impl Checker {
         }
     }
 
+    /// Forgets the locks and calls that the finished or killed clients have left behind.
     pub(crate) fn release_all(&mut self) {
+        self.calls = Calls::default();
         self.holders = Holders::default();
     }
 
