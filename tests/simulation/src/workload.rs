@@ -82,6 +82,8 @@ pub(crate) struct Workload {
     /// The last leader that it observed, once it has observed.
     leader: Option<Option<Token>>,
     next_step: Micros,
+    /// When an idle workload may repeat a failed lookup of the leader.
+    next_lookup: Micros,
     paused_until: Micros,
     /// Whether it only keeps its locks and observes the election.
     idle: bool,
@@ -105,6 +107,7 @@ impl Workload {
             free_key_lock: None,
             leader: None,
             next_step: 0,
+            next_lookup: 0,
             paused_until: 0,
             idle: false,
             finishing: false,
@@ -239,6 +242,8 @@ impl Workload {
             if self.calls.is_empty() && cx.checker.unsent_release(Some(self.client)).is_none() {
                 session.drain(now);
             }
+        } else if self.idle && cx.now < self.next_lookup {
+            self.next_step = self.next_lookup;
         } else if self.idle {
             self.next_step = NEVER;
             if !self.is_observing() && !self.is_closed {
@@ -523,6 +528,9 @@ impl Workload {
                 may_fail &= known.is_none();
                 if let Ok(CallOutcome::Leader(leader)) = &result {
                     self.leader = Some(leader.as_ref().map(|leader| leader.token));
+                } else {
+                    // Without `retry_for`, the application itself must back off.
+                    self.next_lookup = cx.now + 100 * MS;
                 }
             }
             // A renewal fails if its lock is released or expires first.
