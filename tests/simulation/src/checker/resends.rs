@@ -8,11 +8,15 @@ const MAX_PER_SECOND: u32 = 60;
 /// The renewal of a very short lease is resent every 25 ms (Leases 7), and each may follow a
 /// redirect. Concurrent renewals of one lock for the same duration also count as one request.
 const MAX_RENEWALS_PER_SECOND: u32 = 120;
+/// Each announced failover allows an attempt and a redirect on every connection (Clients 5), and a
+/// healed link can deliver several announcements at once.
+const MAX_ATTEMPTS_PER_SECOND: u32 = 120;
 
 /// What the transmissions of one request have in common.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Identity {
-    Tag(u64),
+    Attempt(u64),
+    Cancel(u64),
     Observation(Option<Token>),
     /// The duration, in whole seconds, distinguishes concurrent renewals of one lock.
     Renewal(Token, u64),
@@ -40,6 +44,7 @@ impl Resends {
             *count += 1;
             let limit = match request {
                 Identity::Renewal(..) => MAX_RENEWALS_PER_SECOND,
+                Identity::Attempt(_) => MAX_ATTEMPTS_PER_SECOND,
                 _ => MAX_PER_SECOND,
             };
             if *count > limit {
@@ -55,9 +60,9 @@ impl Resends {
 fn identify(line: &[u8]) -> Option<Identity> {
     match Request::parse(line.strip_suffix(b"\n")?).ok()? {
         Request::Acquire { tag, .. } | Request::Attach { tag, .. } => {
-            Some(Identity::Tag(tag?.number))
+            Some(Identity::Attempt(tag?.number))
         }
-        Request::Cancel { tag, .. } => Some(Identity::Tag(tag.number)),
+        Request::Cancel { tag, .. } => Some(Identity::Cancel(tag.number)),
         Request::Observe { known, .. } => Some(Identity::Observation(known.flatten())),
         Request::Renew { token, lease, .. } => Some(Identity::Renewal(token, lease.0 / 1000)),
         Request::Release { token, .. } => Some(Identity::Release(token)),
