@@ -50,6 +50,8 @@ pub(super) struct NodeModel {
     online_at: Micros,
     /// When it last exited, or was paused or resumed.
     failed_at: Micros,
+    /// Whether power loss caused its last exit.
+    pub(super) lost_power: bool,
     /// When a peer last stopped waiting for it.
     skipped_at: Micros,
     pub(super) recovered: Position,
@@ -265,6 +267,7 @@ impl Model {
             Stopped(node) | Crashed(node, _) => {
                 let node = &mut self.nodes[node];
                 (node.running, node.stopping, node.paused, node.synced) = Default::default();
+                node.lost_power = matches!(event, Crashed(_, Crash::PowerLoss));
                 self.last_exit = now;
             }
             Paused(node) => {

@@ -9,6 +9,8 @@ use std::ops::Range;
 /// How long a client may take to notice that a node is silent or has returned: a stalled request
 /// or an unanswered dial, and a retransmission (Clients 3 and 4).
 pub(super) const DETECTION_TIME: Micros = 3500 * MS;
+/// How long a client stays with a silent node although another has taken over (Clients 16).
+const MIN_SILENCE: Micros = 750 * MS;
 
 #[derive(Clone, Default)]
 struct Client {
@@ -24,6 +26,8 @@ pub(super) struct Service {
     serving: Vec<usize>,
     /// Whether clients that reach the serving nodes can be expected to use them.
     is_available: bool,
+    /// Until when the clients may stay with an active node that has lost power.
+    silent_until: Micros,
     /// When each node last served, unless it has redirected its clients since.
     served_at: PerNode<Option<Micros>>,
     /// Whether another node served at that time.
@@ -46,6 +50,7 @@ impl Service {
             clients: vec![client; plan.clients],
             serving: Vec::new(),
             is_available: false,
+            silent_until: 0,
             served_at: PerNode::default(),
             had_rival: PerNode::default(),
             interrupted_at: PerNode::default(),
@@ -80,11 +85,17 @@ impl Service {
                     self.is_available = false;
                 }
                 // Its successor announces the failover.
-                None if !self.had_rival[node] => self.served_at[node] = None,
+                None if !self.had_rival[node] => {
+                    let has_served = self.served_at[node].take().is_some();
+                    if has_served && model.nodes()[node].lost_power && !model.is_raft() {
+                        self.silent_until = now + MIN_SILENCE;
+                    }
+                }
                 // Its clients stay until it has refused or ignored them for a while (Clients 16).
                 _ => self.is_available &= !self.served_at[node].is_some_and(is_recent),
             }
         }
+        self.is_available &= now >= self.silent_until;
     }
 
     /// A client has service if the cluster is available, and it reaches every node that serves.
