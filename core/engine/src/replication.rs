@@ -83,11 +83,12 @@ impl Watermarks {
         let draining = cluster.serving_state(engine) == ServingState::Draining;
         Self {
             results: written,
-            leases: match acknowledged {
-                Some(acknowledged) if !draining => synced.min(acknowledged),
-                // There are too few standbys to wait for (Clustering 5). Or none has taken over in
-                // a shutdown, and the node could exit before one acknowledges a renewal.
-                _ => synced,
+            // If no standby has taken over in a shutdown, the node could exit before one
+            // acknowledges a renewal.
+            leases: if draining {
+                synced
+            } else {
+                synced.min(acknowledged)
             },
             others: written,
             failed_after: if journal.rejects_grants() {
@@ -95,7 +96,11 @@ impl Watermarks {
             } else {
                 u64::MAX
             },
-            acknowledged: acknowledged.unwrap_or(0),
+            acknowledged: if cluster.lacks_standbys() {
+                0
+            } else {
+                acknowledged
+            },
             ..Self::OPEN
         }
     }
@@ -172,7 +177,7 @@ impl Replication {
 
     /// Returns whether a lease at `index` waits for standbys that may be given up on.
     pub(crate) fn awaits_standbys(&self, index: u64) -> bool {
-        let acknowledged = self.priority().and_then(Priority::acknowledged_index);
+        let acknowledged = self.priority().map(Priority::acknowledged_index);
         acknowledged.is_some_and(|acknowledged| index > acknowledged)
     }
 

@@ -15,21 +15,28 @@ use crate::log_rate_limited;
 use crate::time::Time;
 
 impl Priority {
-    /// Returns the highest index that `sync_standbys` standbys have acknowledged, or `None` if too
-    /// few are keeping up.
-    pub fn acknowledged_index(&self) -> Option<u64> {
-        let required = self.config.sync_standbys as usize;
+    /// Returns the highest index that `sync_standbys` standbys have acknowledged, or all of those
+    /// that keep up if they are fewer (Clustering 5).
+    pub fn acknowledged_index(&self) -> u64 {
+        let indexes = || self.acknowledged_indexes();
+        let required = indexes().take(self.config.sync_standbys as usize).count();
         if required == 0 {
-            return Some(u64::MAX);
+            return u64::MAX;
         }
-        let indexes = || {
-            self.standbys
-                .values()
-                .filter_map(StandbyProgress::acknowledged_index)
-        };
         indexes()
             .filter(|index| indexes().filter(|other| other >= index).count() >= required)
-            .max()
+            .fold(0, u64::max)
+    }
+
+    /// Returns whether fewer than `sync_standbys` standbys keep up.
+    pub fn lacks_standbys(&self) -> bool {
+        self.acknowledged_indexes().count() < self.config.sync_standbys as usize
+    }
+
+    fn acknowledged_indexes(&self) -> impl Iterator<Item = u64> {
+        self.standbys
+            .values()
+            .filter_map(StandbyProgress::acknowledged_index)
     }
 
     /// Stops counting the standbys that have not acknowledged `index`, until they catch up.

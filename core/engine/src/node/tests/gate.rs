@@ -19,6 +19,17 @@ fn sync_pair() -> (Pair, SocketId) {
     (pair, client)
 }
 
+/// A higher `sync_standbys` must not protect a grant less than a lower one (Clustering 5).
+#[test]
+fn grant_waits_for_remaining_standby() {
+    let mut pair = Pair::new(|config| config.cluster.sync_standbys = 2);
+    pair.run(500);
+    let client = pair.nodes[0].connect();
+    assert_eq!(pair.nodes[0].request(client, "A k 30 -"), "");
+    pair.run(10);
+    assert_prefix(&pair.nodes[0].read(client), "A k ");
+}
+
 #[test]
 fn reply_waits_for_journal_write() {
     let mut server = Harness::start(|_| {});
