@@ -107,7 +107,7 @@ impl Priority {
             }
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
             Effect::AdvanceTerm(term) => {
-                let reported = self.client_terms.highest();
+                let reported = self.client_terms.highest_term();
                 if (cx.engine.term()..term).contains(&reported) {
                     log_rate_limited!(
                         now,

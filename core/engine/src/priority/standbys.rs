@@ -15,8 +15,8 @@ use crate::log_rate_limited;
 use crate::time::Time;
 
 impl Priority {
-    /// Returns the highest index that `sync_standbys` standbys have acknowledged, or all of those
-    /// that keep up if they are fewer (Clustering 5).
+    /// Returns the highest index that the required standbys have acknowledged, or `u64::MAX` if
+    /// none is required. Only those that keep up are required, at most `sync_standbys`.
     pub fn acknowledged_index(&self) -> u64 {
         let indexes = || self.acknowledged_indexes();
         let required = indexes().take(self.config.sync_standbys as usize).count();

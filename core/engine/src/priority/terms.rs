@@ -56,12 +56,12 @@ impl ClientTerms {
     }
 
     /// Returns a term to pass to the election. Only an active node is rate-limited.
-    pub(super) fn poll(&mut self, now: Time, active: bool, engine: &Engine) -> Option<u32> {
-        if !self.pending || (active && now < self.next_advance) {
+    pub(super) fn poll(&mut self, now: Time, is_serving: bool, engine: &Engine) -> Option<u32> {
+        if !self.pending || (is_serving && now < self.next_advance) {
             return None;
         }
         self.pending = false;
-        if active {
+        if is_serving {
             self.next_advance = now.after(INTERVAL);
         }
         Some(term_to_exceed(self.highest?, engine))
@@ -71,13 +71,15 @@ impl ClientTerms {
         self.pending.then_some(self.next_advance)
     }
 
-    pub(super) fn highest(&self) -> u32 {
+    pub(super) fn highest_term(&self) -> u32 {
         self.highest.map_or(0, term_of)
     }
 }
 
-/// A cluster that has lost its state can reuse a term. If `token` is above those that the active
-/// node has issued in the same term, it counts as the next term, so that the node advances.
+/// Returns the term that the election must treat as used, so that new tokens exceed `token`.
+///
+/// A cluster that has lost its state can reuse a term, and only a higher one makes the active node
+/// advance. The result depends on the current term, which can change while a report is pending.
 fn term_to_exceed(token: Token, engine: &Engine) -> u32 {
     let term = term_of(token);
     let is_reused =
