@@ -272,7 +272,7 @@ fn compare_replicas(world: &World) -> Result<(), Violation> {
 
 /// Forces the release of long leases that were detached or abandoned.
 fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
-    world.checker().release_all();
+    world.checker().forget_clients();
     let grants = nodes(world).flat_map(|node| node.engine().table().grants(Time(0)));
     let releases: BTreeSet<_> = grants
         .filter(|grant| is_long(&grant.key))

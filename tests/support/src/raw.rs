@@ -50,8 +50,8 @@ impl RawClient {
         self.socket().local_addr().expect("connected socket")
     }
 
-    /// Requests more than the socket buffers hold, and stops reading. Unlike an idle connection,
-    /// this delays a graceful shutdown.
+    /// Acquires 2,000 locks, lists them until the socket buffers are full, and stops reading.
+    /// Unlike an idle connection, this delays a graceful shutdown.
     pub fn leave_replies_unread(&mut self) {
         let pad = "k".repeat(500);
         for number in 0..2000 {

@@ -401,13 +401,13 @@ impl Checker {
             } else if let Some(survivor) = self.survivors.of_grant(token) {
                 let message = format!("{problem} {hold:?}, which node {survivor} knew");
                 self.fail(now, Property::MergeKeepsGrants, message);
-            } else if let Some(issuer) = self.survivors.journal_with(token)
+            } else if let Some(keeper) = self.survivors.journal_with(token)
                 && ((expiry.is_none() && !self.survivors.may_have_lost_with_power(token))
                     || !self
                         .model
-                        .was_skipped_since(issuer.into(), self.grants.sent_at(token)))
+                        .was_skipped_since(keeper.into(), self.grants.sent_at(token)))
             {
-                let message = format!("{problem} {hold:?}, although node {issuer} shut down");
+                let message = format!("{problem} {hold:?}, although node {keeper} shut down");
                 self.fail(now, Property::Durability, message);
             }
         }
@@ -600,7 +600,7 @@ impl Checker {
     }
 
     /// Forgets the locks and calls that the finished or killed clients have left behind.
-    pub(crate) fn release_all(&mut self) {
+    pub(crate) fn forget_clients(&mut self) {
         self.calls = Calls::default();
         self.holders = Holders::default();
     }
