@@ -362,8 +362,8 @@ impl CommitGate {
         counters: &mut Counters,
         mut send: impl FnMut(SocketId, &[u8], Option<UnsentGrant>),
     ) -> BTreeSet<SocketId> {
-        // A standby that misses the deadline no longer counts until it has caught up, so it delays
-        // the grants once and not each of them (Clustering 5).
+        // A standby that misses the deadline no longer counts until it has caught up, so a silent
+        // one delays the grants only once (Clustering 5).
         if let Some((deadline, index)) = self.standby_deadline(store)
             && deadline <= now
         {
