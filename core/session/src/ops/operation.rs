@@ -14,7 +14,7 @@ use crate::pool::connection::Transmission;
 use crate::text::quote_key;
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -63,6 +63,8 @@ pub(crate) struct OpContext {
     pub(crate) locks: TrackedLocks,
     pub(crate) joins: Joins,
     pub(crate) replay: ReplayLog,
+    /// The orphaned grants that are being released. Each attempt of an acquire can repeat one.
+    pub(crate) orphans: BTreeSet<Token>,
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
     /// The earliest time for another `self_wait`, `long_wait` or `holder_disconnected` warning.
@@ -79,6 +81,7 @@ impl OpContext {
             locks: TrackedLocks::default(),
             joins: Joins::default(),
             replay: ReplayLog::default(),
+            orphans: BTreeSet::new(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
             next_wait_warning: now,

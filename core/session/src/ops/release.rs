@@ -3,7 +3,7 @@
 
 use super::cancel::CancelOp;
 use crate::delivery::errors;
-use crate::delivery::exchange::{Delivery, Exchange, Trigger};
+use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::delivery::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
@@ -360,6 +360,9 @@ impl Operation for ReleaseOp {
                 }
             }
             OpInput::Row(_) | OpInput::Confirmation(_) => {}
+        }
+        if exchange.state == RouteState::Finished {
+            cx.orphans.remove(&self.token);
         }
     }
 

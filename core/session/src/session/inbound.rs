@@ -113,7 +113,7 @@ impl InboundReply<'_> {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
                 // Release an orphaned grant, unless it is a duplicate of one that is in use.
-                if !delivered && !cx.locks.contains_token(token) {
+                if !delivered && !cx.locks.contains_token(token) && cx.orphans.insert(token) {
                     ReleaseOp::by_token(key.to_key(), token, false, None, cx);
                 }
             }

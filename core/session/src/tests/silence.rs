@@ -275,6 +275,23 @@ fn grant_to_several_attempts_is_released_once() {
 }
 
 #[test]
+fn grants_after_cancel_share_a_pending_release() {
+    let mut h = Harness::connected(&["a:1"]);
+    let call = moved_call(&mut h);
+    h.cancel(call);
+    h.all_lines();
+    h.reply(0, "A k 100 #1.1");
+    let release = h.line(0);
+    assert!(release.starts_with("R k 100 "), "{release}");
+    h.reply(1, "A k 100 #1");
+    assert_eq!(h.all_lines(), []);
+    // A node that sends the grant after the release may still have it.
+    h.reply(0, &format!("R k ok {}", tag(&release)));
+    h.reply(1, "A k 100 #1");
+    assert!(h.line(0).starts_with("R k 100 "));
+}
+
+#[test]
 fn spare_connection_to_same_node_is_no_failover() {
     let mut h = Harness::new(&["a:1"]);
     for slot in [0, 1] {
