@@ -1,10 +1,12 @@
 //! The locks that the session has acquired, with their renewal and expiry timers.
 //!
-//! [`lease`] computes those timers, [`join`] combines the results for the keys of a lock set, and
-//! [`replay_log`] keeps the releases that may have to be sent again.
+//! [`lease`] computes those timers, [`join`] combines the results for the keys of a lock set,
+//! [`orphans`] tracks the grants that no caller wants, and [`replay_log`] keeps the releases that
+//! may have to be sent again.
 
 pub(crate) mod join;
 pub(crate) mod lease;
+pub(crate) mod orphans;
 pub(crate) mod replay_log;
 
 use crate::error::{Error, ErrorExt, LostReason};

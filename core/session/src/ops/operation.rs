@@ -6,6 +6,7 @@ use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::locks::join::Joins;
 use crate::locks::lease::Lease;
+use crate::locks::orphans::Orphans;
 use crate::locks::replay_log::ReplayLog;
 use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
@@ -14,7 +15,7 @@ use crate::pool::connection::Transmission;
 use crate::text::quote_key;
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -63,8 +64,7 @@ pub(crate) struct OpContext {
     pub(crate) locks: TrackedLocks,
     pub(crate) joins: Joins,
     pub(crate) replay: ReplayLog,
-    /// The orphaned grants that are being released. Each attempt of an acquire can repeat one.
-    pub(crate) orphans: BTreeSet<Token>,
+    pub(crate) orphans: Orphans,
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
     /// The earliest time for another `self_wait`, `long_wait` or `holder_disconnected` warning.
@@ -81,7 +81,7 @@ impl OpContext {
             locks: TrackedLocks::default(),
             joins: Joins::default(),
             replay: ReplayLog::default(),
-            orphans: BTreeSet::new(),
+            orphans: Orphans::default(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
             next_wait_warning: now,

@@ -362,7 +362,7 @@ impl Operation for ReleaseOp {
             OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
         if exchange.state == RouteState::Finished {
-            cx.orphans.remove(&self.token);
+            cx.orphans.finish_release(self.token);
         }
     }
 

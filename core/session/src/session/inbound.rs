@@ -113,8 +113,10 @@ impl InboundReply<'_> {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
                 // Release an orphaned grant, unless it is a duplicate of one that is in use.
-                if !delivered && !cx.locks.contains_token(token) && cx.orphans.insert(token) {
-                    ReleaseOp::by_token(key.to_key(), token, false, None, cx);
+                if !delivered && !cx.locks.contains_token(token) && cx.orphans.start_release(token)
+                {
+                    let force = tag.is_some_and(|tag| cx.orphans.needs_force(tag));
+                    ReleaseOp::by_token(key.to_key(), token, force, None, cx);
                 }
             }
             Reply::Attached {

@@ -1,0 +1,40 @@
+//! Decides how to release orphaned grants, which arrive after their acquire has ended.
+
+use fairlock_protocol::{Tag, Token};
+use std::collections::{BTreeSet, VecDeque};
+
+/// Beyond this limit the oldest acquires are forgotten, leaving their grants to their cancels.
+const MAX_ABANDONED: usize = 16_384;
+
+#[derive(Default)]
+pub(crate) struct Orphans {
+    /// The grants that are being released. Each attempt of an acquire can repeat one.
+    releasing: BTreeSet<Token>,
+    /// The tag numbers of the latest abandoned acquires that had a minimum hold time.
+    abandoned: VecDeque<u64>,
+}
+
+impl Orphans {
+    /// Records that no caller will get a grant with `tag`, so its minimum hold must not apply. A
+    /// cancel is not enough, because it has no effect once the release has overtaken it.
+    pub(crate) fn waive_min_hold(&mut self, tag: Tag) {
+        if self.abandoned.len() == MAX_ABANDONED {
+            self.abandoned.pop_front();
+        }
+        self.abandoned.push_back(tag.number);
+    }
+
+    /// Returns whether to end the minimum hold. Any other orphan may duplicate a used grant.
+    pub(crate) fn needs_force(&self, tag: Tag) -> bool {
+        self.abandoned.contains(&tag.number)
+    }
+
+    /// Returns false if the grant is already being released.
+    pub(crate) fn start_release(&mut self, token: Token) -> bool {
+        self.releasing.insert(token)
+    }
+
+    pub(crate) fn finish_release(&mut self, token: Token) {
+        self.releasing.remove(&token);
+    }
+}
