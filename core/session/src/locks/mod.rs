@@ -1,7 +1,7 @@
 //! The locks that the session has acquired, with their renewal and expiry timers.
 //!
 //! [`lease`] computes those timers, [`join`] combines the results for the keys of a lock set,
-//! [`orphans`] tracks the grants that no caller wants, and [`replay_log`] keeps the releases that
+//! [`orphans`] handles the grants that arrive too late, and [`replay_log`] keeps the releases that
 //! may have to be sent again.
 
 pub(crate) mod join;

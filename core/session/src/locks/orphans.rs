@@ -3,14 +3,15 @@
 use fairlock_protocol::{Tag, Token};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Beyond this limit the oldest acquires are forgotten, leaving their grants to their cancels.
+/// Beyond this limit the oldest acquires are forgotten, and their minimum holds may apply.
 const MAX_ABANDONED: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct Orphans {
     /// The grants that are being released. Each attempt of an acquire can repeat one.
     releasing: BTreeSet<Token>,
-    /// The tag numbers of the latest abandoned acquires that had a minimum hold time.
+    /// The tag numbers of the latest abandoned acquires that had a minimum hold time. They
+    /// outlive their cancels, which can time out or be lost in a failover.
     abandoned: VecDeque<u64>,
 }
 
@@ -24,12 +25,13 @@ impl Orphans {
         self.abandoned.push_back(tag.number);
     }
 
-    /// Returns whether to end the minimum hold. Any other orphan may duplicate a used grant.
+    /// Returns whether to end the minimum hold. If the acquire succeeded, the orphan may duplicate
+    /// the grant that its caller has used and released, whose minimum hold must remain.
     pub(crate) fn needs_force(&self, tag: Tag) -> bool {
         self.abandoned.contains(&tag.number)
     }
 
-    /// Returns false if the grant is already being released.
+    /// Records that a release starts. Returns false if the grant already has one.
     pub(crate) fn start_release(&mut self, token: Token) -> bool {
         self.releasing.insert(token)
     }

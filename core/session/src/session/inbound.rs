@@ -112,7 +112,7 @@ impl InboundReply<'_> {
         match self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
-                // Release an orphaned grant, unless it is a duplicate of one that is in use.
+                // Release an orphaned grant, unless it is in use or already being released.
                 if !delivered && !cx.locks.contains_token(token) && cx.orphans.start_release(token)
                 {
                     let force = tag.is_some_and(|tag| cx.orphans.needs_force(tag));

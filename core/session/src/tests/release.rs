@@ -621,18 +621,26 @@ fn acquire_with_min_hold(h: &mut Harness) -> (CallId, PoolSlot, String) {
 /// The release can overtake the cancel, which has no effect on a released grant.
 #[test]
 fn grant_after_cancel_ends_its_minimum_hold() {
-    let mut h = Harness::connected(&["a:1"]);
-    let (call, slot, grant) = acquire_with_min_hold(&mut h);
-    h.cancel(call);
-    h.all_lines();
-    h.reply(slot, &grant);
-    let (_, release) = h.all_lines().remove(0);
-    assert!(release.starts_with("R k 100 force=1 "), "{release}");
+    for is_confirmed in [false, true] {
+        let mut h = Harness::connected(&["a:1"]);
+        let (call, slot, grant) = acquire_with_min_hold(&mut h);
+        h.cancel(call);
+        let cancel = h.line(slot);
+        if is_confirmed {
+            h.reply(slot, &format!("C k none {}", tag(&cancel)));
+        }
+        h.reply(slot, &grant);
+        let (_, release) = h.all_lines().remove(0);
+        assert!(release.starts_with("R k 100 force=1 "), "{release}");
+    }
 }
 
 #[test]
 fn duplicate_of_used_grant_keeps_its_minimum_hold() {
     let mut h = Harness::connected(&["a:1"]);
+    let (abandoned, ..) = acquire_with_min_hold(&mut h);
+    h.cancel(abandoned);
+    h.all_lines();
     let (call, slot, grant) = acquire_with_min_hold(&mut h);
     h.reply(slot, &grant);
     let lock = h.grant(call).lock;
