@@ -8,7 +8,7 @@ use super::credentials::Credentials;
 use crate::reload::ReloadStatus;
 use fairlock_engine::Node;
 use fairlock_engine::incidents::{Incident, IncidentFilter};
-use fairlock_engine::locks::{ListCursor, TopKeysScan};
+use fairlock_engine::locks::{ContendedKey, ListCursor, TopKeysScan};
 use fairlock_engine::secret::Secret;
 use fairlock_engine::view::{LockView, NodeStatus, WaiterView};
 use fairlock_protocol::{Key, Prefix, Role, Token};
@@ -66,11 +66,13 @@ pub struct IncidentView {
     pub incident: Incident,
 }
 
-/// The longest queues and the oldest locks.
+/// The most contended keys and the oldest locks.
 #[derive(Clone, Debug)]
 pub struct TopKeys {
-    /// Keys, their queue lengths and the ages of their oldest holders, longest queue first.
-    pub queues: Vec<(Vec<u8>, u64, Option<Duration>)>,
+    /// The keys with the most recent waiting, and those with the longest queues.
+    pub contended: Vec<ContendedKey>,
+    /// The length of the longest queue, other than the candidates behind a leader.
+    pub longest_queue: u64,
     /// Held locks other than those of leaders, oldest first.
     pub oldest: Vec<LockView>,
     /// The longest current wait of a request that is not a campaign, or zero.
@@ -232,12 +234,16 @@ impl ServerView {
         })
     }
 
-    /// Returns the longest time for which acquires of one key have kept timing out.
-    pub fn longest_timeout_streak(&self) -> Option<Duration> {
-        self.query(|node| node.longest_timeout_streak(clock::time()).duration())
+    /// Returns the longest time for which the waits for one key have kept failing.
+    pub fn longest_failure_streak(&self) -> Option<Duration> {
+        self.query(|node| {
+            node.engine()
+                .longest_failure_streak(clock::time())
+                .duration()
+        })
     }
 
-    /// Returns the longest queues and the oldest locks, cached for one second. Large tables are
+    /// Returns the most contended keys and the oldest locks, cached for one second. Large tables are
     /// scanned incrementally over several calls.
     pub fn top_keys(&self) -> Option<TopKeys> {
         let mut cache = self.top_keys.lock().unwrap_or_else(PoisonError::into_inner);
@@ -262,19 +268,13 @@ impl ServerView {
         let (scan, top) = view.query(|node| {
             let table = node.engine().table();
             let now = clock::time();
-            let queues = scan.longest_queues(table, TOP_KEYS).into_iter();
-            let queues = queues.map(|(key, length)| {
-                let holder = table.inspect(now, key.as_ref());
-                (
-                    key.decode(),
-                    length,
-                    holder.map(|row| row.held_for.duration()),
-                )
-            });
+            let (queued, lengths): (Vec<_>, Vec<_>) =
+                scan.longest_queues(table, TOP_KEYS).into_iter().unzip();
             let oldest = scan.oldest_grants(table, now, TOP_KEYS);
             let view = |row| LockView::new(node.engine(), row);
             let top = TopKeys {
-                queues: queues.collect(),
+                contended: node.engine().contended_keys(now, TOP_KEYS, &queued),
+                longest_queue: lengths.first().copied().unwrap_or(0),
                 oldest: oldest.iter().map(view).collect(),
                 oldest_wait: scan.oldest_wait(table, now).duration(),
                 complete: scan.rounds() > 0,

@@ -5,12 +5,12 @@ use crate::acl::Acl;
 use crate::cluster::auth::NonceSource;
 use crate::commit::{CommitGate, UnsentGrant};
 use crate::config::Config;
-use crate::incidents::{Incident, IncidentKind, Incidents, TimeoutStreaks};
+use crate::incidents::{Incident, IncidentKind, Incidents};
 use crate::io::{Output, SocketId};
 use crate::locks::{
     ConnectionId, EndCause, EndedGrant, GrantId, RejectReason, WaitCompletion, WaitOutcome,
 };
-use crate::metrics::{Counters, Limit};
+use crate::metrics::{Counters, Limit, RequestOutcome};
 use crate::record::Owner;
 use crate::reply::{Subject, holder};
 use crate::store::Store;
@@ -37,7 +37,6 @@ pub(crate) struct ConnectionContext<'a> {
     pub(crate) sockets: &'a mut BTreeMap<ConnectionId, SocketId>,
     pub(crate) counters: &'a mut Counters,
     pub(crate) incidents: &'a mut Incidents,
-    pub(crate) timeout_streaks: &'a mut TimeoutStreaks,
     pub(crate) outputs: &'a mut VecDeque<Output>,
     pub(crate) connection_count: u64,
 }
@@ -67,6 +66,10 @@ impl ConnectionContext<'_> {
     fn drain_outcomes(&mut self) {
         while let Some(ended) = self.store.engine.poll_ended_grant() {
             self.grant_ended(&ended);
+        }
+        while let Some(failing) = self.store.engine.poll_failing_key() {
+            let incident = Incident::of_failing_key(self.now.time, failing);
+            self.incidents.record(incident);
         }
         // After a step-down, completions stay in the engine until the active node has this node's
         // grants (Clustering 17).
@@ -100,13 +103,6 @@ impl ConnectionContext<'_> {
                 self.gate
                     .push(self.store, self.counters, socket, &notification);
             }
-        }
-    }
-
-    fn waiter_timed_out(&mut self, key: KeyRef<'_>) {
-        let table = self.store.engine.table();
-        if let Some(incident) = self.timeout_streaks.record(self.now.time, table, key) {
-            self.incidents.record(incident);
         }
     }
 
@@ -155,7 +151,8 @@ impl ConnectionContext<'_> {
                 self.reply_with_grant(socket, key, grant, tag, Some(self.now.time))
             }
             WaitOutcome::TimedOut => {
-                self.waiter_timed_out(key);
+                self.counters
+                    .record_outcome(Some(Opcode::Acquire), RequestOutcome::TimedOut);
                 self.reply_with_timeout(socket, connection, key, done.position, tag)
             }
             WaitOutcome::Rejected(reason) => self.reject(socket, connection, subject, reason),

@@ -9,6 +9,7 @@ use crate::cluster::ClusterInput;
 use crate::locks::{
     AcquireResult, ClosedBy, ConnectionId, GrantOptions, PendingObserve, RejectReason,
 };
+use crate::metrics::RequestOutcome;
 use crate::raft::RaftStatus;
 use crate::record::{Owner, StaleRelease, UserId};
 use crate::reply::{Subject, holder};
@@ -367,6 +368,8 @@ impl Handler {
                         cx.reply_with_grant(socket, key, grant, tag, None)
                     }
                     AcquireResult::WouldBlock => {
+                        cx.counters
+                            .record_outcome(Some(Opcode::Acquire), RequestOutcome::Held);
                         cx.reply_with_timeout(socket, self.connection, key, None, tag)
                     }
                     AcquireResult::Rejected(reason) => {

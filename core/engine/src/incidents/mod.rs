@@ -10,11 +10,8 @@
 
 #[cfg(test)]
 mod tests;
-mod timeouts;
 
-pub(crate) use timeouts::TimeoutStreaks;
-
-use crate::locks::{EndCause, EndedGrant};
+use crate::locks::{EndCause, EndedGrant, FailingKey};
 use crate::logging::Rate;
 use crate::record::Owner;
 use crate::time::Time;
@@ -44,8 +41,8 @@ pub enum IncidentKind {
     Revoked,
     /// A client released a grant by force, or released or attached another user's grant.
     ForcedRelease,
-    /// Acquires of a key keep timing out, and its holder does not change.
-    Timeouts,
+    /// The waits for a key keep failing, because it is overloaded or its holder is stuck.
+    FailedWaits,
     /// A client failed to authenticate.
     LoginFailed,
     /// A user lacks the permission for a request.
@@ -66,7 +63,7 @@ impl IncidentKind {
         Self::Expired,
         Self::Revoked,
         Self::ForcedRelease,
-        Self::Timeouts,
+        Self::FailedWaits,
         Self::LoginFailed,
         Self::Denied,
         Self::LimitReached,
@@ -81,7 +78,7 @@ impl IncidentKind {
             Self::Expired => "expired",
             Self::Revoked => "revoked",
             Self::ForcedRelease => "forced_release",
-            Self::Timeouts => "timeouts",
+            Self::FailedWaits => "failed_waits",
             Self::LoginFailed => "login_failed",
             Self::Denied => "denied",
             Self::LimitReached => "limit_reached",
@@ -97,7 +94,7 @@ impl IncidentKind {
             Self::Expired => "lease expired",
             Self::Revoked => "lock revoked",
             Self::ForcedRelease => "lock released by force",
-            Self::Timeouts => "acquires keep timing out",
+            Self::FailedWaits => "waits keep failing",
             Self::LoginFailed => "login failed",
             Self::Denied => "request denied",
             Self::LimitReached => "limit reached",
@@ -111,7 +108,11 @@ impl IncidentKind {
     const fn concerns_holder(self) -> bool {
         matches!(
             self,
-            Self::Expired | Self::Revoked | Self::ForcedRelease | Self::Timeouts | Self::Conflict
+            Self::Expired
+                | Self::Revoked
+                | Self::ForcedRelease
+                | Self::FailedWaits
+                | Self::Conflict
         )
     }
 
@@ -185,6 +186,17 @@ impl Incident {
             client: Some(ended.holder.clone()),
             by: by.cloned(),
         })
+    }
+
+    pub(crate) fn of_failing_key(time: Time, failing: FailingKey) -> Self {
+        let (token, client) = failing.holder.unzip();
+        Self {
+            reason: Some(failing.cause.as_str().into()),
+            key: Some(failing.key),
+            token,
+            client,
+            ..Self::new(time, IncidentKind::FailedWaits)
+        }
     }
 
     /// Describes a client that was refused or disconnected.

@@ -2,7 +2,9 @@
 
 use super::collections::RequestSlot;
 use super::transitions::EndedBy;
-use super::{ClosedBy, ConnectionId, Engine, GrantId, LockRow, RejectReason, WaitOutcome};
+use super::{
+    ClosedBy, ConnectionId, Engine, GrantId, LockRow, RejectReason, WaitFailure, WaitOutcome,
+};
 use crate::record::{EndReason, Owner, UserId};
 use crate::time::Time;
 use fairlock_protocol::{ClientId, GrantState, KeyRef, NameRef};
@@ -177,6 +179,7 @@ impl Engine {
         if self.table.request_id(slot).is_some() {
             self.set_timer(now, slot, grace_end);
         } else {
+            self.record_failed_wait(now, slot, WaitFailure::Disconnected);
             self.finish(now, slot, EndedBy::Node);
         }
     }

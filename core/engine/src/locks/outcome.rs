@@ -1,11 +1,11 @@
 //! The immediate and the delayed results of an acquire, and the ways in which its grant can end.
 //!
-//! The engine queues the delayed results and the ended grants until its caller polls them.
+//! The engine queues the delayed results, the ended grants and the failing keys until its caller polls them.
 
-use super::Engine;
 use super::collections::RequestSlot;
 use super::connections::ConnectionId;
 use super::table::GrantId;
+use super::{Engine, FailingKey};
 use crate::record::Owner;
 use fairlock_protocol::{ErrorCode, Key, Mode, Tag, Token};
 use std::collections::VecDeque;
@@ -156,9 +156,16 @@ impl Engine {
         pop_and_shrink(&mut self.ended_grants)
     }
 
-    /// Returns whether there is a completion or an ended grant to poll.
+    /// Returns the next key whose waits keep failing. Drain these after every change.
+    pub fn poll_failing_key(&mut self) -> Option<FailingKey> {
+        pop_and_shrink(&mut self.failing_keys)
+    }
+
+    /// Returns whether there is a completion, an ended grant or a failing key to poll.
     pub(crate) fn has_outcomes(&self) -> bool {
-        !self.completions.is_empty() || !self.ended_grants.is_empty()
+        !self.completions.is_empty()
+            || !self.ended_grants.is_empty()
+            || !self.failing_keys.is_empty()
     }
 
     /// Reports a request that is about to end, if it is a grant.

@@ -4,7 +4,7 @@ use super::collections::{Hash32, LockSlot, RequestSlot};
 use super::table::RequestState;
 use super::transitions::EndedBy;
 use super::wheel::tick_of;
-use super::{AcquireResult, ConnectionId, EndCause, Engine, GrantId, RejectReason};
+use super::{AcquireResult, ConnectionId, EndCause, Engine, GrantId, RejectReason, WaitFailure};
 use crate::record::{EndReason, Grant, Owner, QueuedRequest, Record};
 use crate::time::Time;
 use fairlock_protocol::{KeyRef, Millis, Mode, Tag, Token, Value, Wait};
@@ -474,6 +474,9 @@ impl Engine {
         if let Some(slot) = existing {
             if tag.attempt < self.table.request(slot).attempt {
                 return false;
+            }
+            if self.table.request(slot).token().is_none() {
+                self.record_failed_wait(now, slot, WaitFailure::Cancelled);
             }
             self.finish(now, slot, EndedBy::Client);
         }

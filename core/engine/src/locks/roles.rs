@@ -119,14 +119,15 @@ impl Engine {
         self.tokens = TokenAllocator::default();
         self.inherited = Inherited::default();
         self.paused = false;
-        let timers = (
+        let local_state = (
             take(&mut self.timers),
             take(&mut self.revocations),
             take(&mut self.disconnect_timers),
             take(&mut self.stalled),
             take(&mut self.conflicts),
+            take(&mut self.contention),
         );
-        self.discard(timers);
+        self.discard(local_state);
     }
 
     /// Returns whether waiters from before a demotion have yet to be redirected.

@@ -1,5 +1,6 @@
 //! Gauges, counters and histograms.
 
+use super::WaitFailure;
 use fairlock_protocol::Mode;
 
 /// The number of holders in each mode, over all keys.
@@ -55,6 +56,8 @@ pub struct EngineStats {
     pub granted: u64,
     /// Total grants to waiters.
     pub waiter_grants: u64,
+    /// Total failed waits, indexed by [`WaitFailure`].
+    pub failed_waits: [u64; WaitFailure::ALL.len()],
     /// Total renewals of leases.
     pub renewed: u64,
     /// Total grants that were released or cancelled.

@@ -3,7 +3,7 @@
 use super::collections::RequestSlot;
 use super::table::RequestState;
 use super::transitions::EndedBy;
-use super::{EndCause, Engine, GrantId, WaitOutcome};
+use super::{EndCause, Engine, GrantId, WaitFailure, WaitOutcome};
 use crate::record::{EndReason, Record, RequestId};
 use crate::time::Time;
 
@@ -99,6 +99,11 @@ impl Engine {
                 return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
             }
             RequestState::Waiting(_) => {
+                let failure = match self.connections.of_waiter(slot) {
+                    Some(_) => WaitFailure::TimedOut,
+                    None => WaitFailure::Disconnected,
+                };
+                self.record_failed_wait(now, slot, failure);
                 self.complete(slot, WaitOutcome::TimedOut);
             }
         }

@@ -199,6 +199,7 @@ impl Engine {
         let waiter = request.waiter_id().expect("the request is in a queue");
         self.wait_times
             .record(now.0.saturating_sub(self.table.since(slot).0));
+        self.record_granted_wait(now, slot);
         let (hash, key) = self.table.hashed_key(slot);
         self.commit_hashed(now, hash, Record::WaiterGranted { key, waiter, token });
         self.connections.detach(slot);

@@ -217,6 +217,7 @@ fn counters_and_histograms() {
         max_memory: 4 << 30,
         granted: 3,
         waiter_grants: 1,
+        failed_waits: [1, 0, 0],
         renewed: 1,
         released: 1,
         expired: 1,

@@ -206,6 +206,9 @@ const latencySeries = (select) =>
     }
   })
 
+const failedWaits = (state) =>
+  Object.values(state.totals.failed_waits).reduce((sum, value) => sum + value, 0)
+
 const TILES = [
   {
     name: 'Grants/s',
@@ -237,17 +240,17 @@ const TILES = [
   },
   {
     name: 'Wait p99',
-    value: () => last(waits())?.p99 ?? null,
+    value: () => last(waits)?.p99 ?? null,
     show: duration,
-    line: () => waits().map((time) => time.p99 ?? 0),
-    note: () => `median ${duration(last(waits())?.median ?? null)}`,
+    line: () => waits.map((time) => time.p99 ?? 0),
+    note: () => `median ${duration(last(waits)?.median ?? null)}`,
   },
   {
-    name: 'Release to grant p99',
-    value: () => last(releaseToGrant())?.p99 ?? null,
-    show: duration,
-    line: () => releaseToGrant().map((time) => time.p99 ?? 0),
-    note: () => `median ${duration(last(releaseToGrant())?.median ?? null)}`,
+    name: 'Failed waits/s',
+    value: () => averaged(failedWaits),
+    show: rate,
+    line: () => perSecond(failedWaits),
+    note: (now) => `${count(failedWaits(now))} total`,
   },
   {
     name: 'Expirations/s',
@@ -257,7 +260,7 @@ const TILES = [
     note: (now) => `${count(now.totals.expired)} total`,
   },
 ]
-let waits, releaseToGrant
+let waits = []
 const last = (list) => list[list.length - 1] ?? null
 function averaged(select) {
   const now = last(samples),
@@ -306,12 +309,7 @@ function show(now) {
   setText(byId('uptime'), `up ${duration(now.uptime)}`)
   setText(byId('version'), `fairlock ${now.version}`)
   document.title = `${outage(now) ?? now.role} · ${escapeText(now.node)} · fairlock`
-  const [waited, releaseToGrantTimes] = [
-    latencySeries((state) => state.histograms.wait),
-    latencySeries((state) => state.histograms.release_to_grant),
-  ]
-  waits = () => waited
-  releaseToGrant = () => releaseToGrantTimes
+  waits = latencySeries((state) => state.histograms.wait)
   for (const tile of TILES) {
     const value = tile.value(now)
     setText(tile.fields[0], value === null ? '–' : tile.show(value))
@@ -320,15 +318,18 @@ function show(now) {
   }
   banners(now)
   cluster(now)
-  const longest = Math.max(...now.longest_queues.map((row) => row.waiters), 1)
+  const longest = Math.max(...now.contended_keys.map((row) => row.waited), 0.001)
   updateTable(
-    byId('queues'),
-    now.longest_queues.map((row) => [
-      { ...key(row), className: 'key bar', barPercent: (100 * row.waiters) / longest },
-      numberCell(duration(row.holder_age)),
+    byId('contended'),
+    now.contended_keys.map((row) => [
+      { ...key(row), className: 'key bar', barPercent: (100 * row.waited) / longest },
+      numberCell(duration(row.waited)),
+      numberCell(count(row.grants)),
+      numberCell(count(row.failed_waits)),
       numberCell(count(row.waiters)),
+      numberCell(duration(row.holder_age)),
     ]),
-    'No waiters.',
+    'No recent waits.',
   )
   updateTable(byId('oldest'), now.oldest_locks.map(lockCells), 'No locks held.')
   setText(byId('seen'), now.scan_complete ? 'without election leaders' : 'scanning…')

@@ -51,7 +51,16 @@ fn counters_match_requests() {
     };
     for (series, value) in [
         (requests("acquire", "ok"), 3.0),
-        (requests("acquire", "timeout"), 2.0),
+        (requests("acquire", "timeout"), 1.0),
+        (requests("acquire", "held"), 1.0),
+        (
+            "fairlock_failed_waits_total{reason=\"timeout\"}".into(),
+            1.0,
+        ),
+        (
+            "fairlock_failed_waits_total{reason=\"cancelled\"}".into(),
+            0.0,
+        ),
         (requests("acquire", "error"), 1.0),
         (requests("release", "ok"), 1.0),
         (requests("release", "stale"), 1.0),
@@ -112,8 +121,17 @@ fn counters_match_requests() {
     );
     assert_eq!(
         status["totals"]["requests"]["acquire"],
-        json!({"ok": 3, "timeout": 2, "error": 1})
+        json!({"ok": 3, "timeout": 1, "held": 1, "error": 1})
     );
+    assert_eq!(
+        status["totals"]["failed_waits"],
+        json!({"timeout": 1, "cancelled": 0, "disconnected": 0})
+    );
+    eventually("the ended waits are listed", || {
+        let row = &server.json("/status.json")["contended_keys"][0];
+        (row["key"] == "k" && row["grants"] == 1 && row["failed_waits"] == 1)
+            && row["waited"].as_f64() >= Some(0.05)
+    });
     assert_eq!(status["nodes"], json!([]), "no peers");
     assert_eq!(status["histograms"]["wait"]["count"], 3);
 }
@@ -157,7 +175,7 @@ fn classic_format_matches_openmetrics() {
 }
 
 #[test]
-fn longest_queues_and_oldest_locks() {
+fn contended_keys_and_oldest_locks() {
     let server = AdminServer::single();
     let mut holder = server.client();
     holder.request("H 1 name=holder%20one");
@@ -179,12 +197,12 @@ fn longest_queues_and_oldest_locks() {
     let mut status = Value::Null;
     eventually("both lists are right", || {
         status = server.json("/status.json");
-        keys(&status["longest_queues"]) == ["middle", "young"]
+        keys(&status["contended_keys"]) == ["middle", "young"]
             && keys(&status["oldest_locks"]) == ["old", "middle", "young"]
     });
     assert_eq!(status["scan_complete"], true);
     for (index, waiters) in [2, 1].into_iter().enumerate() {
-        let queue = &status["longest_queues"][index];
+        let queue = &status["contended_keys"][index];
         assert_eq!(queue["waiters"], waiters);
         assert_eq!(
             queue["holder_age"],

@@ -76,7 +76,7 @@ fn stuck_lock_shows_in_metrics_but_leader_does_not() {
         send_acquire(&mut client, b"stuck", "600 0.01");
         client.read_line();
     }
-    assert!(server.scrape().samples["fairlock_longest_timeout_streak_seconds"] > 0.0);
+    assert!(server.scrape().samples["fairlock_longest_failure_streak_seconds"] > 0.0);
 }
 
 #[test]

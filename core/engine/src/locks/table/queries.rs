@@ -89,10 +89,13 @@ impl LockTable {
         Some(self.row(now, grant))
     }
 
-    /// Returns the highest token that holds a key.
-    pub(crate) fn latest_token(&self, key: KeyRef<'_>) -> Option<Token> {
-        let grant = self.grants_of(self.find_lock(key)?, None).next_back()?;
-        Some(grant.token)
+    /// Returns whether a grant still holds its key, and no later grant does.
+    pub(in crate::locks) fn is_latest_grant(&self, grant: GrantId) -> bool {
+        let latest = || {
+            self.grants_of(self.requests[grant.slot].lock, None)
+                .next_back()
+        };
+        self.holds(grant) && latest() == Some(grant)
     }
 
     /// Lists the holders of a key in token order, from the start or after a token.

@@ -5,7 +5,7 @@ use crate::journal::DiskQueue;
 use crate::record::Owner;
 use crate::secret::Secret;
 use crate::{Input, SocketId};
-use fairlock_protocol::{Key, Millis, Role};
+use fairlock_protocol::{Key, Role};
 
 /// Starts a node with the shared secret `root`, and the user `app`, which may lock `app*`.
 fn start(credential: fn(Secret) -> Credential) -> Harness {
@@ -235,41 +235,4 @@ fn conflict_names_both_clients_and_notifies_the_loser() {
     assert!(replies.contains(&format!("! ended k {token}")), "{replies}");
     let conflict = "conflict k /first /second outranked".to_owned();
     assert!(history(&pair.nodes[0]).contains(&conflict));
-}
-
-#[test]
-fn timeout_streak_needs_one_holder_that_is_no_leader() {
-    let mut server = Harness::start(|_| {});
-    let [holder, waiter] = ["holder", "waiter"].map(|name| login(&mut server, name, "-"));
-    let longest = |server: &Harness| server.node.longest_timeout_streak(server.now.time);
-    server.acquire(holder, "A leader 3600 - campaign=1");
-    server.acquire(holder, "A polled 3600 -");
-    for _ in 0..10 {
-        server.request(holder, "A busy 9 -");
-        server.request(
-            waiter,
-            "A leader 30 5 campaign=1\nA polled 30 -\nA busy 30 5",
-        );
-        server.advance(10_000);
-        assert_eq!(longest(&server), Millis(0));
-    }
-    let mut token = 0;
-    for key in ["abandoned", "stuck"] {
-        token = server.acquire(holder, &format!("A {key} 3600 - value=note"));
-        server.advance(900_000);
-        assert_eq!(longest(&server), Millis(0));
-        for _ in 0..10 {
-            server.request(waiter, &format!("A {key} 30 5"));
-            server.advance(10_000);
-        }
-        assert!(longest(&server).0.abs_diff(90_000) < 100);
-    }
-    server.request(holder, &format!("R stuck {token}"));
-    assert_eq!(longest(&server), Millis(0));
-    let mut reported = history(&server);
-    reported.retain(|line| line.starts_with("timeouts"));
-    assert_eq!(
-        reported,
-        ["timeouts abandoned /holder", "timeouts stuck /holder"]
-    );
 }

@@ -2,6 +2,7 @@
 
 mod acl;
 mod connections;
+mod contention;
 mod gate;
 mod handoff;
 mod harness;

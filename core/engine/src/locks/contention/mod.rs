@@ -1,0 +1,239 @@
+//! The keys on which requests have recently waited. See "Contention" in `docs/operations.md`.
+//!
+//! Totals cannot show a stuck or overloaded key, because it disappears among the busy ones. This
+//! table is local to the active node, and changes only when a wait ends.
+//!
+//! It is a set-associative cache: a key belongs to the set of its hash shard, and replaces the least
+//! important entry there. That bounds both the memory and the cost of a wait. Clients cannot
+//! predict the hash, so they cannot aim at the set of another key.
+
+mod recent;
+mod streak;
+
+pub use recent::WaitTotals;
+pub use streak::FailureCause;
+
+use super::collections::{RequestSlot, SHARDS};
+use super::{Engine, LockTable};
+use crate::record::Owner;
+use crate::time::Time;
+use fairlock_protocol::{Key, Millis, Token};
+use recent::RecentWaits;
+use std::cmp::Reverse;
+use std::sync::Arc;
+use streak::FailureStreak;
+
+const ENTRIES_PER_SET: usize = 8;
+/// The number of waits that a failure is worth when an entry has to be replaced.
+const FAILURE_WEIGHT: u64 = 8;
+/// Bounds the waiters of one key whose unfinished waits are added up.
+const COUNTED_WAITERS: usize = 1000;
+
+/// How a wait failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitFailure {
+    /// Its limit elapsed.
+    TimedOut,
+    /// Its client cancelled it.
+    Cancelled,
+    /// Its connection closed, and its client did not retry in time (Locks 8).
+    Disconnected,
+}
+
+impl WaitFailure {
+    /// All failures, in declaration order.
+    pub const ALL: [Self; 3] = [Self::TimedOut, Self::Cancelled, Self::Disconnected];
+
+    /// Returns the metric label.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::TimedOut => "timeout",
+            Self::Cancelled => "cancelled",
+            Self::Disconnected => "disconnected",
+        }
+    }
+}
+
+/// A key whose waits have kept failing for long enough to be an incident.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FailingKey {
+    /// The key.
+    pub key: Key,
+    /// Why its waits fail.
+    pub cause: FailureCause,
+    /// The oldest holder, unless the key is reserved for a waiter.
+    pub holder: Option<(Token, Arc<Owner>)>,
+}
+
+/// The waiting on one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ContendedKey {
+    /// The key.
+    pub key: Key,
+    /// The waits of the last few minutes. The time includes those that have not ended.
+    pub recent: WaitTotals,
+    /// The length of the queue.
+    pub waiters: u64,
+    /// The age of the oldest holder, if there is one.
+    pub held_for: Option<Millis>,
+}
+
+struct Entry {
+    key: Key,
+    recent: RecentWaits,
+    streak: Option<FailureStreak>,
+}
+
+impl Entry {
+    /// Ranks the entries of a set. A tie favors the older streak, because the failures behind a
+    /// stuck holder can be minutes apart.
+    fn importance(&self, now: Time, table: &LockTable) -> (u64, Option<Reverse<Time>>) {
+        let totals = self.recent.totals(now);
+        let waits = totals.granted + totals.failed;
+        match self
+            .streak
+            .as_ref()
+            .filter(|streak| streak.is_current(now, table))
+        {
+            Some(streak) => {
+                let evidence = streak.failures() + u64::from(streak.has_same_holder(now, table));
+                (
+                    waits.max(evidence * FAILURE_WEIGHT),
+                    Some(Reverse(streak.start())),
+                )
+            }
+            None => (waits, None),
+        }
+    }
+}
+
+/// The table. It allocates nothing until a wait ends.
+#[derive(Default)]
+pub(super) struct Contention {
+    sets: Vec<Vec<Entry>>,
+}
+
+impl Contention {
+    /// Returns the entry for the key of a waiter, which it adds if necessary.
+    fn entry(&mut self, now: Time, table: &LockTable, waiter: RequestSlot) -> &mut Entry {
+        if self.sets.is_empty() {
+            self.sets.resize_with(SHARDS, Vec::new);
+        }
+        let (hash, key) = table.hashed_key(waiter);
+        let set = &mut self.sets[hash.shard()];
+        if let Some(index) = set.iter().position(|entry| entry.key == key) {
+            return &mut set[index];
+        }
+        let entry = Entry {
+            key,
+            recent: RecentWaits::default(),
+            streak: None,
+        };
+        if set.len() < ENTRIES_PER_SET {
+            set.push(entry);
+            return set.last_mut().expect("the set is not empty");
+        }
+        let entries = set.iter_mut();
+        let least = entries.min_by_key(|entry| entry.importance(now, table));
+        let least = least.expect("the set is full");
+        *least = entry;
+        least
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.sets.iter().flatten()
+    }
+
+    fn recent(&self, now: Time, table: &LockTable, key: &Key) -> WaitTotals {
+        let set = self.sets.get(table.hash(key.as_ref()).shard());
+        let entry = set.into_iter().flatten().find(|entry| entry.key == *key);
+        entry.map_or_else(WaitTotals::default, |entry| entry.recent.totals(now))
+    }
+}
+
+impl Engine {
+    /// Counts a wait that is about to end with a grant.
+    pub(super) fn record_granted_wait(&mut self, now: Time, waiter: RequestSlot) {
+        // A candidate may have waited behind leaders for days.
+        if self.table.request(waiter).campaign {
+            return;
+        }
+        let entry = self.contention.entry(now, &self.table, waiter);
+        entry.recent.record_grant(now, self.table.since(waiter));
+        if let Some(streak) = &mut entry.streak {
+            streak.record_grant();
+        }
+    }
+
+    /// Counts a wait that is about to fail.
+    pub(super) fn record_failed_wait(&mut self, now: Time, waiter: RequestSlot, how: WaitFailure) {
+        let (table, request) = (&self.table, self.table.request(waiter));
+        let key = table.key(waiter);
+        // A leader is meant to keep its key, however long the other candidates wait.
+        if request.campaign && table.leader(key.as_ref()).is_some() {
+            return;
+        }
+        self.counters.failed_waits[how as usize] += 1;
+        let entry = self.contention.entry(now, table, waiter);
+        entry.recent.record_failure(now, table.since(waiter));
+        let latest_holder = table.grants_of(request.lock, None).next_back();
+        let Some(streak) = &mut entry.streak else {
+            entry.streak = Some(FailureStreak::new(now, latest_holder));
+            return;
+        };
+        if let Some(cause) = streak.record_failure(now, latest_holder) {
+            let holder = table.inspect(now, key.as_ref());
+            self.failing_keys.push_back(FailingKey {
+                key: key.clone(),
+                cause,
+                holder: holder.map(|row| (row.token, Arc::new(row.owner.clone()))),
+            });
+        }
+    }
+
+    /// Returns the longest time for which the waits for one key have kept failing, and still do.
+    pub fn longest_failure_streak(&self, now: Time) -> Millis {
+        let entries = self.contention.entries();
+        let streaks = entries.filter_map(|entry| entry.streak.as_ref());
+        let lengths = streaks.map(|streak| streak.length(now, &self.table));
+        lengths.max().unwrap_or_default()
+    }
+
+    /// Describes the `limit` keys whose ended waits took the most time, and also the keys in
+    /// `queued`, which may have no ended wait yet. The key with the most waiting comes first.
+    pub fn contended_keys(&self, now: Time, limit: usize, queued: &[Key]) -> Vec<ContendedKey> {
+        let mut ranked: Vec<_> = self
+            .contention
+            .entries()
+            .map(|entry| (entry.recent.totals(now), &entry.key))
+            .filter(|(totals, _)| *totals != WaitTotals::default())
+            .collect();
+        if ranked.len() > limit {
+            ranked.select_nth_unstable_by_key(limit, |(totals, _)| Reverse(totals.waited));
+            ranked.truncate(limit);
+        }
+        let mut keys: Vec<_> = ranked.iter().map(|(_, key)| *key).chain(queued).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let mut rows: Vec<_> = keys.iter().map(|key| self.describe(now, key)).collect();
+        rows.sort_by_key(|row| Reverse(row.recent.waited));
+        rows
+    }
+
+    fn describe(&self, now: Time, key: &Key) -> ContendedKey {
+        let table = &self.table;
+        let mut recent = self.contention.recent(now, table, key);
+        let queue = table.find_lock(key.as_ref()).map(|lock| table.queue(lock));
+        for waiter in queue.into_iter().flatten().take(COUNTED_WAITERS) {
+            if !table.request(waiter).campaign {
+                recent.add_time(now, table.since(waiter));
+            }
+        }
+        ContendedKey {
+            key: key.clone(),
+            recent,
+            waiters: table.queue_length(key.as_ref()),
+            held_for: table.inspect(now, key.as_ref()).map(|row| row.held_for),
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The totals of one key's waits over the last few minutes.
+
+use crate::time::Time;
+use std::time::Duration;
+
+const MINUTES: usize = 5;
+const MICROS_PER_MINUTE: u64 = 60_000_000;
+
+/// The sum of some waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WaitTotals {
+    /// The time that they took.
+    pub waited: Duration,
+    /// The number that ended with a grant.
+    pub granted: u64,
+    /// The number that failed.
+    pub failed: u64,
+}
+
+impl WaitTotals {
+    pub(super) fn add_time(&mut self, now: Time, since: Time) {
+        self.waited += Duration::from_micros(now.0.saturating_sub(since.0));
+    }
+}
+
+/// The waits that ended in the present minute or in the four before it.
+#[derive(Default)]
+pub(super) struct RecentWaits {
+    /// The number of the minute in `minutes[0]`.
+    latest: u64,
+    /// Latest first.
+    minutes: [WaitTotals; MINUTES],
+}
+
+impl RecentWaits {
+    pub(super) fn record_grant(&mut self, now: Time, since: Time) {
+        self.record(now, since).granted += 1;
+    }
+
+    pub(super) fn record_failure(&mut self, now: Time, since: Time) {
+        self.record(now, since).failed += 1;
+    }
+
+    fn record(&mut self, now: Time, since: Time) -> &mut WaitTotals {
+        if let outdated @ 1.. = self.outdated(now) {
+            self.minutes.rotate_right(outdated);
+            self.minutes[..outdated].fill(WaitTotals::default());
+            self.latest = now.0 / MICROS_PER_MINUTE;
+        }
+        self.minutes[0].add_time(now, since);
+        &mut self.minutes[0]
+    }
+
+    pub(super) fn totals(&self, now: Time) -> WaitTotals {
+        let mut totals = WaitTotals::default();
+        for minute in &self.minutes[..MINUTES - self.outdated(now)] {
+            totals.waited += minute.waited;
+            totals.granted += minute.granted;
+            totals.failed += minute.failed;
+        }
+        totals
+    }
+
+    /// Returns how many of the stored minutes are too old to count.
+    fn outdated(&self, now: Time) -> usize {
+        let elapsed = (now.0 / MICROS_PER_MINUTE).saturating_sub(self.latest);
+        elapsed.min(MINUTES as u64) as usize
+    }
+}

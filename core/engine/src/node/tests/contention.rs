@@ -1,0 +1,368 @@
+//! Which keys are listed as contended, and which become incidents.
+
+use super::harness::{Harness, Pair};
+use crate::incidents::{IncidentFilter, IncidentKind};
+use crate::locks::{ContendedKey, WaitTotals};
+use crate::{Input, SocketId};
+use fairlock_protocol::Key;
+use std::time::Duration;
+
+const SECOND: u64 = 1000;
+const MINUTE: u64 = 60 * SECOND;
+const STUCK: &str = "k: one holder is stuck";
+const OVERLOADED: &str = "k: the key is overloaded";
+
+/// A way in which a wait for `k` fails. It takes at most a second.
+type Failure = fn(&mut Scene);
+
+const FAILURES: [Failure; 4] = [
+    Scene::time_out,
+    Scene::cancel,
+    Scene::kill_waiter,
+    Scene::close_anonymous_waiter,
+];
+
+/// A node on which the key `k` is held. The clients have no ID, so they may be idle.
+struct Scene {
+    server: Harness,
+    holder: SocketId,
+    waiter: SocketId,
+    token: u64,
+    clients: u64,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut server = Harness::start(|_| {});
+        let [holder, waiter] = [(); 2].map(|()| server.connect());
+        server.request(holder, "H 1 name=holder");
+        let token = server.acquire(holder, "A k 86400 - value=note");
+        Self {
+            server,
+            holder,
+            waiter,
+            token,
+            clients: 0,
+        }
+    }
+
+    /// Passes `k` to a waiter.
+    fn grant(&mut self) {
+        let lines = format!("A k 86400 0\nR k {}", self.token);
+        self.token = granted_token(&self.server.request(self.holder, &lines));
+    }
+
+    fn time_out(&mut self) {
+        self.server.request(self.waiter, "A k 30 0.5");
+        self.server.advance(SECOND);
+    }
+
+    fn cancel(&mut self) {
+        let client = self.connect_with_id();
+        self.server.request(client, "A k 30 0 #1");
+        self.server.advance(SECOND);
+        self.server.request(client, "C k #1");
+        self.server.input(Input::Closed(client));
+    }
+
+    fn kill_waiter(&mut self) {
+        let client = self.connect_with_id();
+        self.server.request(client, "A k 30 0 #1");
+        self.server.input(Input::Closed(client));
+        self.server.advance(SECOND);
+    }
+
+    fn close_anonymous_waiter(&mut self) {
+        let client = self.server.connect();
+        self.server.request(client, "A k 30 0");
+        self.server.advance(SECOND);
+        self.server.input(Input::Closed(client));
+    }
+
+    fn connect_with_id(&mut self) -> SocketId {
+        self.clients += 1;
+        self.reconnect()
+    }
+
+    fn reconnect(&mut self) -> SocketId {
+        let client = self.server.connect();
+        self.server
+            .request(client, &format!("H 1 id={:032x}", self.clients));
+        client
+    }
+
+    /// Lets `count` new keys each have one wait, which times out behind a holder with `lease`.
+    fn flood(&mut self, count: u64, lease: &str) {
+        for _ in 0..count / 100 {
+            let lines = (self.clients..self.clients + 100)
+                .map(|number| format!("A once{number} {lease} -\nA once{number} 30 0.001"));
+            self.clients += 100;
+            self.server
+                .request(self.waiter, &lines.collect::<Vec<_>>().join("\n"));
+            self.server.advance(5);
+        }
+    }
+
+    fn incidents(&self) -> Vec<String> {
+        let filter = IncidentFilter {
+            kind: Some(IncidentKind::FailedWaits),
+            ..IncidentFilter::default()
+        };
+        let latest = self.server.node.incidents().latest(&filter, usize::MAX);
+        let lines = latest.into_iter().rev().map(|(_, incident)| {
+            let holder = incident.client.as_ref().expect("a holder");
+            assert_eq!(holder.name().encoded(), b"holder");
+            let key = incident.key.as_ref().expect("a key").bytes().escape_ascii();
+            format!("{key}: {}", incident.reason.as_ref().expect("a reason"))
+        });
+        lines.collect()
+    }
+
+    fn streak_seconds(&self) -> u64 {
+        let engine = self.server.node.engine();
+        engine.longest_failure_streak(self.server.now.time).0 / SECOND
+    }
+
+    fn failed_waits(&self) -> [u64; 3] {
+        self.server.node.engine().stats().failed_waits
+    }
+}
+
+fn granted_token(replies: &str) -> u64 {
+    let token = replies.lines().find_map(|line| line.strip_prefix("A k "));
+    token.expect(replies).parse().expect(replies)
+}
+
+fn contended(server: &Harness, limit: usize, queued: &[Key]) -> Vec<ContendedKey> {
+    let engine = server.node.engine();
+    engine.contended_keys(server.now.time, limit, queued)
+}
+
+fn key(name: &str) -> Key {
+    Key::encode(name.as_bytes()).expect("a key")
+}
+
+#[test]
+fn stuck_holder_is_reported_once_however_its_waits_fail() {
+    let counts = [[120, 0, 0], [0, 120, 0], [0, 0, 120], [0, 0, 120]];
+    for (fail, counts) in FAILURES.into_iter().zip(counts) {
+        let mut scene = Scene::new();
+        for second in 0..120 {
+            fail(&mut scene);
+            assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
+        }
+        assert_eq!(scene.incidents(), [STUCK]);
+        assert_eq!(scene.streak_seconds(), 119);
+        assert_eq!(scene.failed_waits(), counts);
+        scene.grant();
+        scene.server.advance(31 * SECOND);
+        assert_eq!(scene.streak_seconds(), 0);
+    }
+}
+
+#[test]
+fn overloaded_key_is_reported_once_however_its_waits_fail() {
+    for fail in FAILURES {
+        let mut scene = Scene::new();
+        for second in 0..130 {
+            (0..10).for_each(|_| scene.grant());
+            fail(&mut scene);
+            assert_eq!(scene.incidents().is_empty(), second < 60, "{second}");
+        }
+        assert_eq!(scene.incidents(), [OVERLOADED]);
+        assert_eq!(scene.streak_seconds(), 120);
+        scene.server.advance(31 * SECOND);
+        assert_eq!(scene.streak_seconds(), 0);
+    }
+}
+
+#[test]
+fn job_that_fails_every_ten_minutes_is_reported_behind_one_holder() {
+    let mut scene = Scene::new();
+    for _ in 0..3 {
+        scene.time_out();
+        scene.server.advance(10 * MINUTE);
+    }
+    assert_eq!(scene.incidents(), [STUCK]);
+    assert_eq!(scene.streak_seconds(), 1202);
+    scene.server.advance(5 * MINUTE);
+    assert_eq!(scene.streak_seconds(), 0);
+}
+
+#[test]
+fn holder_that_sticks_during_an_overload_is_reported_too() {
+    let mut scene = Scene::new();
+    for second in 0..150 {
+        if !(70..140).contains(&second) {
+            scene.grant();
+        }
+        scene.time_out();
+    }
+    assert_eq!(scene.incidents(), [OVERLOADED, STUCK]);
+}
+
+#[test]
+fn recovery_from_a_stuck_holder_is_no_overload() {
+    let mut scene = Scene::new();
+    for second in 0..100 {
+        if second > 70 {
+            scene.grant();
+        }
+        scene.time_out();
+    }
+    assert_eq!(scene.incidents(), [STUCK]);
+}
+
+#[test]
+fn occasional_failures_are_not_reported() {
+    // A busy key with few failures among its waits, and a quiet key with time between them.
+    for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 30 * SECOND)] {
+        let mut scene = Scene::new();
+        for _ in 0..70 {
+            (0..grants).for_each(|_| scene.grant());
+            scene.time_out();
+            scene.server.advance(pause);
+            assert!(scene.streak_seconds() < 60);
+        }
+        assert_eq!(scene.incidents(), [""; 0]);
+    }
+}
+
+#[test]
+fn deployment_does_not_make_later_failures_look_frequent() {
+    let mut scene = Scene::new();
+    let client = scene.connect_with_id();
+    for tag in 1..=500 {
+        scene.server.request(client, &format!("A k 30 0 #{tag}"));
+    }
+    scene.server.input(Input::Closed(client));
+    scene.server.advance(SECOND);
+    assert_eq!(scene.failed_waits(), [0, 0, 500]);
+    for _ in 0..20 {
+        (0..30).for_each(|_| scene.grant());
+        scene.time_out();
+        scene.server.advance(10 * SECOND);
+    }
+    assert_eq!(scene.incidents(), [""; 0]);
+}
+
+#[test]
+fn skipped_jobs_and_campaigns_behind_a_leader_are_not_waits() {
+    let mut scene = Scene::new();
+    let Scene { holder, waiter, .. } = scene;
+    let token = scene.server.acquire(holder, "A led 3600 - campaign=1");
+    for _ in 0..10 {
+        scene
+            .server
+            .request(waiter, "A k 30 -\nA led 30 5 campaign=1");
+        scene.server.advance(10 * SECOND);
+    }
+    scene.server.request(waiter, "A led 30 0 campaign=1");
+    scene.server.request(holder, &format!("R led {token}"));
+    assert_eq!(scene.failed_waits(), [0; 3]);
+    assert_eq!(contended(&scene.server, 10, &[]), []);
+
+    scene
+        .server
+        .request(waiter, "A k 30 1 campaign=1\nA led 30 1");
+    scene.server.advance(2 * SECOND);
+    assert_eq!(scene.failed_waits(), [2, 0, 0]);
+}
+
+#[test]
+fn retry_and_cancelled_grant_are_not_failures() {
+    let mut scene = Scene::new();
+    let first = scene.connect_with_id();
+    scene.server.request(first, "A k 30 0 #1");
+    scene.server.input(Input::Closed(first));
+    let second = scene.reconnect();
+    scene.server.request(second, "A k 30 0 #1.1");
+    scene.server.advance(SECOND);
+    let release = format!("R k {}", scene.token);
+    scene.server.request(scene.holder, &release);
+    scene.server.read(second);
+    assert_eq!(scene.server.request(second, "C k #1.1"), "C k ok #1.1");
+    assert_eq!(scene.failed_waits(), [0; 3]);
+    assert_eq!(contended(&scene.server, 10, &[])[0].recent.granted, 1);
+}
+
+#[test]
+fn handoff_fails_no_wait_and_clears_the_table() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    let client = pair.nodes[0].connect();
+    pair.nodes[0].request(client, "A k 30 0\nA k 30 0.1\nA k 30 0");
+    pair.run(200);
+    assert_eq!(contended(&pair.nodes[0], 10, &[]).len(), 1);
+    pair.nodes[0].input(Input::Shutdown);
+    pair.run(100);
+    assert!(pair.nodes[0].read(client).contains("M "));
+    assert_eq!(contended(&pair.nodes[0], 10, &[]), []);
+    assert_eq!(pair.nodes[0].node.engine().stats().failed_waits, [1, 0, 0]);
+}
+
+#[test]
+fn keys_are_ranked_by_their_recent_waiting() {
+    let mut scene = Scene::new();
+    let Scene { holder, waiter, .. } = scene;
+    scene.server.request(holder, "A less 3600 -\nA new 3600 -");
+    scene.server.request(waiter, "A k 30 2\nA less 30 1");
+    scene.server.advance(3 * SECOND);
+    scene.grant();
+    scene.server.request(waiter, "A new 30 0\nA new 30 0");
+    scene.server.advance(4 * SECOND);
+
+    let rows = contended(&scene.server, 1, &[key("new")]);
+    let summary = |row: &ContendedKey| {
+        let WaitTotals {
+            waited,
+            granted,
+            failed,
+        } = row.recent;
+        (
+            row.key.clone(),
+            waited.as_secs(),
+            granted,
+            failed,
+            row.waiters,
+        )
+    };
+    let expected = [(key("new"), 8, 0, 0, 2), (key("k"), 2, 1, 1, 0)];
+    assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
+
+    scene.server.advance(3 * MINUTE);
+    scene.grant();
+    assert_eq!(contended(&scene.server, 1, &[])[0].recent.granted, 2);
+    scene.server.advance(2 * MINUTE);
+    let rows = contended(&scene.server, 10, &[]);
+    assert_eq!(
+        rows.iter().map(summary).collect::<Vec<_>>(),
+        [(key("k"), 0, 1, 0, 0)]
+    );
+    assert_eq!(rows[0].recent.waited, Duration::ZERO);
+}
+
+#[test]
+fn keys_with_one_wait_do_not_hide_an_overloaded_key() {
+    let mut scene = Scene::new();
+    scene.flood(10_000, "3600");
+    for _ in 0..70 {
+        scene.flood(100, "3600");
+        scene.grant();
+        scene.time_out();
+    }
+    assert_eq!(scene.incidents(), [OVERLOADED]);
+    assert_eq!(contended(&scene.server, 1, &[])[0].key, key("k"));
+    assert_eq!(contended(&scene.server, usize::MAX, &[]).len(), 4096);
+}
+
+#[test]
+fn keys_with_one_wait_do_not_hide_a_stuck_job() {
+    let mut scene = Scene::new();
+    scene.time_out();
+    scene.flood(10_000, "0.01");
+    scene.server.advance(9 * MINUTE);
+    scene.flood(10_000, "3600");
+    scene.time_out();
+    assert_eq!(scene.incidents(), [STUCK]);
+}
