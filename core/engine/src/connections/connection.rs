@@ -178,7 +178,6 @@ impl ClientConnection {
         self.enter(cx, ConnectionPhase::AwaitingFirstLine);
         if !self.is_excess() {
             self.slot = SocketClass::Unauthenticated;
-            cx.counters.accepted += 1;
         } else if !cx.store.cluster.has_peers() {
             // A cluster node waits for the first line instead, because this may be a peer.
             self.reject_excess(cx);

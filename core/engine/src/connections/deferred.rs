@@ -64,8 +64,8 @@ impl DeferredQueue {
         let all = (self.memory.total(), max_memory / MEMORY_DIVISOR);
         for (used, limit) in own.into_iter().chain([all]) {
             if used >= limit {
-                let text = format!("no active node, and pending requests exceed {limit} bytes");
-                return Err((Limit::PendingBytes, text));
+                let text = format!("no active node, and deferred requests exceed {limit} bytes");
+                return Err((Limit::DeferredBytes, text));
             }
         }
         self.memory.add(request.user, request.bytes());

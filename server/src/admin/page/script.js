@@ -232,10 +232,10 @@ const TILES = [
     note: (now) =>
       now.role === 'standby'
         ? 'replicated'
-        : now.pending > 0
-          ? `${count(now.pending)} pending`
-          : now.detached > 0
-            ? `${count(now.detached)} disconnected`
+        : now.deferred > 0
+          ? `${count(now.deferred)} deferred`
+          : now.disconnected > 0
+            ? `${count(now.disconnected)} disconnected`
             : '',
   },
   {

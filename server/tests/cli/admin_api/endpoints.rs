@@ -88,7 +88,6 @@ fn counters_match_requests() {
         ("fairlock_keys_held".into(), 1.0),
         ("fairlock_requests_waiting".into(), 0.0),
         ("fairlock_connections_open".into(), 2.0),
-        ("fairlock_connections_accepted_total".into(), 2.0),
         ("fairlock_wait_seconds_count".into(), 3.0),
         ("fairlock_hold_seconds_count".into(), 2.0),
         ("fairlock_release_to_grant_seconds_count".into(), 1.0),
