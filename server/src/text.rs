@@ -96,7 +96,7 @@ pub(crate) fn line(bytes: &[u8]) -> String {
     }
 }
 
-/// Formats a client name or a value, or `-` if there is none.
+/// Formats a client name, or `-` if there is none.
 pub(crate) fn name(name: Option<&[u8]>) -> String {
     name.map_or_else(|| "-".to_owned(), escape)
 }
@@ -106,10 +106,37 @@ pub(crate) fn user(name: Option<&str>) -> String {
     self::name(name.map(str::as_bytes))
 }
 
+/// Shortens text to `width` characters. It keeps the end, where names usually differ.
+fn elide(text: &str, width: usize) -> String {
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= width {
+        return text.to_owned();
+    }
+    let tail = width / 2;
+    let (start, end) = (&chars[..width - tail - 1], &chars[chars.len() - tail..]);
+    start.iter().chain(&['…']).chain(end).collect()
+}
+
+const COLUMN_GAP: &str = "  ";
+/// A column is shortened further than this only if giving the first column its own line is not enough.
+const PREFERRED_WIDTH: usize = 32;
+const MIN_WIDTH: usize = 8;
+
+/// What happens to a column if its table is too wide.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    Keep,
+    Omit,
+    /// It is shortened, or omitted if all of its cells are `-`.
+    Shorten,
+}
+
 /// A table with aligned columns. Put long values in the last column, which is not padded.
 pub(crate) struct TextTable<const N: usize> {
+    /// Zero for a column that is omitted.
     widths: [usize; N],
     right_aligned: [bool; N],
+    first_column_on_own_line: bool,
     rows: Vec<[String; N]>,
 }
 
@@ -119,6 +146,7 @@ impl<const N: usize> TextTable<N> {
         let mut table = TextTable {
             widths: [0; N],
             right_aligned: headings.map(|heading| heading.starts_with('>')),
+            first_column_on_own_line: false,
             rows: Vec::new(),
         };
         table.push(headings.map(|heading| heading.trim_start_matches('>').to_owned()));
@@ -132,16 +160,69 @@ impl<const N: usize> TextTable<N> {
         self.rows.push(row);
     }
 
+    /// Narrows the table to `limit` characters, as far as `overflow` allows. The first column stays
+    /// complete, but may get a line of its own.
+    pub(crate) fn fit(&mut self, limit: usize, overflow: [Overflow; N]) {
+        if self.width() <= limit {
+            return;
+        }
+        for (column, width) in self.widths.iter_mut().enumerate() {
+            let is_blank = || self.rows[1..].iter().all(|row| row[column] == "-");
+            match overflow[column] {
+                Overflow::Omit => *width = 0,
+                Overflow::Shorten if is_blank() => *width = 0,
+                Overflow::Shorten | Overflow::Keep => {}
+            }
+        }
+        let full_widths = self.widths;
+        if !self.shorten(limit, overflow, PREFERRED_WIDTH) {
+            self.widths = full_widths;
+            self.first_column_on_own_line = true;
+            self.shorten(limit, overflow, MIN_WIDTH);
+        }
+    }
+
+    /// Shortens the widest columns, down to `min_width`. Returns whether the table then fits.
+    fn shorten(&mut self, limit: usize, overflow: [Overflow; N], min_width: usize) -> bool {
+        while self.width() > limit {
+            let columns = (0..N).filter(|&column| overflow[column] == Overflow::Shorten);
+            match columns.max_by_key(|&column| self.widths[column]) {
+                Some(widest) if self.widths[widest] > min_width => self.widths[widest] -= 1,
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    /// Returns the width of the line that has the second column.
+    fn width(&self) -> usize {
+        let shown = self.widths[1..].iter().filter(|&&width| width > 0);
+        let rest: usize = shown.map(|width| COLUMN_GAP.len() + width).sum();
+        if self.first_column_on_own_line {
+            rest
+        } else {
+            self.widths[0] + rest
+        }
+    }
+
     /// Writes and clears the buffered rows.
     pub(crate) fn write(&mut self, out: &mut impl Write) -> io::Result<()> {
+        let last = self.widths.iter().rposition(|&width| width > 0);
         for row in self.rows.drain(..) {
-            for (column, cell) in row.iter().enumerate() {
-                let padding = " ".repeat(self.widths[column].saturating_sub(cell.chars().count()));
-                match (self.right_aligned[column], column + 1 == N) {
-                    (true, true) => write!(out, "{padding}{cell}")?,
-                    (true, false) => write!(out, "{padding}{cell}  ")?,
-                    (false, true) => write!(out, "{cell}")?,
-                    (false, false) => write!(out, "{cell}{padding}  ")?,
+            for (column, (cell, width)) in row.iter().zip(self.widths).enumerate() {
+                if width == 0 {
+                    continue;
+                }
+                let gap = if column == 0 { "" } else { COLUMN_GAP };
+                let cell = elide(cell, width);
+                if column == 0 && self.first_column_on_own_line {
+                    writeln!(out, "{cell}")?;
+                } else if self.right_aligned[column] {
+                    write!(out, "{gap}{cell:>width$}")?;
+                } else if Some(column) == last {
+                    write!(out, "{gap}{cell}")?;
+                } else {
+                    write!(out, "{gap}{cell:width$}")?;
                 }
             }
             writeln!(out)?;
@@ -225,5 +306,27 @@ mod tests {
             String::from_utf8_lossy(&out),
             " N  NAME    KEY\n 1  é       k\n10  longer  k2\n"
         );
+    }
+
+    #[test]
+    fn fits_a_narrow_terminal() {
+        use Overflow::{Keep, Omit, Shorten};
+        let (key, value) = ("k".repeat(20), "0123456789".repeat(4));
+        for (limit, row) in [
+            (75, format!("{key}  12345  -     {value}")),
+            (74, format!("{key}  {value}")),
+            (54, format!("{key}  {}…{}", &value[..15], &value[24..])),
+            (53, format!("{key}\n  {value}")),
+            (12, format!("{key}\n  0123…56789")),
+            (1, format!("{key}\n  012…6789")),
+        ] {
+            let mut table = TextTable::new(["KEY", "TOKEN", "USER", "VALUE"]);
+            table.push([&key, "12345", "-", &value].map(str::to_owned));
+            table.fit(limit, [Keep, Omit, Shorten, Shorten]);
+            let mut out = Vec::new();
+            table.write(&mut out).expect("write table");
+            let out = String::from_utf8_lossy(&out);
+            assert!(out.ends_with(&format!("VALUE\n{row}\n")), "{limit}:\n{out}");
+        }
     }
 }

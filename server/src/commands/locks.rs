@@ -4,11 +4,12 @@ use super::json;
 use super::query::describe_mode;
 use crate::arguments::{LocksArgs, ReleaseArgs};
 use crate::exit::{self, Failure};
-use crate::text::{self, TextTable};
+use crate::text::{self, Overflow, TextTable};
 use fairlock::__internal::{Block, DEFAULT_ROWS};
 use fairlock::{Client, Error, HeldLock};
 use std::io::{self, BufWriter, Write};
 use std::sync::mpsc;
+use terminal_size::{Width, terminal_size_of};
 
 pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
     let client = arguments.connection.client()?;
@@ -124,19 +125,20 @@ fn grants(
 }
 
 fn print_table(locks: &[HeldLock]) -> io::Result<()> {
-    let mut table = TextTable::new([
-        "KEY",
-        "MODE",
-        "STATE",
-        ">AGE",
-        ">REMAINING",
-        ">WAITERS",
-        "USER",
-        "NAME",
-        "ADDRESS",
-        ">TOKEN",
-        "VALUE",
-    ]);
+    let columns = [
+        ("KEY", Overflow::Keep),
+        ("MODE", Overflow::Keep),
+        ("STATE", Overflow::Keep),
+        (">AGE", Overflow::Keep),
+        (">REMAINING", Overflow::Keep),
+        (">WAITERS", Overflow::Keep),
+        ("USER", Overflow::Shorten),
+        ("NAME", Overflow::Shorten),
+        ("ADDRESS", Overflow::Omit),
+        (">TOKEN", Overflow::Omit),
+        ("VALUE", Overflow::Shorten),
+    ];
+    let mut table = TextTable::new(columns.map(|(heading, _)| heading));
     for lock in locks {
         table.push([
             text::key(&lock.key_bytes),
@@ -149,8 +151,13 @@ fn print_table(locks: &[HeldLock]) -> io::Result<()> {
             text::name(lock.name.as_deref()),
             text::escape(lock.address.as_bytes()),
             lock.token.to_string(),
-            text::name(lock.value_bytes.as_deref()),
+            lock.value_bytes
+                .as_deref()
+                .map_or("-".to_owned(), text::line),
         ]);
+    }
+    if let Some((Width(width), _)) = terminal_size_of(io::stdout()) {
+        table.fit(width.into(), columns.map(|(_, overflow)| overflow));
     }
     let mut out = BufWriter::new(io::stdout().lock());
     table.write(&mut out)?;

@@ -2,9 +2,12 @@
 
 use crate::support::Server;
 use fairlock_test_support::{Process, TempDir, eventually, fairlock, outcome};
+use nix::pty::{Winsize, openpty};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 
 fn json(text: &str) -> Value {
@@ -24,6 +27,44 @@ fn acquire_and_run_publish_a_value() {
 
     let long = "v".repeat(513);
     assert_eq!(server.run(&["acquire", "--value", &long, "m"]).code, 64);
+}
+
+#[test]
+fn locks_fits_a_terminal_but_not_a_pipe() {
+    let server = Server::start();
+    let key = "prod:tenant:5b1e7c52-9d0a-4f6e-8c3b-2a7d94e1f0c6:inventory:sku-1138";
+    let (name, value) = ("checkout-api-7d9f8b6c5d-x2k4q:1", "celery task 5b1e");
+    let token = server.run(&["acquire", "--name", name, "--value", value, key]);
+    let piped = server.run(&["locks"]).out;
+    for field in [key, name, token.out.trim(), value] {
+        assert!(piped.lines().any(|line| line.contains(field)), "{piped}");
+    }
+
+    for (columns, fields) in [(80, &[key][..]), (120, &[key, name, value])] {
+        let size = Winsize {
+            ws_col: columns,
+            ws_row: 24,
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        };
+        let terminal = openpty(&size, None).expect("a terminal");
+        let mut command = fairlock(["--servers", &server.address, "locks"]);
+        command.stdout(terminal.slave.try_clone().expect("a descriptor"));
+        assert!(command.status().expect("run").success());
+        let mut screen = String::new();
+        for line in BufReader::new(File::from(terminal.master)).lines() {
+            let line = line.expect("a line");
+            assert!(line.chars().count() <= columns.into(), "{line}");
+            screen += &line;
+            if line.contains("exclusive") {
+                break;
+            }
+        }
+        assert!(
+            fields.iter().all(|field| screen.contains(field)),
+            "{screen}"
+        );
+    }
 }
 
 #[test]
