@@ -37,7 +37,7 @@ pub struct fairlock_log_record {
     pub key: *const c_char,
     /// The length of the key in bytes, without the NUL.
     pub key_length: usize,
-    /// The token of a "release" or of a successful "acquire", or else 0.
+    /// The token of a "lock_lost", a "release" or a successful "acquire", or else 0.
     pub token: u64,
     /// The wait of an "acquire" or the hold time of a "release", or else 0.
     pub duration_ms: f64,

@@ -37,7 +37,7 @@ pub struct LogRecord {
     /// A description that includes the key or server. It never contains a secret or an
     /// unprintable character.
     pub message: String,
-    /// The token of the grant, for `release` and a successful `acquire`.
+    /// The token of the grant, for `lock_lost`, `release` and a successful `acquire`.
     pub token: Option<Token>,
     /// The time that an `acquire` waited, or for which the key of a `release` was held.
     pub duration: Option<Duration>,

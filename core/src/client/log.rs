@@ -29,15 +29,15 @@ pub(super) fn trace(record: &LogRecord) {
     }
     let key = record.key.as_deref().map(String::from_utf8_lossy);
     let key = key.as_deref();
+    // A string, because many JSON parsers round numbers above 2^53.
+    let token = record.token.map(tracing::field::display);
     match record.level {
         LogLevel::Debug => {
-            // A string, because many JSON parsers round numbers above 2^53.
-            let token = record.token.map(tracing::field::display);
             let outcome = record.outcome;
             let seconds = record.duration.map(|duration| duration.as_secs_f64());
             tracing::debug!(event, key, server, token, seconds, outcome, "{message}");
         }
         LogLevel::Info => tracing::info!(event, key, server, "{message}"),
-        LogLevel::Warn => tracing::warn!(event, key, server, "{message}"),
+        LogLevel::Warn => tracing::warn!(event, key, server, token, "{message}"),
     }
 }

@@ -300,7 +300,8 @@ impl OpContext {
             return;
         };
         let (loss, membership) = (describe(lock), lock.membership.clone());
-        self.log_loss(&loss);
+        let token = lock.token;
+        self.log_loss(&loss, token);
         for member in self.locks.members(id) {
             if self.locks.state(member) == Some(LockState::Held) {
                 self.log_release(member, reason.as_str());
@@ -328,8 +329,9 @@ impl OpContext {
         }
     }
 
-    pub(crate) fn log_loss(&mut self, loss: &Error) {
+    pub(crate) fn log_loss(&mut self, loss: &Error, token: Token) {
         self.events.push_back(ClientEvent::Log(LogRecord {
+            token: Some(token),
             key: loss.key_bytes().map(<[u8]>::to_vec),
             ..LogRecord::new(LogLevel::Warn, "lock_lost", &loss.to_string())
         }));

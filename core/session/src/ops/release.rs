@@ -257,7 +257,7 @@ impl ReleaseOp {
         let lost = || Error::lost(LostReason::Taken, &self.key.decode());
         // Only this holder still believed that it had the lock.
         if !was_held && loss.is_none() && lock.is_some() {
-            cx.log_loss(&lost());
+            cx.log_loss(&lost(), self.token);
         }
         let result = match self.cause {
             ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),

@@ -34,6 +34,7 @@ fn logs_disconnect_failover_and_lost_lock() {
     let lost = h.logs.pop().unwrap();
     assert_eq!((lost.level, lost.event), (LogLevel::Warn, "lock_lost"));
     assert_eq!(lost.key.unwrap(), b"k");
+    assert_eq!(lost.token, Some(token(100)));
 }
 
 /// Lets three attempts to reach the standby end in `fail`, and returns the warnings.
