@@ -4,6 +4,8 @@ use super::call::{Call, CallFuture, CancelHandle, Convert};
 use super::callback::{self, LostCallback};
 use super::handle::Handle;
 use super::lock::Lock;
+use super::span::AcquireSpan;
+use fairlock_protocol::Token;
 use fairlock_session::{AcquireOptions, CallOutcome, Error, LostReason, Target};
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +13,8 @@ use std::time::{Duration, Instant};
 
 /// The builder returned by [`Client::acquire`](crate::Client::acquire). Set options, then await it.
 ///
-/// Durations are rounded up to whole milliseconds.
+/// Durations are rounded up to whole milliseconds. An acquire other than a campaign has a `tracing`
+/// span named `fairlock.acquire`, at the info level. See `docs/tracing.md`.
 #[must_use = "the lock is not requested until this is awaited or submitted"]
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
@@ -23,6 +26,8 @@ pub struct Acquire<T = Lock> {
     convert: Convert<T>,
     /// Disposes of the result of a cancelled call.
     discard: fn(T),
+    /// Returns the token in the result, for the span.
+    token: fn(&T) -> Option<Token>,
 }
 
 /// The builder returned by [`Client::try_acquire`](crate::Client::try_acquire).
@@ -35,7 +40,8 @@ impl TryAcquire {
     ) -> Self {
         let convert: Convert<_> = Box::new(|outcome, handle| Ok(to_lock(outcome, handle).ok()));
         let discard = |lock: Option<Lock>| lock.iter().for_each(Lock::discard);
-        let mut acquire = Self::new(handle, target, convert, discard);
+        let token = |lock: &Option<Lock>| lock.as_ref().map(Lock::token);
+        let mut acquire = Self::new(handle, target, convert, discard, token);
         acquire.options.is_try = true;
         acquire
     }
@@ -46,7 +52,14 @@ impl Acquire<Lock> {
         handle: Result<Arc<Handle>, Error>,
         target: Result<Target, Error>,
     ) -> Self {
-        Self::new(handle, target, Box::new(to_lock), |lock| lock.discard())
+        let token = |lock: &Lock| Some(lock.token());
+        Self::new(
+            handle,
+            target,
+            Box::new(to_lock),
+            |lock| lock.discard(),
+            token,
+        )
     }
 
     /// Sets how long to wait for the lock, including reconnects and retries.
@@ -106,6 +119,7 @@ impl<T: Send + 'static> Acquire<T> {
         target: Result<Target, Error>,
         convert: Convert<T>,
         discard: fn(T),
+        token: fn(&T) -> Option<Token>,
     ) -> Self {
         Self {
             options: AcquireOptions {
@@ -118,6 +132,7 @@ impl<T: Send + 'static> Acquire<T> {
             on_lost: None,
             convert,
             discard,
+            token,
         }
     }
 
@@ -272,10 +287,17 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             on_lost,
             convert,
             discard,
+            token,
         } = acquire;
         if let Some(deadline) = deadline {
             options.deadline = Some(deadline.saturating_duration_since(Instant::now()));
         }
+        let span = match (&handle, &target) {
+            (Ok(handle), Ok(target)) => {
+                AcquireSpan::start(target, handle.namespace_len(), &options, token)
+            }
+            _ => None,
+        };
         let command = target.and_then(|target| options.command(target));
         let convert: Convert<T> = match on_lost {
             None => convert,
@@ -286,7 +308,9 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
                 convert(outcome, handle)
             }),
         };
-        Call::fallible(handle, command, convert).with_discard(discard)
+        Call::fallible(handle, command, convert)
+            .with_discard(discard)
+            .with_span(span)
     }
 }
 

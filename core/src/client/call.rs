@@ -2,6 +2,7 @@
 
 use super::handle::{Handle, LockHandle};
 use super::runtime::{block, block_on};
+use super::span::AcquireSpan;
 use crate::sys::fork;
 use crate::worker::COMPLETIONS;
 use fairlock_session::{CallId, CallOutcome, Command, Error, ErrorExt};
@@ -25,6 +26,7 @@ pub struct Call<T> {
     convert: Convert<T>,
     /// Disposes of a result that arrives too late for a cancelled future.
     discard: fn(T),
+    span: Option<Box<AcquireSpan<T>>>,
 }
 
 /// A closure that captures nothing needs no allocation.
@@ -50,6 +52,7 @@ impl<T: Send + 'static> Call<T> {
             lock: None,
             convert,
             discard: drop,
+            span: None,
         }
     }
 
@@ -60,6 +63,11 @@ impl<T: Send + 'static> Call<T> {
 
     pub(super) fn with_discard(mut self, discard: fn(T)) -> Self {
         self.discard = discard;
+        self
+    }
+
+    pub(super) fn with_span(mut self, span: Option<Box<AcquireSpan<T>>>) -> Self {
+        self.span = span;
         self
     }
 
@@ -74,8 +82,18 @@ impl<T: Send + 'static> Call<T> {
     /// client.inspect("job").submit(|state| println!("{state:?}"));
     /// # }
     /// ```
-    pub fn submit(self, callback: impl FnOnce(Result<T, Error>) + Send + 'static) -> CancelHandle {
-        self.submit_inline(|result| COMPLETIONS.push(|| callback(result)))
+    pub fn submit(
+        mut self,
+        callback: impl FnOnce(Result<T, Error>) + Send + 'static,
+    ) -> CancelHandle {
+        let span = self.span.take();
+        let complete = move |result| {
+            if let Some(mut span) = span {
+                span.end(&result);
+            }
+            callback(result);
+        };
+        self.submit_inline(|result| COMPLETIONS.push(|| complete(result)))
     }
 
     /// Like `submit`, but saves a thread switch for a callback that only enqueues the result.
@@ -116,10 +134,11 @@ impl<T: Send + 'static> IntoFuture for Call<T> {
     type Output = Result<T, Error>;
     type IntoFuture = CallFuture<T>;
 
-    fn into_future(self) -> CallFuture<T> {
+    fn into_future(mut self) -> CallFuture<T> {
         let (sender, receiver) = oneshot::channel();
         CallFuture {
             discard: self.discard,
+            span: self.span.take(),
             unstarted: Some((self, sender)),
             receiver,
             cancel: CancelHandle(None),
@@ -156,6 +175,7 @@ pub struct CallFuture<T> {
     receiver: oneshot::Receiver<Result<T, Error>>,
     cancel: CancelHandle,
     discard: fn(T),
+    span: Option<Box<AcquireSpan<T>>>,
     fork_generation: u32,
 }
 
@@ -189,7 +209,11 @@ impl<T: Send + 'static> Future for CallFuture<T> {
         }
         let result = ready!(Pin::new(&mut self.receiver).poll(cx));
         self.cancel = CancelHandle(None);
-        Poll::Ready(result.unwrap_or_else(|_| Err(Error::closed())))
+        let result = result.unwrap_or_else(|_| Err(Error::closed()));
+        if let Some(span) = &mut self.span {
+            span.end(&result);
+        }
+        Poll::Ready(result)
     }
 }
 

@@ -60,6 +60,7 @@ impl fmt::Debug for ClientInner {
 pub(super) struct Handle {
     shared: Arc<SharedClient>,
     log_locks: Option<bool>,
+    namespace_len: usize,
 }
 
 impl Handle {
@@ -75,12 +76,17 @@ impl Handle {
         Ok(Arc::new(Self {
             shared,
             log_locks: config.log_locks,
+            namespace_len: config.client.namespace.as_bytes().len(),
         }))
     }
 
     /// Returns whether an acquire that starts now is logged, and with it the release.
     pub(super) fn logs_locks(&self) -> bool {
         self.log_locks.unwrap_or_else(log::traces_debug)
+    }
+
+    pub(super) fn namespace_len(&self) -> usize {
+        self.namespace_len
     }
 
     pub(super) fn is_inherited(&self) -> bool {

@@ -8,6 +8,7 @@
 //! timers and callers. Each group below imports only from the groups above it.
 
 mod log;
+mod span;
 
 mod config;
 

@@ -7,6 +7,7 @@ mod blocked;
 mod client;
 mod permissions;
 mod signals;
+mod spans;
 #[path = "../client/support.rs"]
 mod support;
 mod thread_limit;

@@ -35,6 +35,9 @@ pub trait ErrorExt: Sized {
     /// Sets the source.
     fn with_source(self, source: impl std::error::Error + Send + Sync + 'static) -> Self;
 
+    /// Returns the `outcome` in the record and the span of an acquire that ended with this error.
+    fn acquire_outcome(&self) -> &'static str;
+
     /// If the client could use no server, returns the first one's failure, without its address.
     fn server_failure(&self) -> Option<&str>;
 
@@ -95,6 +98,14 @@ impl ErrorExt for Error {
     fn with_source(mut self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         self.0.source = Some(Arc::new(source));
         self
+    }
+
+    fn acquire_outcome(&self) -> &'static str {
+        match self.kind() {
+            ErrorKind::WaitTimeout => "timeout",
+            ErrorKind::Cancelled | ErrorKind::Closed => "cancelled",
+            _ => "failed",
+        }
     }
 
     fn server_failure(&self) -> Option<&str> {

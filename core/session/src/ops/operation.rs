@@ -2,7 +2,7 @@
 
 use crate::delivery::exchange::{Exchange, RouteState, Trigger};
 use crate::delivery::router::Router;
-use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
+use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::locks::join::Joins;
 use crate::locks::lease::Lease;
@@ -177,8 +177,8 @@ impl OpContext {
     /// a record for each key.
     fn log_acquire(&mut self, key: &Key, since: Timestamp, result: &Result<CallOutcome, Error>) {
         let waited = self.now - since;
-        let outcome = match result.as_ref().map_err(Error::kind) {
-            Ok(&CallOutcome::Acquired { lock, .. }) => {
+        let outcome = match result {
+            &Ok(CallOutcome::Acquired { lock, .. }) => {
                 for id in self.locks.members(lock) {
                     self.events.extend(self.locks.update(id, |lock| {
                         lock.logs_release = true;
@@ -188,9 +188,7 @@ impl OpContext {
                 return;
             }
             Ok(_) => "not_acquired",
-            Err(ErrorKind::WaitTimeout) => "timeout",
-            Err(ErrorKind::Cancelled | ErrorKind::Closed) => "cancelled",
-            Err(_) => "failed",
+            Err(error) => error.acquire_outcome(),
         };
         self.events
             .push_back(timing("acquire", outcome, key, None, waited));
