@@ -543,17 +543,17 @@ fn sigterm_stops_child_in_another_session() {
     assert!(!is_alive(child));
 }
 
+/// A build tool such as Gradle starts its daemon like this, and forwards no signal to it.
 #[test]
-fn supervisor_alone_signals_its_child_in_another_session() {
+fn sigterm_stops_daemon_of_tool_in_script() {
     let server = Server::start();
-    let supervisor = r#"trap 'kill -USR1 $!' TERM; setsid sh -c "$WORKER" & wait; wait"#;
-    let worker = "trap 'echo clean; exit' USR1; echo; while :; do sleep 0.05; done";
-    let mut command = server.fairlock(script(r#"sh -c "$SUPERVISOR" & wait"#));
-    command.envs([("SUPERVISOR", supervisor), ("WORKER", worker)]);
+    let mut command = server.fairlock(script(r#"sh -c "$TOOL" & wait"#));
+    command.env("TOOL", "setsid sh -c 'echo $$; exec sleep 600' & wait");
     let mut process = Process::start(command);
-    process.line();
+    let daemon = pid_of(&process.line());
     process.signal(Signal::TERM);
-    assert_eq!(process.wait().out, "clean\n");
+    assert_eq!(process.status().signal(), Some(15));
+    assert!(!is_alive(daemon));
 }
 
 #[test]
