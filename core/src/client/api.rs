@@ -662,11 +662,11 @@ impl ClientBuilder {
     /// Passes reconnects, failovers, lost locks and failed releases to `callback`.
     ///
     /// By default they are logged with `tracing`. Without a subscriber, only the warnings about a
-    /// long wait or a rejected connection are printed, on stderr. Either way, the records of a
-    /// process are delivered in order on a dedicated thread, so a slow logger delays nothing else.
-    /// If 1024 are waiting (512 for debug records), further ones are dropped, and a `log_dropped`
-    /// record reports how many. Closing a client and exiting the process wait up to 250 ms for
-    /// undelivered records.
+    /// long wait, an outage or a rejected connection are printed, on stderr. Either way, the
+    /// records of a process are delivered in order on a dedicated thread, so a slow logger delays
+    /// nothing else. If 1024 are waiting (512 for debug records), further ones are dropped, and a
+    /// `log_dropped` record reports how many. Closing a client and exiting the process wait up to
+    /// 250 ms for undelivered records.
     pub fn on_log(mut self, callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> Self {
         self.on_log = Some(super::callback::on_log(callback));
         self
