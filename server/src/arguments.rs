@@ -35,7 +35,7 @@ pub(crate) enum CliCommand {
     #[command(after_long_help = RUN_HELP)]
     Run(RunArgs),
     /// Campaign in an election, and run a command as the leader
-    #[command(after_long_help = RUN_HELP)]
+    #[command(after_long_help = ELECT_HELP)]
     Elect(ElectArgs),
     /// Show or follow the leader of an election
     #[command(after_long_help = LEADER_HELP)]
@@ -132,10 +132,12 @@ grant the same lock. With --cluster-mode raft, only a majority grants.";
 
 const STATUS_HELP: &str = "\
 Queries the given servers and all their peers. STANDBYS lists the synchronized replicas. \
-An unreachable node is shown as `down`, and one that refuses the query as `error`.\n\n\
-Exits with 69 if no node is reachable, and with 1 if no active node answers, there is more than one \
-cluster or active node, or a node is misconfigured, waits for absent peers or cannot write its \
-journal. Otherwise it exits with 0, even if some nodes are down.";
+An unreachable node is shown as `down`, a full one as `busy`, and one that rejects the login or \
+fails TLS as `error`.\n\n\
+Exits with 69 if no node returns its status, or with 77 if the first of them refused the query. \
+Exits with 1 if no active node answers, there is more than one cluster or active node, or a node \
+rejects the login, fails TLS, is misconfigured, waits for absent peers or cannot write its \
+journal. Otherwise it exits with 0, even if some nodes are down or busy.";
 
 const HANDOFF_HELP: &str = "\
 Returns once the new node serves, and prints its address. Locks and queues are kept. \
@@ -154,7 +156,8 @@ node.";
 const RUN_HELP: &str = "\
 COMMAND runs with FAIRLOCK_KEY and FAIRLOCK_TOKEN in its environment. \
 With --also, FAIRLOCK_TOKENS has the token of KEY, followed by the others in argument order. \
-The job consists of COMMAND and its descendants, except those that call setsid. \
+The job consists of COMMAND and its descendants, except those that call setsid. Once the job is \
+told to stop, it also includes those whose parent is still running, as under `su -c`. \
 Signals are forwarded to COMMAND, and a terminating one to the rest of the job once COMMAND has \
 exited. The lock is released when the whole job has exited. \
 If `fairlock run` is killed, the job is killed too.\n\n\
@@ -165,6 +168,11 @@ FAIRLOCK_TOKEN at the resource before reading, and check it atomically with the 
 Exits with the exit code of COMMAND, or: 64 invalid arguments, 69 server unreachable, \
 74 lock lost, 75 lock not acquired, 77 request refused, 126 COMMAND not executable, \
 127 COMMAND not found, 128+N terminated by signal N.";
+
+const ELECT_HELP: &str = "\
+Like `fairlock run`, with the same environment, signals and exit codes, but publishes VALUE while \
+COMMAND runs. Without --wait or --no-wait, a waiting candidate outlasts any outage, even with \
+--retry-for. A leader that loses its lock stops the job, exits with 74 and does not campaign again.";
 
 const LEADER_HELP: &str = "\
 Prints the leader's value, or - if it has none, and exits with 1 if there is no leader. With \
@@ -185,6 +193,7 @@ trailing newline. Clients authenticate with the secret USER:PASSWORD.";
 
 const BENCH_HELP: &str = "\
 Runs all workloads by default, against the first server address, which must be the active node. \
+Ignores --namespace and --name. \
 The held, queue and expiry workloads are sized by --count; the others run for --seconds. \
 Passing --connections, --depth or --rate without --workload runs one workload of uncontended locks. \
 A pair is one acquire and one release. Ctrl+C stops the benchmark and prints partial results.";
