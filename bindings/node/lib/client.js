@@ -96,36 +96,36 @@ class Client {
     return client
   }
 
-  acquire(key, options) {
-    return this.#acquire(validate.key, key, options)
+  acquire(key, options, unexpected) {
+    return this.#acquire(validate.key, key, options, unexpected)
   }
 
-  acquireAll(keys, options) {
-    return this.#acquire(validate.keys, keys, options)
+  acquireAll(keys, options, unexpected) {
+    return this.#acquire(validate.keys, keys, options, unexpected)
   }
 
-  #acquire(validateKey, key, options) {
+  #acquire(validateKey, key, options, unexpected) {
     const start = (id) =>
       this.#native.acquire(id, validateKey(key), packOptions(options), options?.value)
-    return requestLock(options, start)
+    return requestLock(options, unexpected, start)
   }
 
-  tryAcquire(key, options) {
-    return this.#tryAcquire(validate.key, key, options)
+  tryAcquire(key, options, unexpected) {
+    return this.#tryAcquire(validate.key, key, options, unexpected)
   }
 
-  tryAcquireAll(keys, options) {
-    return this.#tryAcquire(validate.keys, keys, options)
+  tryAcquireAll(keys, options, unexpected) {
+    return this.#tryAcquire(validate.keys, keys, options, unexpected)
   }
 
-  #tryAcquire(validateKey, key, options) {
+  #tryAcquire(validateKey, key, options, unexpected) {
     const start = (id) =>
       this.#native.tryAcquire(id, validateKey(key), packOptions(options), options?.value)
-    return requestLock(options, start)
+    return requestLock(options, unexpected, start)
   }
 
-  attach(key, token, options) {
-    return requestLock(options, (id) => {
+  attach(key, token, options, unexpected) {
+    return requestLock(options, unexpected, (id) => {
       validate.bytes(key, 'key')
       this.#native.attach(id, key, validate.token(token), packOptions(options), options?.value)
     })

@@ -21,8 +21,8 @@ class Election {
     this.#key = typeof key === 'string' ? key : new Uint8Array(key)
   }
 
-  campaign(value, options) {
-    return requestLock(options, (id) => {
+  campaign(value, options, unexpected) {
+    return requestLock(options, unexpected, (id) => {
       validate.bytes(value, 'value')
       this.#client.campaign(id, this.#key, value, packOptions(options))
     })

@@ -192,8 +192,15 @@ class Lock {
   }
 }
 
-/** Makes the call that `start(id)` starts. Resolves to its lock, or to `null` if a try fails. */
-async function requestLock(options, start) {
+/**
+ * Makes the call that `start(id)` starts. Resolves to its lock, or to `null` if a try fails.
+ * `unexpected` is the caller's argument after `options`.
+ */
+async function requestLock(options, unexpected, start) {
+  // Other libraries run such a function and then release. Ignoring it would keep the key held.
+  if (typeof options === 'function' || typeof unexpected === 'function') {
+    throw typeError('this method returns a lock and runs no function; use withLock or withLockAll')
+  }
   const { onLost, signal } = validate.options(options, LOCK_OPTIONS)
   const grant = await call(start, signal)
   return grant && new Lock(internal, grant, onLost, signal)

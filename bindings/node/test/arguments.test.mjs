@@ -496,3 +496,22 @@ test('type errors show the value unless it may be a secret', async (t) => {
     assert.doesNotMatch(error.message, /314159/)
   }
 })
+
+test('methods that return a lock reject a function', async (t) => {
+  const client = newClient(t, await startServer(t))
+  const key = newKey()
+  const body = () => assert.fail('the function must not run')
+  for (const method of [
+    (...rest) => client.acquire(key, ...rest),
+    (...rest) => client.acquireAll([key], ...rest),
+    (...rest) => client.tryAcquire(key, ...rest),
+    (...rest) => client.tryAcquireAll([key], ...rest),
+    (...rest) => client.attach(key, 1n, ...rest),
+    (...rest) => client.election(key).campaign('value', ...rest),
+  ]) {
+    for (const rest of [[{}, body], [undefined, body], [body], [body, {}]]) {
+      await assert.rejects(method(...rest), { name: 'TypeError', message: /use withLock/ })
+    }
+  }
+  assert.equal(await client.locked(key), false)
+})
