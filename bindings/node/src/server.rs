@@ -15,6 +15,16 @@ use std::thread;
 
 type OptionValue = Either3<String, f64, bool>;
 
+/// The settings that only the `fairlock` command uses.
+const COMMAND_SETTINGS: [&str; 6] = [
+    "admin",
+    "admin_secret",
+    "admin_secret_file",
+    "cluster_mode",
+    "log_format",
+    "log_level",
+];
+
 /// An embedded server. Its finalizer stops it.
 #[napi]
 pub(crate) struct Server {
@@ -26,11 +36,14 @@ pub(crate) struct Server {
 
 #[napi]
 impl Server {
-    /// Returns the JavaScript names of the public settings.
+    /// Returns the JavaScript names of the settings that an embedded server accepts.
     #[napi(catch_unwind)]
     pub fn option_names() -> Vec<String> {
-        let public = SETTINGS.iter().filter(|setting| !setting.hidden);
-        public.map(|setting| option_name(setting.name)).collect()
+        SETTINGS
+            .iter()
+            .filter(|setting| !setting.hidden && !COMMAND_SETTINGS.contains(&setting.name))
+            .map(|setting| option_name(setting.name))
+            .collect()
     }
 
     #[napi(catch_unwind)]

@@ -66,6 +66,20 @@ test('setting errors use the JavaScript option names', async () => {
   }
 })
 
+test('settings that only the command uses are unknown', async () => {
+  for (const [name, value] of Object.entries({
+    admin: '127.0.0.1:0',
+    adminSecret: 'secret',
+    adminSecretFile: 'secret.txt',
+    clusterMode: 'priority',
+    logFormat: 'json',
+    logLevel: 'debug',
+  })) {
+    const startAndStop = Server.start({ [name]: value }).then((server) => server.stop())
+    await assert.rejects(startAndStop, { name: 'TypeError', message: /^unknown option/ }, name)
+  }
+})
+
 test('ServerOptions lists every setting', () => {
   const types = fs.readFileSync(path.join(packageDir, 'index.d.ts'), 'utf8')
   const body = /interface ServerOptions \{([^}]*)\}/.exec(types)[1]
