@@ -75,10 +75,12 @@ for file in README.md CHANGELOG.md SECURITY.md LICENSE-APACHE LICENSE-MIT fairlo
 done
 [ ! -e "$project/THIRD-PARTY-LICENSES" ] ||
     install -m 644 "$project/THIRD-PARTY-LICENSES" "$target/share/doc/fairlock/"
-for folder in docs docs/runbooks; do
-    install -d "$target/share/doc/fairlock/$folder"
-    find "$project/$folder" -maxdepth 1 \( -name '*.md' -o -name '*.png' -o -name '*.svg' \) \
-        -exec install -m 644 {} "$target/share/doc/fairlock/$folder" \;
+# The guides refer to the other files by these paths.
+guides=$(cd "$project" && find docs core/README.md bindings/*/README.md bindings/c/include examples/c \
+    packaging/helm/files -type f ! -name book.toml)
+echo "$guides" | while read -r file; do
+    install -d "$target/share/doc/fairlock/${file%/*}"
+    install -m 644 "$project/$file" "$target/share/doc/fairlock/$file"
 done
 
 "$target/bin/fairlock" --version

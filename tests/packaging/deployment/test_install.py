@@ -36,6 +36,9 @@ def test_installed_files(installed):
         "usr/share/fish/vendor_completions.d/fairlock.fish",
         "usr/lib/sysusers.d/fairlock.conf",
         "usr/share/doc/fairlock/docs/admin.png",
+        "usr/share/doc/fairlock/bindings/python/README.md",
+        "usr/share/doc/fairlock/packaging/helm/files/dashboard.json",
+        "usr/share/doc/fairlock/packaging/helm/files/prometheus-rules.yaml",
         *(f"usr/share/doc/fairlock/{page.relative_to(ROOT)}" for page in ROOT.glob("docs/**/*.md")),
         "etc/fairlock/fairlock.toml",
     ]:

@@ -49,6 +49,17 @@ def members(archive):
         return {Path(file.name).name: file.size for file in files if file.isfile()}
 
 
+def missing_references(root):
+    """Return the links, alert rules and dashboards that the guides name, but `root` lacks."""
+    paths = set()
+    for page in root.rglob("*.md"):
+        text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.S)
+        paths |= {page.parent / link for link in re.findall(r"\]\(([\w./-]+)[#)]", text)}
+        paths |= {root / name for name in re.findall(r"`(packaging/helm/files/[\w.-]+)`", text)}
+    assert paths
+    return sorted(str(path) for path in paths if not path.exists())
+
+
 @pytest.fixture(scope="session")
 def dist(tmp_path_factory):
     if directory := os.environ.get("FAIRLOCK_DIST"):
@@ -110,6 +121,10 @@ def test_server(dist, tmp_path):
     run(sys.executable, SMOKE / "run.py", "--fairlock", server, "Server", "Run")
 
 
+def test_server_archive_has_the_files_that_its_guides_name(dist, tmp_path):
+    assert missing_references(unpack(only(dist, ARCHIVE), tmp_path)) == []
+
+
 @linux
 def test_server_archive_installs_the_service(dist, tmp_path):
     archive, root = unpack(only(dist, ARCHIVE), tmp_path / "archive"), tmp_path / "root"
@@ -117,6 +132,7 @@ def test_server_archive_installs_the_service(dist, tmp_path):
     assert VERSION in run(root / "usr/local/bin/fairlock", "--version")
     assert (root / "usr/local/lib/systemd/system/fairlock.service").is_file()
     assert (root / "etc/fairlock/fairlock.toml").is_file()
+    assert missing_references(root / "usr/local/share/doc/fairlock") == []
 
 
 class TestPython:
