@@ -5,7 +5,10 @@ use fairlock_engine::config::Secret;
 use fairlock_engine::journal::{self, Durability};
 use fairlock_engine::locks::term_of;
 use fairlock_protocol::{Millis, Token};
-use fairlock_simulation::{Crash, DiskState, Fault, Host, MS, Plan, SECOND, Violation, World};
+use fairlock_simulation::{
+    ClusterMode, Crash, DiskState, Fault, Faults, Host, MS, Plan, SECOND, Violation, World,
+    run_seed,
+};
 
 type Result<T = ()> = std::result::Result<T, Violation>;
 
@@ -46,8 +49,8 @@ fn heal(world: &mut World) -> Result {
 
 fn token(reply: &str) -> Token {
     let token = reply
-        .strip_prefix("A key ")
-        .and_then(|token| Token::new(token.parse().ok()?));
+        .strip_prefix("A ")
+        .and_then(|fields| Token::new(fields.split_once(' ')?.1.parse().ok()?));
     token.unwrap_or_else(|| panic!("not a grant: {reply}"))
 }
 
@@ -669,4 +672,43 @@ fn returning_client_does_not_end_wait_for_last_active_node() -> Result {
     let hello = format!("seen={held} auth=app:pw");
     assert_eq!(seconds_until_serving(world, 1, &[hello])?, 30);
     Ok(())
+}
+
+/// Node 0 loses a grant with power, and restarts while only the journal of node 1 has it.
+#[test]
+fn grant_lost_with_power_returns_with_a_late_peer() -> Result {
+    for fails_over in [false, true] {
+        let (world, _) = &mut pair_with_users()?;
+        let mut last = 0;
+        for key in 0..20 {
+            let reply = world.request(0, &format!("H 1 auth=app:pw\nA {key} 600 5"))?;
+            last = token(&reply).get();
+        }
+        world.run_for(SECOND)?;
+        world.inject(Fault::Crash(0, Crash::PowerLoss));
+        if fails_over {
+            world.run_for(3 * SECOND)?;
+            assert_eq!(world.serving(), [1]);
+        }
+        world.inject(Fault::Stop(1));
+        world.run_for(5 * SECOND)?;
+
+        world.inject(Fault::Start(0));
+        // The journal has lost the end of the term, but not its start.
+        let table = world.node(0).expect("running").engine().table();
+        assert!((1..21).contains(&table.held()), "{}", table.held());
+        world.inject(Fault::Boot(1, 20 * SECOND));
+        world.request(0, &format!("H 1 seen={last} auth=app:pw"))?;
+        world.run_for(19 * SECOND)?;
+        assert!(world.serving().is_empty());
+        world.run_for(6 * SECOND)?;
+        assert_eq!(held(world), [21, 21]);
+    }
+    Ok(())
+}
+
+/// The search found the case above with this seed.
+#[test]
+fn grant_lost_with_power_in_ordinary_operations() -> Result {
+    run_seed(ClusterMode::Priority, Faults::Ordinary, 20270103001501).result
 }

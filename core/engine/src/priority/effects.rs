@@ -6,9 +6,11 @@ use super::link::Link;
 use super::message::ElectionMessage;
 use super::{Priority, ServingMode, replica_status, trace};
 use crate::cluster::{ClusterContext, ClusterOutput, RESTART_GRACE};
-use crate::locks::{Leases, Term, TermError};
+use crate::locks::{Leases, Term, TermError, term_of};
 use crate::log_rate_limited;
 use crate::time::Time;
+use fairlock_protocol::Token;
+use std::cmp::Ordering;
 
 impl Priority {
     pub(super) fn dispatch(&mut self, cx: &mut ClusterContext<'_>, event: ElectionEvent) {
@@ -58,10 +60,15 @@ impl Priority {
             self.election.peers(cx.now.time).any(|(.., alive)| !alive),
             cx.engine.leases_started(),
         );
+        let client_ahead = self
+            .returned_token
+            .is_some_and(|token| is_newer_than_replica(token, cx));
         if cx.engine.highest_term() > self.election.used_term() {
             Some(ElectionEvent::TermSeen(cx.engine.highest_term()))
         } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
             Some(ElectionEvent::Excluded(!self.election.is_excluded()))
+        } else if client_ahead != self.election.is_client_ahead() {
+            Some(ElectionEvent::ClientAhead(client_ahead))
         } else if self.has_peers() && status != self.election.replica() {
             Some(ElectionEvent::ReplicaChanged(status))
         } else if let Some(term) = self.client_terms.poll(cx.now.time, is_serving, cx.engine) {
@@ -197,5 +204,18 @@ impl Priority {
 fn log_term_error(now: Time, result: Result<(), TermError>) {
     if let Err(error) = result {
         log_rate_limited!(now, error, %error, "cannot advance term");
+    }
+}
+
+/// Returns whether `token` was issued after this node's last entry, so that a peer may have a newer
+/// journal (Clustering 3).
+fn is_newer_than_replica(token: Token, cx: &ClusterContext<'_>) -> bool {
+    match term_of(token).cmp(&cx.log.last().term) {
+        Ordering::Greater => true,
+        // The table remembers its highest token after the grant has ended, also in a snapshot.
+        Ordering::Equal => Some(token) > cx.engine.table().highest_token(),
+        // The table may never have had this token either, as when it is from an earlier cluster.
+        // But a journal that ends in that term would lose to this one (Durability 7).
+        Ordering::Less => false,
     }
 }

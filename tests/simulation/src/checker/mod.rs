@@ -402,7 +402,7 @@ impl Checker {
                 let message = format!("{problem} {hold:?}, which node {survivor} knew");
                 self.fail(now, Property::MergeKeepsGrants, message);
             } else if let Some(keeper) = self.survivors.journal_with(token)
-                && ((expiry.is_none() && !self.survivors.may_have_lost_with_power(token))
+                && (expiry.is_none()
                     || !self
                         .model
                         .was_skipped_since(keeper.into(), self.grants.sent_at(token)))

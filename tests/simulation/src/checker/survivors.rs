@@ -4,10 +4,8 @@
 //! change once its own log has reached that position, whatever it does with its log afterwards.
 
 use super::model::PerNode;
-use crate::fault::Crash;
 use crate::history::FaultEvent;
 use crate::time::Micros;
-use fairlock_engine::locks::{node_of, term_of};
 use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
 use std::collections::BTreeMap;
@@ -22,10 +20,6 @@ struct Process {
     /// Whether a node gave up waiting for it while it was stopping and refused connections.
     given_up: bool,
     lost_term_file: bool,
-    /// Whether power loss caused its last exit.
-    lost_power: bool,
-    /// The last term of each journal that it has recovered after power loss.
-    cut_terms: Vec<u32>,
 }
 
 #[derive(Default)]
@@ -60,19 +54,11 @@ impl Survivors {
 
     pub(super) fn fault(&mut self, event: FaultEvent) {
         match event {
-            FaultEvent::Started { node, journal, .. } => {
-                let process = &mut self.processes[node];
-                process.recovered = journal;
-                if process.lost_power {
-                    process.cut_terms.push(journal.term);
-                }
-            }
+            FaultEvent::Started { node, journal, .. } => self.processes[node].recovered = journal,
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
                 self.processes[node].stopping = false;
-                self.processes[node].lost_power =
-                    matches!(event, FaultEvent::Crashed(_, Crash::PowerLoss));
                 let given_up = std::mem::take(&mut self.processes[node].given_up);
                 let reached = self.processes[node].reached.drain(..);
                 if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals)
@@ -168,13 +154,6 @@ impl Survivors {
         let changes = &self.leases.get(&token)?.positions;
         let has_change = |end: &&Position| changes.iter().any(|change| includes(**end, *change));
         Some(self.journals.as_ref()?.iter().find(has_change)?.node)
-    }
-
-    /// Returns whether power loss may have cut short the term in which `token` was issued. A hello
-    /// with such a token does not keep the restarted issuer waiting (Clustering 3).
-    pub(super) fn may_have_lost_with_power(&self, token: Token) -> bool {
-        let issuer = &self.processes[usize::from(node_of(token))];
-        issuer.cut_terms.contains(&term_of(token))
     }
 
     /// Records that a node may have become active without the others' journals (Durability 7).

@@ -1,9 +1,10 @@
 use super::harness::{Harness, Pair, assert_prefix};
 use crate::acl::{Credential, Permission, User};
-use crate::journal::DiskQueue;
+use crate::cluster::Membership;
+use crate::journal::{DiskQueue, Durability};
 use crate::metrics::Limit;
 use crate::secret::Secret;
-use crate::{Input, SocketId};
+use crate::{Config, Input, SocketId};
 use fairlock_protocol::{Millis, Opcode};
 
 const REJECTED: &str = "E H - auth wrong or missing secret";
@@ -220,20 +221,24 @@ fn only_unrestricted_users_advance_term() {
 
 #[test]
 fn only_users_that_may_lock_influence_discovery() {
-    let (low, high) = (1, i64::MAX);
+    let mut config = Config::default();
+    config.cluster.membership = Membership::new(["a:1", "b:1"], "a:1").expect("membership");
+    config.users = Some(vec![
+        user("app", "pw", &[Permission::Lock]),
+        user("viewer", "pw", &[Permission::Inspect, Permission::List]),
+    ]);
+    let mut first_run = Harness::new(config.clone(), Durability::Write);
+    first_run.advance(30_000);
+    let client = login(&mut first_run, "auth=app:pw");
+    let known = first_run.acquire(client, "A k 30 -");
+    let unknown = known + 1;
     for (hellos, ends_early) in [
-        (&[("viewer", low)][..], false),
-        (&[("app", low), ("viewer", high)], true),
-        (&[("app", low), ("app", high)], false),
+        (&[("viewer", known)][..], false),
+        (&[("app", known), ("viewer", unknown)], true),
+        (&[("app", known), ("app", unknown)], false),
     ] {
-        let mut pair = Pair::new(|config| {
-            config.cluster.timing.discovery_timeout = Millis(30_000);
-            config.users = Some(vec![
-                user("app", "pw", &[Permission::Lock]),
-                user("viewer", "pw", &[Permission::Inspect, Permission::List]),
-            ]);
-        });
-        let server = &mut pair.nodes[0];
+        let disk = first_run.disk.clone();
+        let server = &mut Harness::recover(config.clone(), Durability::Write, 1, disk);
         for (name, seen) in hellos {
             login(server, &format!("seen={seen} auth={name}:pw"));
         }

@@ -110,9 +110,7 @@ impl Harness {
 
     #[track_caller]
     pub(super) fn acquire(&mut self, socket: SocketId, line: &str) -> u64 {
-        let reply = self.request(socket, line);
-        let token = reply.split(' ').nth(2).expect(&reply);
-        token.parse().expect(&reply)
+        token_in(&self.request(socket, line))
     }
 
     pub(super) fn read(&mut self, socket: SocketId) -> String {
@@ -307,4 +305,10 @@ impl<const N: usize> Group<N> {
 #[track_caller]
 pub(super) fn assert_prefix(text: &str, prefix: &str) {
     assert!(text.starts_with(prefix), "{text:?} lacks prefix {prefix:?}");
+}
+
+#[track_caller]
+pub(super) fn token_in(reply: &str) -> u64 {
+    let token = reply.split(' ').nth(2).expect(reply);
+    token.parse().expect(reply)
 }

@@ -3,6 +3,7 @@
 mod acl;
 mod connections;
 mod contention;
+mod discovery;
 mod gate;
 mod handoff;
 mod harness;

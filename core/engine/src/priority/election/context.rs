@@ -36,8 +36,8 @@ pub(super) struct ElectionContext {
     pub(super) recovered: Option<ReplicaStatus>,
     /// When a client that already had a token first connected.
     pub(super) client_returned_at: Option<Time>,
-    /// The highest term of those tokens. A client can forge it, so it must not advance a term.
-    pub(super) returned_term: u32,
+    /// Whether such a token is newer than the replica.
+    pub(super) client_ahead: bool,
     /// Set after a pause, like Redis Sentinel's TILT mode.
     pub(super) no_election_until: Time,
     pub(super) last_round: u64,

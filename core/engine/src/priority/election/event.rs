@@ -28,6 +28,8 @@ pub enum ElectionEvent {
     TermSeen(u32),
     /// A client reported this term while this node was not active.
     TermReported(u32),
+    /// Whether a client has reported a token that is newer than the local replica.
+    ClientAhead(bool),
     /// The local replica changed.
     ReplicaChanged(ReplicaStatus),
     /// Answers [`Effect::Freeze`] with the end of the log.

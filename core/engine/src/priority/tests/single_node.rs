@@ -1,4 +1,5 @@
 use super::*;
+use crate::locks::term_of;
 
 fn start(first_counter: u32) -> (Priority, Host) {
     let mut host = Host::new(0);

@@ -84,9 +84,9 @@ fn returning_client_ends_wait_after_an_interrupted_renewal() {
     s.node(Isolate, 1);
     s.world.hosts[0].term += 1;
     s.node(Start, 0);
-    let (now, term) = (s.world.now, s.election(0).replica().position.term);
+    let now = s.world.now;
     let node = s.world.node_mut(0);
-    node.election.record_returning_client(now, term);
+    node.election.record_returning_client(now);
     assert_eq!(s.until_serving(0), 5000);
 }
 
@@ -108,7 +108,7 @@ fn returning_client_ends_wait_unless_a_peer_knows_newer_state() {
         let mut replica = s.election(0).replica();
         let (now, term) = (s.world.now, replica.position.term);
         let node = s.world.node_mut(0);
-        node.election.record_returning_client(now, term);
+        node.election.record_returning_client(now);
         // The peer's last heartbeat arrives just before a reset, so its state may have changed.
         replica.position.index += more_entries;
         let heartbeat = Heartbeat {

@@ -1,0 +1,125 @@
+//! How long a restarted node waits for its absent peer once a client has returned (Clustering 3).
+
+use super::harness::{Harness, Pair, token_in};
+use crate::cluster::Membership;
+use crate::journal::{self, Durability, JournalConfig, MemoryDisk};
+use crate::{Config, Node};
+
+const EARLY: u64 = 5;
+const FULL: u64 = 30;
+
+fn config() -> Config {
+    let mut config = Config::default();
+    config.cluster.membership = Membership::new(["a:1", "b:1"], "a:1").expect("membership");
+    config
+}
+
+/// Returns an active node whose peer is absent, and which compacts its journal often.
+fn start() -> Harness {
+    let mut server = Harness::new(config(), Durability::Write);
+    let journal = JournalConfig {
+        compaction_bytes: 256,
+        ..JournalConfig::default()
+    };
+    let recovered = journal::recover(journal, server.now, &server.disk.files()).expect("no files");
+    server.node = Node::new(config(), server.now, recovered, [0; 32]);
+    server.advance(FULL * 1000);
+    server
+}
+
+fn grant(server: &mut Harness, line: &str) -> u64 {
+    let client = server.connect();
+    server.acquire(client, line)
+}
+
+fn request(server: &mut Harness, line: &str) -> String {
+    let client = server.connect();
+    server.request(client, line)
+}
+
+/// Restarts the node from `disk`, reports the `tokens`, and returns after how many seconds it serves.
+fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
+    let mut server = Harness::recover(config(), Durability::Write, 1, disk.clone());
+    for token in tokens {
+        request(&mut server, &format!("H 1 seen={token}"));
+    }
+    let served = (1..=60).find(|_| {
+        server.advance(1000);
+        server.node.engine().is_active()
+    });
+    served.expect("the node serves")
+}
+
+#[test]
+fn token_that_the_journal_has_lost_keeps_the_node_waiting() {
+    let server = &mut start();
+    let without_grants = server.disk.clone();
+    let first = grant(server, "A first 600 -");
+    let with_first = server.disk.clone();
+    let second = grant(server, "A second 600 -");
+    assert_eq!(wait_after_restart(&without_grants, &[first]), FULL);
+    assert_eq!(wait_after_restart(&with_first, &[first]), EARLY);
+    assert_eq!(
+        wait_after_restart(&with_first, &[first, second, first]),
+        FULL
+    );
+    assert_eq!(wait_after_restart(&server.disk, &[first, second]), EARLY);
+}
+
+#[test]
+fn whole_journal_knows_the_tokens_of_waiters_and_attaches() {
+    let server = &mut start();
+    let (holder, waiter) = (server.connect(), server.connect());
+    server.acquire(holder, "A k 1 -");
+    server.request(waiter, "A k 600 0");
+    server.advance(1100);
+    let waited = token_in(&server.read(waiter));
+    assert_eq!(wait_after_restart(&server.disk, &[waited]), EARLY);
+    let attached = grant(server, &format!("D k {waited} 600"));
+    assert_eq!(wait_after_restart(&server.disk, &[attached]), EARLY);
+}
+
+#[test]
+fn highest_token_survives_a_compaction_that_leaves_no_lock() {
+    const KEY: &str = "compacted";
+    let server = &mut start();
+    let token = grant(server, &format!("A {KEY} 1 -"));
+    server.advance(1100);
+    let has_grant = |file: &Vec<u8>| file.windows(KEY.len()).any(|bytes| bytes == KEY.as_bytes());
+    assert!(server.disk.files().values().any(has_grant));
+    // Stale releases extend the log without issuing tokens.
+    for stale in 1..200 {
+        request(server, &format!("R other {stale}"));
+    }
+    assert!(!server.disk.files().values().any(has_grant));
+    assert_eq!(wait_after_restart(&server.disk, &[token]), EARLY);
+    assert_eq!(wait_after_restart(&server.disk, &[token + 1]), FULL);
+}
+
+#[test]
+fn token_of_an_earlier_cluster_does_not_keep_the_node_waiting() {
+    for more_terms in [0, 1000] {
+        let server = &mut start();
+        let foreign = grant(server, "A k 600 -") + (more_terms << 32) + 1000;
+        // The node moves to a higher term, in which it grants nothing.
+        request(server, &format!("H 1 seen={foreign}"));
+        assert_eq!(wait_after_restart(&server.disk, &[foreign]), EARLY);
+    }
+}
+
+#[test]
+fn token_that_ended_before_a_merge_does_not_keep_the_node_waiting() {
+    let mut pair = Pair::new(|_| {});
+    pair.run(500);
+    pair.isolate(0);
+    pair.run(2000);
+    let token = grant(&mut pair.nodes[1], "A k 600 -");
+    assert_eq!(
+        request(&mut pair.nodes[1], &format!("R k {token}")),
+        "R k ok"
+    );
+    pair.blocked.clear();
+    pair.run(3000);
+    assert_eq!(pair.nodes[0].node.engine().table().highest_token(), None);
+    assert_eq!(wait_after_restart(&pair.nodes[0].disk, &[token]), EARLY);
+}
