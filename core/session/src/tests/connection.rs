@@ -164,6 +164,7 @@ fn reconnects_immediately_then_with_jitter() {
 fn flapping_connection_backs_off() {
     let mut h = Harness::connected(&["a:1"]);
     h.dials.clear();
+    h.disconnect(0);
     let start = h.now;
     while h.now < start + 10 * SECOND {
         if h.sockets.get(&0).is_some_and(|socket| !socket.connected) {
@@ -172,7 +173,7 @@ fn flapping_connection_backs_off() {
         }
         h.advance(MS);
     }
-    assert!(h.dials.len() < 20, "{}", h.dials.len());
+    assert!((2..20).contains(&h.dials.len()), "{}", h.dials.len());
 }
 
 #[test]
