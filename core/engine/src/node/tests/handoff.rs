@@ -61,6 +61,20 @@ fn request_follows_the_role_and_is_idempotent() {
 }
 
 #[test]
+fn request_accepts_an_advertised_address() {
+    let mut group = Group::new(|config| {
+        config.cluster.advertise = config
+            .advertise
+            .as_ref()
+            .map(|node| format!("public-{node}"));
+    });
+    group.run(500);
+    let reply = request(&mut group, 0, "G handoff public-c:1", 100);
+    assert_eq!(reply, "M G - public-c:1");
+    assert_eq!(group.nodes[2].node.role(), Role::Active);
+}
+
+#[test]
 fn refusals_change_nothing() {
     let mut group = start();
     let term = group.nodes[0].node.engine().term();
@@ -107,6 +121,25 @@ fn disconnected_holder_keeps_its_lease_on_the_successor() {
     request(&mut group, 1, "G handoff b:1", 2000);
     assert_eq!(group.nodes[1].node.role(), Role::Active);
     assert_eq!(group.nodes[1].node.status().stats.held, 1);
+}
+
+#[test]
+fn grant_retried_on_the_successor_ends_after_a_disconnect() {
+    let mut group = start();
+    let id = "1".repeat(32);
+    let lines = |tag| format!("H 1 id={id}\nA k 600 - release_after_disconnect=1 #{tag}");
+    request(&mut group, 0, &lines("1"), 50);
+    request(&mut group, 0, "G handoff b:1", 100);
+    let successor = &mut group.nodes[1];
+    assert_eq!(successor.node.status().stats.held, 1);
+    let holder = successor.connect();
+    let replies = successor.request(holder, &lines("1.1"));
+    assert!(replies.contains("\nA k "), "{replies}");
+    successor.input(Input::Eof(holder));
+    for (millis, held) in [(900, 1), (200, 0)] {
+        group.run(millis);
+        assert_eq!(group.nodes[1].node.status().stats.held, held);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Bounds on the work of one step, and backpressure. Work is counted, never timed.
 
-use super::harness::Harness;
+use super::harness::{Harness, token_in};
 use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::{DiskQueue, Durability};
@@ -125,6 +125,29 @@ fn releasing_delayed_replies() {
         &mut server,
         Input::Raft(RaftEvent::Committed),
         replies(observer),
+    );
+    assert_spread(&sent, ITEMS, 4096);
+}
+
+#[test]
+fn releasing_delayed_grants() {
+    let mut server = leader();
+    let (holder, client) = (server.connect(), server.connect());
+    server.request(holder, "A k 30 -");
+    commit(&mut server);
+    let token = token_in(&server.read(holder));
+    for _ in 0..ITEMS / 100 {
+        server.request(client, &["A k 30 0 mode=shared"; 100].join("\n"));
+        commit(&mut server);
+    }
+    // The grants form one batch, because the one before it is still in flight.
+    server.request(holder, "A other 30 -");
+    server.request(holder, &format!("R k {token}"));
+    commit(&mut server);
+    let sent = steps(
+        &mut server,
+        Input::Raft(RaftEvent::Committed),
+        replies(client),
     );
     assert_spread(&sent, ITEMS, 4096);
 }

@@ -92,6 +92,16 @@ fn tries_next_successor() {
 }
 
 #[test]
+fn tries_next_successor_although_the_first_is_alive() {
+    let mut s = Scenario::converged(3);
+    s.node(Shutdown, 0);
+    s.until_in_flight(1, 0, |step| step == HandoffStep::Ready);
+    s.link(Lose, 1, 0);
+    assert_eq!(s.until(|s| s.promotions().len() > 1), 1000);
+    assert_eq!(s.promotions()[1..], [(2, PromotionReason::Handoff)]);
+}
+
+#[test]
 fn skips_standby_behind_backlog() {
     let mut s = Scenario::converged(3);
     s.link(Stall, 0, 1);
