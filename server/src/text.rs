@@ -118,14 +118,16 @@ fn elide(text: &str, width: usize) -> String {
 }
 
 const COLUMN_GAP: &str = "  ";
-/// A column is shortened further than this only if giving the first column its own line is not enough.
+/// Before a column is shortened below this width, the first column moves to its own line.
 const PREFERRED_WIDTH: usize = 32;
 const MIN_WIDTH: usize = 8;
 
 /// What happens to a column if its table is too wide.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overflow {
+    /// It stays complete.
     Keep,
+    /// It is omitted.
     Omit,
     /// It is shortened, or omitted if all of its cells are `-`.
     Shorten,
@@ -163,6 +165,7 @@ impl<const N: usize> TextTable<N> {
     /// Narrows the table to `limit` characters, as far as `overflow` allows. The first column stays
     /// complete, but may get a line of its own.
     pub(crate) fn fit(&mut self, limit: usize, overflow: [Overflow; N]) {
+        debug_assert!(overflow[0] == Overflow::Keep);
         if self.width() <= limit {
             return;
         }
@@ -194,7 +197,7 @@ impl<const N: usize> TextTable<N> {
         true
     }
 
-    /// Returns the width of the line that has the second column.
+    /// Returns the width of a row, without the first column if that has its own line.
     fn width(&self) -> usize {
         let shown = self.widths[1..].iter().filter(|&&width| width > 0);
         let rest: usize = shown.map(|width| COLUMN_GAP.len() + width).sum();

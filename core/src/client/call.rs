@@ -99,7 +99,7 @@ impl<T: Send + 'static> Call<T> {
     /// Like `submit`, but saves a thread switch for a callback that only enqueues the result.
     ///
     /// It runs on the I/O thread or on any thread that is calling this client, so it must neither
-    /// block nor run application code.
+    /// block nor run application code. For that reason, it does not report to the call's span.
     #[doc(hidden)]
     pub fn submit_inline(
         self,

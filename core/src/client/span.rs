@@ -16,15 +16,15 @@ pub(super) struct AcquireSpan<T> {
     span: Option<Span>,
     /// The key to record, unless an error names another key of the set.
     key: String,
-    /// Returns the token in a result, or `None` if the key was held.
+    /// Returns the token in a result, or `None` if a `try_acquire` did not get the lock.
     token: fn(&T) -> Option<Token>,
 }
 
 impl<T> AcquireSpan<T> {
-    /// Returns `None` if no subscriber wants the span. `namespace` is the length of the key prefix.
+    /// Returns `None` if no subscriber wants the span.
     pub(super) fn start(
         target: &Target,
-        namespace: usize,
+        namespace_len: usize,
         options: &AcquireOptions,
         token: fn(&T) -> Option<Token>,
     ) -> Option<Box<Self>> {
@@ -47,7 +47,7 @@ impl<T> AcquireSpan<T> {
         let span = span.ok().filter(|span| !span.is_disabled())?;
         Some(Box::new(Self {
             span: Some(span),
-            key: String::from_utf8_lossy(&key.bytes()[namespace..]).into_owned(),
+            key: String::from_utf8_lossy(&key.bytes()[namespace_len..]).into_owned(),
             token,
         }))
     }

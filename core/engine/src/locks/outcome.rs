@@ -1,6 +1,7 @@
 //! The immediate and the delayed results of an acquire, and the ways in which its grant can end.
 //!
-//! The engine queues the delayed results, the ended grants and the failing keys until its caller polls them.
+//! The engine queues the delayed results, the ended grants and the failing keys until its caller
+//! polls them.
 
 use super::collections::RequestSlot;
 use super::connections::ConnectionId;

@@ -24,9 +24,11 @@ use std::sync::Arc;
 use streak::FailureStreak;
 
 const ENTRIES_PER_SET: usize = 8;
-/// The number of waits that a failure is worth when an entry has to be replaced.
-const FAILURE_WEIGHT: u64 = 8;
-/// Bounds the waiters of one key whose unfinished waits are added up.
+/// In the choice of an entry to replace, one failed wait ranks like this many granted ones.
+const FAILURE_RANK: u64 = 8;
+/// The rank of a key whose holder has caused a failure and still holds it.
+const STUCK_RANK: u64 = 2 * FAILURE_RANK;
+/// The maximum number of a key's present waiters whose time is added to its total.
 const COUNTED_WAITERS: usize = 1000;
 
 /// How a wait failed.
@@ -65,7 +67,7 @@ pub struct FailingKey {
     pub holder: Option<(Token, Arc<Owner>)>,
 }
 
-/// The waiting on one key.
+/// The wait statistics of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ContendedKey {
     /// The key.
@@ -85,29 +87,23 @@ struct Entry {
 }
 
 impl Entry {
-    /// Ranks the entries of a set. A tie favors the older streak, because the failures behind a
-    /// stuck holder can be minutes apart.
-    fn importance(&self, now: Time, table: &LockTable) -> (u64, Option<Reverse<Time>>) {
+    /// The entry with the lowest rank in a set is replaced. A holder that may be stuck has a rank of
+    /// its own, because the failures behind it can be minutes apart. The oldest of those wins a tie.
+    fn eviction_rank(&self, now: Time, table: &LockTable) -> (u64, Option<Reverse<Time>>) {
         let totals = self.recent.totals(now);
-        let waits = totals.granted + totals.failed;
+        let rank = totals.granted + totals.failed * FAILURE_RANK;
         match self
             .streak
             .as_ref()
-            .filter(|streak| streak.is_current(now, table))
+            .and_then(|streak| streak.stuck_since(now, table))
         {
-            Some(streak) => {
-                let evidence = streak.failures() + u64::from(streak.has_same_holder(now, table));
-                (
-                    waits.max(evidence * FAILURE_WEIGHT),
-                    Some(Reverse(streak.start())),
-                )
-            }
-            None => (waits, None),
+            Some(since) => (rank.max(STUCK_RANK), Some(Reverse(since))),
+            None => (rank, None),
         }
     }
 }
 
-/// The table. It allocates nothing until a wait ends.
+/// A bounded cache of wait statistics by key. It allocates nothing until a wait ends.
 #[derive(Default)]
 pub(super) struct Contention {
     sets: Vec<Vec<Entry>>,
@@ -134,7 +130,7 @@ impl Contention {
             return set.last_mut().expect("the set is not empty");
         }
         let entries = set.iter_mut();
-        let least = entries.min_by_key(|entry| entry.importance(now, table));
+        let least = entries.min_by_key(|entry| entry.eviction_rank(now, table));
         let least = least.expect("the set is full");
         *least = entry;
         least
@@ -176,12 +172,12 @@ impl Engine {
         self.counters.failed_waits[how as usize] += 1;
         let entry = self.contention.entry(now, table, waiter);
         entry.recent.record_failure(now, table.since(waiter));
-        let latest_holder = table.grants_of(request.lock, None).next_back();
+        let blocker = table.blocking_grant(request.lock);
         let Some(streak) = &mut entry.streak else {
-            entry.streak = Some(FailureStreak::new(now, latest_holder));
+            entry.streak = Some(FailureStreak::new(now, blocker));
             return;
         };
-        if let Some(cause) = streak.record_failure(now, latest_holder) {
+        if let Some(cause) = streak.record_failure(now, blocker) {
             let holder = table.inspect(now, key.as_ref());
             self.failing_keys.push_back(FailingKey {
                 key: key.clone(),
@@ -191,7 +187,7 @@ impl Engine {
         }
     }
 
-    /// Returns the longest time for which the waits for one key have kept failing, and still do.
+    /// Returns the duration of the longest ongoing streak of failed waits for one key.
     pub fn longest_failure_streak(&self, now: Time) -> Millis {
         let entries = self.contention.entries();
         let streaks = entries.filter_map(|entry| entry.streak.as_ref());

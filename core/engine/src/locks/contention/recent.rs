@@ -6,7 +6,7 @@ use std::time::Duration;
 const MINUTES: usize = 5;
 const MICROS_PER_MINUTE: u64 = 60_000_000;
 
-/// The sum of some waits.
+/// The total duration and the outcomes of a number of waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WaitTotals {
     /// The time that they took.

@@ -1,9 +1,7 @@
 //! Decides whether the waits for one key keep failing, and why.
 //!
-//! Behind one holder, every failure counts, because no wait succeeds. If the holder changes, the key
-//! may merely be busy, so failures count only while they are both frequent and a noticeable share of
-//! the waits. That share is measured over short samples, so that one burst of failures cannot make
-//! later ones look frequent.
+//! While one holder blocks the key, every failure counts. If the holder changes, the key may merely
+//! be busy, so failures count only while they are both frequent and a noticeable share of the waits.
 
 use crate::locks::{GrantId, LockTable};
 use crate::time::Time;
@@ -15,8 +13,10 @@ const REPORT_AFTER: Millis = Millis(60_000);
 const MAX_STUCK_GAP: Millis = Millis(15 * 60_000);
 /// The longest time between two failures behind different holders.
 const MAX_OVERLOAD_GAP: Millis = Millis(30_000);
+/// The share of failures is measured over samples of this length, so that one burst of failures
+/// cannot make later ones look frequent.
 const MIN_SAMPLE_TIME: Millis = Millis(20_000);
-/// A key is overloaded if at least one of this many waits fails.
+/// A key is overloaded if at least one wait in this many fails.
 const MAX_WAITS_PER_FAILURE: u64 = 20;
 
 /// Why the waits for a key keep failing.
@@ -40,12 +40,12 @@ impl FailureCause {
 
 /// The time from one failure to a later one.
 #[derive(Clone, Copy)]
-struct Span {
+struct Interval {
     first: Time,
     last: Time,
 }
 
-impl Span {
+impl Interval {
     fn at(now: Time) -> Self {
         Self {
             first: now,
@@ -57,30 +57,57 @@ impl Span {
         self.last.since(self.first)
     }
 
-    fn is_long(self) -> bool {
+    fn is_reportable(self) -> bool {
         self.length() >= REPORT_AFTER
     }
 
-    /// Returns whether the span has just become long.
+    /// Returns whether the interval has just become reportable.
     fn extend(&mut self, now: Time) -> bool {
-        let was_long = self.is_long();
+        let was_reportable = self.is_reportable();
         self.last = now;
-        self.is_long() && !was_long
+        self.is_reportable() && !was_reportable
     }
 }
 
-/// Consecutive failures of the waits for one key.
-pub(super) struct FailureStreak {
-    /// The key's latest grant at the latest failure.
-    holder: Option<GrantId>,
-    /// The failures behind `holder`.
-    stuck: Span,
-    /// From the first failure to the end of the latest complete sample.
-    overload: Span,
+/// Consecutive samples of a key's waits, each with a noticeable share of failures.
+struct Overload {
+    /// Covers the complete samples.
+    interval: Interval,
+    /// The waits that have ended in the incomplete sample.
+    waits: u64,
+    /// Those of them that failed.
     failures: u64,
-    /// The waits that have ended since that sample.
-    sampled_waits: u64,
-    sampled_failures: u64,
+}
+
+impl Overload {
+    fn new(interval: Interval) -> Self {
+        Self {
+            interval,
+            waits: 0,
+            failures: 0,
+        }
+    }
+
+    /// Ends the sample if it is long enough. Returns whether the overload has become reportable.
+    fn end_sample(&mut self, now: Time) -> bool {
+        if now < self.interval.last.after(MIN_SAMPLE_TIME) {
+            return false;
+        }
+        if self.failures * MAX_WAITS_PER_FAILURE < self.waits {
+            self.interval = Interval::at(now);
+        }
+        *self = Self::new(self.interval);
+        self.interval.extend(now)
+    }
+}
+
+/// The consecutive failures of the waits for one key.
+pub(super) struct FailureStreak {
+    /// The grant that blocked the latest failed wait.
+    holder: Option<GrantId>,
+    /// The failures behind `holder`, so it ends with the key's latest failure.
+    behind_holder: Interval,
+    overload: Overload,
 }
 
 impl FailureStreak {
@@ -88,86 +115,58 @@ impl FailureStreak {
     pub(super) fn new(now: Time, holder: Option<GrantId>) -> Self {
         Self {
             holder,
-            stuck: Span::at(now),
-            overload: Span::at(now),
-            failures: 1,
-            sampled_waits: 0,
-            sampled_failures: 0,
+            behind_holder: Interval::at(now),
+            overload: Overload::new(Interval::at(now)),
         }
     }
 
     pub(super) fn record_grant(&mut self) {
-        self.sampled_waits += 1;
+        self.overload.waits += 1;
     }
 
-    /// Continues or restarts the streak. Returns a cause once for each stuck holder, and once for
-    /// each overload.
+    /// Returns a cause once for each stuck holder, and once for each overload.
     pub(super) fn record_failure(
         &mut self,
         now: Time,
         holder: Option<GrantId>,
     ) -> Option<FailureCause> {
-        self.failures += 1;
-        self.sampled_waits += 1;
-        self.sampled_failures += 1;
-        if holder.is_some() && holder == self.holder && self.failed_within(now, MAX_STUCK_GAP) {
-            return self.stuck.extend(now).then_some(FailureCause::StuckHolder);
-        }
-        let is_sample_complete = now >= self.overload.last.after(MIN_SAMPLE_TIME);
-        let are_failures_rare = self.sampled_failures * MAX_WAITS_PER_FAILURE < self.sampled_waits;
         // The failures behind a stuck holder do not show an overload.
-        if self.stuck.is_long()
-            || !self.failed_within(now, MAX_OVERLOAD_GAP)
-            || (is_sample_complete && are_failures_rare)
-        {
-            *self = Self::new(now, holder);
-            return None;
+        if self.failed_within(now, MAX_OVERLOAD_GAP) && !self.behind_holder.is_reportable() {
+            self.overload.waits += 1;
+            self.overload.failures += 1;
+        } else {
+            self.overload = Overload::new(Interval::at(now));
+        }
+        if holder.is_some() && holder == self.holder && self.failed_within(now, MAX_STUCK_GAP) {
+            let is_stuck = self.behind_holder.extend(now);
+            return is_stuck.then_some(FailureCause::StuckHolder);
         }
         self.holder = holder;
-        self.stuck = Span::at(now);
-        if !is_sample_complete {
-            return None;
-        }
-        self.sampled_waits = 0;
-        self.sampled_failures = 0;
-        self.overload
-            .extend(now)
-            .then_some(FailureCause::Overloaded)
+        self.behind_holder = Interval::at(now);
+        let is_overloaded = self.overload.end_sample(now);
+        is_overloaded.then_some(FailureCause::Overloaded)
     }
 
-    pub(super) fn start(&self) -> Time {
-        self.overload.first
-    }
-
-    pub(super) fn failures(&self) -> u64 {
-        self.failures
-    }
-
-    /// Returns whether another failure could continue the streak.
-    pub(super) fn is_current(&self, now: Time, table: &LockTable) -> bool {
-        self.failed_within(now, MAX_OVERLOAD_GAP) || self.has_same_holder(now, table)
-    }
-
-    /// Returns whether the next failure would be behind the same holder as the previous one.
-    pub(super) fn has_same_holder(&self, now: Time, table: &LockTable) -> bool {
-        self.failed_within(now, MAX_STUCK_GAP)
-            && self
-                .holder
-                .is_some_and(|holder| table.is_latest_grant(holder))
+    /// Returns the time of the first failure behind the present holder, unless it has had none.
+    pub(super) fn stuck_since(&self, now: Time, table: &LockTable) -> Option<Time> {
+        let is_blocked = self.failed_within(now, MAX_STUCK_GAP)
+            && self.holder.is_some_and(|holder| table.is_blocking(holder));
+        is_blocked.then_some(self.behind_holder.first)
     }
 
     /// Returns the time for which waits have kept failing, or zero if they have stopped.
     pub(super) fn length(&self, now: Time, table: &LockTable) -> Millis {
         if self.failed_within(now, MAX_OVERLOAD_GAP) {
-            self.stuck.length().max(self.overload.length())
-        } else if self.has_same_holder(now, table) {
-            self.stuck.length()
+            let overload = self.overload.interval.length();
+            self.behind_holder.length().max(overload)
+        } else if self.stuck_since(now, table).is_some() {
+            self.behind_holder.length()
         } else {
             Millis(0)
         }
     }
 
-    fn failed_within(&self, now: Time, time: Millis) -> bool {
-        now <= self.stuck.last.after(time)
+    fn failed_within(&self, now: Time, gap: Millis) -> bool {
+        now <= self.behind_holder.last.after(gap)
     }
 }

@@ -3,6 +3,7 @@
 //! A retained grant counts as holding its key.
 
 use super::{GrantId, LockRequest, LockRow, LockTable, QueueCursor, RequestState, WaiterRow};
+use crate::locks::collections::LockSlot;
 use crate::locks::tokens::term_of;
 #[cfg(any(test, feature = "test-util"))]
 use crate::record::Grant;
@@ -89,13 +90,19 @@ impl LockTable {
         Some(self.row(now, grant))
     }
 
-    /// Returns whether a grant still holds its key, and no later grant does.
-    pub(in crate::locks) fn is_latest_grant(&self, grant: GrantId) -> bool {
-        let latest = || {
-            self.grants_of(self.requests[grant.slot].lock, None)
-                .next_back()
-        };
-        self.holds(grant) && latest() == Some(grant)
+    /// Returns the grant that stays the same for as long as a key is stuck. One reader is enough to
+    /// block every writer, but a semaphore is stuck only if it grants no new permit.
+    pub(in crate::locks) fn blocking_grant(&self, lock: LockSlot) -> Option<GrantId> {
+        let mut grants = self.grants_of(lock, None);
+        match self.latest_mode(lock) {
+            Mode::Permit(_) => grants.next_back(),
+            _ => grants.next(),
+        }
+    }
+
+    /// Returns whether a grant is still the [blocking grant](Self::blocking_grant) of its key.
+    pub(in crate::locks) fn is_blocking(&self, grant: GrantId) -> bool {
+        self.holds(grant) && self.blocking_grant(self.requests[grant.slot].lock) == Some(grant)
     }
 
     /// Lists the holders of a key in token order, from the start or after a token.

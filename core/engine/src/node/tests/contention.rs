@@ -22,13 +22,15 @@ const FAILURES: [Failure; 4] = [
     Scene::close_anonymous_waiter,
 ];
 
-/// A node on which the key `k` is held. The clients have no ID, so they may be idle.
+/// A node on which the key `k` is held. `holder` and `waiter` have no client ID, so the node
+/// does not close their connections when they are idle.
 struct Scene {
     server: Harness,
     holder: SocketId,
     waiter: SocketId,
     token: u64,
-    clients: u64,
+    /// Numbers the client IDs and the keys of a flood.
+    serial: u64,
 }
 
 impl Scene {
@@ -42,7 +44,7 @@ impl Scene {
             holder,
             waiter,
             token,
-            clients: 0,
+            serial: 0,
         }
     }
 
@@ -80,23 +82,23 @@ impl Scene {
     }
 
     fn connect_with_id(&mut self) -> SocketId {
-        self.clients += 1;
+        self.serial += 1;
         self.reconnect()
     }
 
     fn reconnect(&mut self) -> SocketId {
         let client = self.server.connect();
         self.server
-            .request(client, &format!("H 1 id={:032x}", self.clients));
+            .request(client, &format!("H 1 id={:032x}", self.serial));
         client
     }
 
     /// Lets `count` new keys each have one wait, which times out behind a holder with `lease`.
     fn flood(&mut self, count: u64, lease: &str) {
         for _ in 0..count / 100 {
-            let lines = (self.clients..self.clients + 100)
+            let lines = (self.serial..self.serial + 100)
                 .map(|number| format!("A once{number} {lease} -\nA once{number} 30 0.001"));
-            self.clients += 100;
+            self.serial += 100;
             self.server
                 .request(self.waiter, &lines.collect::<Vec<_>>().join("\n"));
             self.server.advance(5);
@@ -123,6 +125,7 @@ impl Scene {
         engine.longest_failure_streak(self.server.now.time).0 / SECOND
     }
 
+    /// Returns the numbers of timeouts, cancellations and disconnects.
     fn failed_waits(&self) -> [u64; 3] {
         self.server.node.engine().stats().failed_waits
     }
@@ -214,6 +217,41 @@ fn recovery_from_a_stuck_holder_is_no_overload() {
 }
 
 #[test]
+fn pause_between_failures_behind_one_holder_ends_an_overload() {
+    let mut scene = Scene::new();
+    scene.time_out();
+    scene.server.advance(57 * SECOND);
+    scene.time_out();
+    scene.grant();
+    scene.server.advance(5 * SECOND);
+    scene.time_out();
+    assert_eq!(scene.incidents(), [""; 0]);
+}
+
+#[test]
+fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
+    let reader = ("mode=shared", "", &["other: one holder is stuck"][..]);
+    for (holds, waits, incidents) in [reader, ("limit=2", " limit=2", &[])] {
+        let mut scene = Scene::new();
+        let Scene { holder, waiter, .. } = scene;
+        scene
+            .server
+            .acquire(holder, &format!("A other 3600 - {holds}"));
+        for _ in 0..3 {
+            scene
+                .server
+                .acquire(holder, &format!("A other 5 - {holds}"));
+            scene
+                .server
+                .request(waiter, &format!("A other 30 1{waits}"));
+            scene.server.advance(MINUTE);
+        }
+        assert_eq!(scene.failed_waits(), [3, 0, 0]);
+        assert_eq!(scene.incidents(), incidents);
+    }
+}
+
+#[test]
 fn occasional_failures_are_not_reported() {
     // A busy key with few failures among its waits, and a quiet key with time between them.
     for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 30 * SECOND)] {
@@ -247,7 +285,7 @@ fn deployment_does_not_make_later_failures_look_frequent() {
 }
 
 #[test]
-fn skipped_jobs_and_campaigns_behind_a_leader_are_not_waits() {
+fn tries_and_campaigns_behind_a_leader_are_not_waits() {
     let mut scene = Scene::new();
     let Scene { holder, waiter, .. } = scene;
     let token = scene.server.acquire(holder, "A led 3600 - campaign=1");
