@@ -13,7 +13,7 @@ mod streak;
 pub use recent::WaitTotals;
 pub use streak::FailureCause;
 
-use super::collections::{RequestSlot, SHARDS};
+use super::collections::{Hash32, RequestSlot, SHARDS};
 use super::{Engine, LockTable};
 use crate::record::Owner;
 use crate::time::Time;
@@ -81,6 +81,7 @@ pub struct ContendedKey {
 }
 
 struct Entry {
+    hash: Hash32,
     key: Key,
     recent: RecentWaits,
     streak: Option<FailureStreak>,
@@ -117,10 +118,14 @@ impl Contention {
         }
         let (hash, key) = table.hashed_key(waiter);
         let set = &mut self.sets[hash.shard()];
-        if let Some(index) = set.iter().position(|entry| entry.key == key) {
+        if let Some(index) = set
+            .iter()
+            .position(|entry| entry.hash == hash && entry.key == key)
+        {
             return &mut set[index];
         }
         let entry = Entry {
+            hash,
             key,
             recent: RecentWaits::default(),
             streak: None,
@@ -205,14 +210,14 @@ impl Engine {
             .filter(|(totals, _)| *totals != WaitTotals::default())
             .collect();
         if ranked.len() > limit {
-            ranked.select_nth_unstable_by_key(limit, |(totals, _)| Reverse(totals.waited));
+            ranked.select_nth_unstable_by_key(limit, |(totals, _)| Reverse(totals.micros));
             ranked.truncate(limit);
         }
         let mut keys: Vec<_> = ranked.iter().map(|(_, key)| *key).chain(queued).collect();
         keys.sort_unstable();
         keys.dedup();
         let mut rows: Vec<_> = keys.iter().map(|key| self.describe(now, key)).collect();
-        rows.sort_by_key(|row| Reverse(row.recent.waited));
+        rows.sort_by_key(|row| Reverse(row.recent.micros));
         rows
     }
 

@@ -9,8 +9,7 @@ const MICROS_PER_MINUTE: u64 = 60_000_000;
 /// The total duration and the outcomes of a number of waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WaitTotals {
-    /// The time that they took.
-    pub waited: Duration,
+    pub(super) micros: u64,
     /// The number that ended with a grant.
     pub granted: u64,
     /// The number that failed.
@@ -18,8 +17,13 @@ pub struct WaitTotals {
 }
 
 impl WaitTotals {
+    /// Returns the time that the waits took.
+    pub fn waited(self) -> Duration {
+        Duration::from_micros(self.micros)
+    }
+
     pub(super) fn add_time(&mut self, now: Time, since: Time) {
-        self.waited += Duration::from_micros(now.0.saturating_sub(since.0));
+        self.micros = self.micros.saturating_add(now.0.saturating_sub(since.0));
     }
 }
 
@@ -54,7 +58,7 @@ impl RecentWaits {
     pub(super) fn totals(&self, now: Time) -> WaitTotals {
         let mut totals = WaitTotals::default();
         for minute in &self.minutes[..MINUTES - self.outdated(now)] {
-            totals.waited += minute.waited;
+            totals.micros = totals.micros.saturating_add(minute.micros);
             totals.granted += minute.granted;
             totals.failed += minute.failed;
         }

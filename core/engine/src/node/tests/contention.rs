@@ -353,17 +353,10 @@ fn keys_are_ranked_by_their_recent_waiting() {
     let rows = contended(&scene.server, 1, &[key("new")]);
     let summary = |row: &ContendedKey| {
         let WaitTotals {
-            waited,
-            granted,
-            failed,
+            granted, failed, ..
         } = row.recent;
-        (
-            row.key.clone(),
-            waited.as_secs(),
-            granted,
-            failed,
-            row.waiters,
-        )
+        let waited = row.recent.waited().as_secs();
+        (row.key.clone(), waited, granted, failed, row.waiters)
     };
     let expected = [(key("new"), 8, 0, 0, 2), (key("k"), 2, 1, 1, 0)];
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
@@ -377,7 +370,7 @@ fn keys_are_ranked_by_their_recent_waiting() {
         rows.iter().map(summary).collect::<Vec<_>>(),
         [(key("k"), 0, 1, 0, 0)]
     );
-    assert_eq!(rows[0].recent.waited, Duration::ZERO);
+    assert_eq!(rows[0].recent.waited(), Duration::ZERO);
 }
 
 #[test]
