@@ -5,7 +5,7 @@
 # FAIRLOCK_PROFILE   Cargo profile of the wheel: dev (default) or release
 # FAIRLOCK_VENV      virtual environment (default: ${XDG_CACHE_HOME:-~/.cache}/fairlock/venv)
 # FAIRLOCK_PYTHON    interpreter that creates the environment (default: python3)
-# QUICK=yes          omit the tests that are marked `slow`
+# QUICK=yes          omit the tests that are marked `slow`, and the packages that only they need
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
@@ -19,6 +19,7 @@ mkdir -p "$venv"
 exec 9>"$venv/lock"
 flock 9
 python=$(python_tools "$venv" requirements.txt)
+[ "${QUICK:-}" = yes ] || "$python" -m pip install --quiet --no-compile --requirement requirements-slow.txt >&2
 
 # Reinstall only if the inputs changed. Compare contents, because a checkout resets timestamps.
 stamp=$(cksum pyproject.toml python/fairlock/*.* "$BUILD_DIR"/{fairlock,libfairlock_python.so})

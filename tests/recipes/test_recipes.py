@@ -21,6 +21,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import psycopg
 import pytest
+import uvicorn
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -30,7 +31,6 @@ from redis.exceptions import LockError, LockNotOwnedError
 
 import accounts
 import fairlock
-import telemetry
 from both_locks import both_locks
 from polling import wait_for
 
@@ -767,71 +767,45 @@ def test_migration_reports_that_the_old_lock_expired(client, redis):
     assert not client.locked("k")
 
 
-@pytest.fixture(scope="session")
-def exporter():
+def visit_concurrently(sandbox, client, paths):
+    """Send request N in trace N, and let all of them wait for the key. Return the responses."""
+
+    def visit(number, path):
+        headers = {"traceparent": f"00-{number:032x}-{number:016x}-01"}
+        url = sandbox.map_ports(f"http://127.0.0.1:7430{path}")
+        with urlopen(Request(url, method="POST", headers=headers)) as response:
+            return json.load(response)
+
+    eventually(lambda: sandbox.connect(7430))
+    with ThreadPoolExecutor(len(paths)) as pool, client.lock("visits:home"):
+        responses = pool.map(visit, range(1, len(paths) + 1), paths)
+        eventually(lambda: client.inspect("visits:home").waiters == len(paths))
+    return list(responses)
+
+
+def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
+    telemetry = import_recipe("telemetry", sandbox, monkeypatch)
+    sandbox.cleanup.callback(fairlock.opentelemetry.uninstrument)
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     trace.set_tracer_provider(provider)
-    return exporter
+    server = uvicorn.Server(
+        uvicorn.Config(telemetry.app, port=sandbox.ports[7430], log_config=None)
+    )
+    with telemetry.client, ThreadPoolExecutor(1) as pool:
+        pool.submit(server.run)
+        try:
+            counts = visit_concurrently(sandbox, client, ["/blocking/home", "/async/home"] * 10)
+        finally:
+            server.should_exit = True
+    assert sorted(counts) == list(range(1, 21))
 
-
-def trace_in_threads(servers, waits):
-    def handle(request, wait):
-        with (
-            telemetry.tracer.start_as_current_span(request),
-            suppress(fairlock.Error),
-            telemetry.traced_lock(client, "order:1", wait=wait) as lock,
-        ):
-            assert fairlock.current_lock() is lock
-            if request == "lost":
-                client.force_release("order:1")
-
-    with fairlock.Client(servers) as client, ThreadPoolExecutor(len(waits)) as pool:
-        list(pool.map(handle, waits, waits.values()))
-
-
-def trace_in_tasks(servers, waits):
-    async def handle(client, request, wait):
-        with telemetry.tracer.start_as_current_span(request), suppress(fairlock.Error):
-            async with telemetry.traced_async_lock(client, "order:1", wait=wait) as lock:
-                assert fairlock.current_lock() is lock
-                if request == "lost":
-                    await client.force_release("order:1")
-
-    async def main():
-        async with fairlock.AsyncClient(servers) as client:
-            await asyncio.gather(*(handle(client, *item) for item in waits.items()))
-
-    asyncio.run(main())
-
-
-@pytest.mark.parametrize("run", [trace_in_threads, trace_in_tasks])
-def test_lock_spans_are_children_of_the_callers_span(sandbox, client, exporter, run):
-    def spans():
-        return {span.name: span for span in exporter.get_finished_spans()}
-
-    def children(request):
-        caller = spans()[request].context
-        found = [s for s in exporter.get_finished_spans() if s.parent == caller]
-        assert all(s.context.trace_id == caller.trace_id for s in found)
-        assert all(s.attributes == {"fairlock.key": "order:1"} for s in found)
-        return found
-
-    def outcomes(request):
-        return [(s.name, (s.status.description or "ok").split(":")[0]) for s in children(request)]
-
-    exporter.clear()
-    waits = {"granted": 60, "lost": 60, "timeout": 0.2}
-    with ThreadPoolExecutor(1) as pool:
-        with client.lock("order:1"):
-            requests = pool.submit(run, sandbox.env["FAIRLOCK_SERVERS"], waits)
-            eventually(lambda: "timeout" in spans() and client.inspect("order:1").waiters == 2)
-            released = time.time_ns()
-        requests.result()
-
-    assert outcomes("granted") == [("fairlock.wait", "ok"), ("fairlock.hold", "ok")]
-    assert outcomes("lost") == [("fairlock.wait", "ok"), ("fairlock.hold", "LockLost")]
-    assert outcomes("timeout") == [("fairlock.wait", "WaitTimeout")]
-    wait, hold = children("granted")
-    assert wait.start_time < released < wait.end_time <= hold.start_time
-    assert not client.locked("order:1")
+    spans = {span.context.span_id: span for span in exporter.get_finished_spans()}
+    waits = [span for span in spans.values() if span.name == "fairlock.acquire" and span.parent]
+    assert all(
+        spans[wait.parent.span_id].context.trace_id == wait.context.trace_id for wait in waits
+    )
+    # Tokens increase with each grant, so they identify the request that each span belongs to.
+    waits.sort(key=lambda wait: int(wait.attributes["fairlock.token"]))
+    assert [counts[wait.context.trace_id - 1] for wait in waits] == list(range(1, 21))
+    assert max(wait.start_time for wait in waits) < min(wait.end_time for wait in waits)

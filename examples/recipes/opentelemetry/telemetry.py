@@ -1,30 +1,32 @@
-"""Adds the wait for a lock, and the time that it is held, to the caller's OpenTelemetry trace."""
+"""A web application whose traces show its waits for locks. Run with: uvicorn telemetry:app"""
 
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+import asyncio
+import time
+from collections import Counter
 
-from opentelemetry import trace
+import fairlock.opentelemetry
+from fastapi import FastAPI
 
-tracer = trace.get_tracer("fairlock")
+fairlock.opentelemetry.instrument()
 
-
-def span(name, key):
-    return tracer.start_as_current_span(name, attributes={"fairlock.key": key})
-
-
-@contextmanager
-def traced_lock(client, key, **options):
-    with ExitStack() as stack:
-        with span("fairlock.wait", key):
-            lock = stack.enter_context(client.lock(key, **options))
-        with span("fairlock.hold", key), stack.pop_all():
-            yield lock
+app = FastAPI()  # Starts a span for each request, once the application has configured an SDK.
+client = fairlock.Client()
+visits = Counter()
 
 
-@asynccontextmanager
-async def traced_async_lock(client, key, **options):
-    async with AsyncExitStack() as stack:
-        with span("fairlock.wait", key):
-            lock = await stack.enter_async_context(client.lock(key, **options))
-        with span("fairlock.hold", key):
-            async with stack.pop_all():
-                yield lock
+@app.post("/blocking/{page}")
+@client.lock(lambda page: f"visits:{page}", wait=30)
+def visit(page: str):
+    count = visits[page] + 1
+    time.sleep(0.01)  # Stands for a round trip to a database.
+    visits[page] = count
+    return count
+
+
+@app.post("/async/{page}")
+@client.lock(lambda page: f"visits:{page}", wait=30)
+async def visit_async(page: str):
+    count = visits[page] + 1
+    await asyncio.sleep(0.01)
+    visits[page] = count
+    return count

@@ -5,7 +5,7 @@ from __future__ import annotations
 from asyncio import get_running_loop
 from types import TracebackType
 
-from . import _convert, _native
+from . import _convert, _native, _tracing
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
 from ._event_loop import get_dispatcher, run
@@ -92,5 +92,7 @@ class AsyncScope(BaseLockScope, _AsyncBlocks):
         task, options = _native.current_task(), self._options
         if (outer := self._outer_lock(task)) is not None:
             return self._begin(outer, task, options.raise_on_lost, None, is_new=False)
-        lock = AsyncLock(self._client, await run(self._acquire()), options)
+        call, keys = self._request()
+        handle = await _tracing.acquire_async(run, call, keys, options)
+        lock = AsyncLock(self._client, handle, options)
         return self._begin(lock, task, options.raise_on_lost, options.on_lost, is_new=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable
 from typing import TYPE_CHECKING
 
-from . import _convert, _native
+from . import _convert, _native, _tracing
 from ._async_lock import AsyncLock, AsyncScope
 from ._base import BaseClient, BaseElection
 from ._decorator import Decorator
@@ -145,11 +145,13 @@ class AsyncClient(BaseClient):
         return AsyncLock(self, await run(call), parsed)._retain(parsed.on_lost)
 
     async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
-        handle = await run(self._handle.acquire(keys, options.native()))
+        call = self._handle.acquire(keys, options.native())
+        handle = await _tracing.acquire_async(run, call, keys, options)
         return AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
-        handle = await run(self._handle.try_acquire(keys, options.native()))
+        call = self._handle.try_acquire(keys, options.native())
+        handle = await _tracing.acquire_async(run, call, keys, options)
         return None if handle is None else AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def locked(self, key: Key) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 
-from . import _convert, _native
+from . import _convert, _native, _tracing
 from ._base import BaseClient, BaseElection
 from ._decorator import Decorator
 from ._green import run
@@ -257,12 +257,13 @@ class Client(BaseClient):
 
     def _acquire(self, keys: _convert.Keys, options: Options) -> Lock:
         start_callbacks(options)
-        handle = run(self._handle.acquire(keys, options.native()))
+        handle = _tracing.acquire(run, self._handle.acquire(keys, options.native()), keys, options)
         return Lock(self, handle, options)._retain(options.on_lost)
 
     def _try_acquire(self, keys: _convert.Keys, options: Options) -> Lock | None:
         start_callbacks(options)
-        handle = run(self._handle.try_acquire(keys, options.native()))
+        call = self._handle.try_acquire(keys, options.native())
+        handle = _tracing.acquire(run, call, keys, options)
         return None if handle is None else Lock(self, handle, options)._retain(options.on_lost)
 
     def locked(self, key: Key) -> bool:

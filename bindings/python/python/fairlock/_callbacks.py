@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from . import _convert, _green, _native
+from . import _convert, _green, _native, _tracing
 from ._dispatcher import Dispatcher
 
 _logger = logging.getLogger("fairlock")
@@ -89,6 +89,8 @@ class _Runner:
 
 def _forward_log() -> None:
     for level, message, event, key, server, (token, duration, outcome) in _native.drain_log():
+        if outcome is not None and (instrumentation := _tracing.current) is not None:
+            instrumentation.measure(event, duration, outcome)
         extra = {
             "fairlock_event": event,
             "fairlock_key": None if key is None else _convert.decode(key),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from . import _callbacks, _convert, _green, _native
+from . import _callbacks, _convert, _green, _native, _tracing
 from ._atomic import warn_in_transaction
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
@@ -104,7 +104,8 @@ class BlockingScope(BaseLockScope):
         try:
             if lock is None:
                 start_callbacks(options)
-                handle = run(self._acquire())
+                call, keys = self._request()
+                handle = _tracing.acquire(run, call, keys, options)
                 lock = Lock(self._client, handle, options)
                 warn_in_transaction(lock, self._decorated)
             block = lock._new_block(options.raise_on_lost, task)

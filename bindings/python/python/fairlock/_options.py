@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
-from . import _convert
+from . import _convert, _tracing
 from ._types import Duration, Key, OnLost, StrPath
 
 if sys.version_info >= (3, 11):
@@ -174,15 +174,15 @@ class Options:
         durations = (
             self.lease,
             self.wait,
-            self._time_left(),
+            self.time_left(),
             self.min_hold,
             self.max_hold,
             self.release_after_disconnect,
         )
-        flags = (self.keep_alive, _logs_locks())
+        flags = (self.keep_alive, _tracing.current is not None or _logs_locks())
         return mode, durations, flags, self.value
 
-    def _time_left(self) -> float | None:
+    def time_left(self) -> float | None:
         """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
         if not self.blocking:
             return 0

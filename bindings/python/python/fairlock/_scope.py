@@ -83,13 +83,14 @@ class BaseLockScope(Scope):
         self._keys = keys
         self._options = options
 
-    def _acquire(self) -> _native.Call[_native.Lock]:
+    def _request(self) -> tuple[_native.Call[_native.Lock], _convert.Keys]:
+        """Return the call that acquires the lock, and its keys."""
         keys, options = self._keys, self._options
         if callable(keys):
             raise TypeError("key can be a function only when client.lock() is used as a decorator")
         if options.is_campaign:
-            return self._client._handle.campaign(cast(bytes, keys), options.native())
-        return self._client._handle.acquire(keys, options.native())
+            return self._client._handle.campaign(cast(bytes, keys), options.native()), keys
+        return self._client._handle.acquire(keys, options.native()), keys
 
     def _outer_lock(self, task: int) -> Any:
         """Return the lock to reenter, or `None` if the caller has to acquire the key."""

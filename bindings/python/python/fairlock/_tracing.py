@@ -1,0 +1,76 @@
+"""Starts and ends the span of an acquire. `fairlock.opentelemetry` implements the protocols."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from ._convert import Keys
+    from ._native import Call, Lock
+    from ._options import Options
+
+L = TypeVar("L", bound="Lock | None")
+
+
+class Span(Protocol):
+    def end(self, result: Lock | BaseException | None) -> None:
+        """End the span, unless it has ended."""
+
+
+class Instrumentation(Protocol):
+    """These methods, and that of `Span`, raise only interrupts such as `KeyboardInterrupt`."""
+
+    def start_span(self, keys: Keys, options: Options) -> Span: ...
+
+    def measure(self, event: str, seconds: float, outcome: str) -> None:
+        """Receive an `acquire` or `release` record."""
+
+
+current: Instrumentation | None = None
+
+
+def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Options) -> L:
+    """Return `run(call)`, where `call` acquires `keys`."""
+    if (instrumentation := current) is None or options.is_campaign:
+        return run(call)
+    span, handle = instrumentation.start_span(keys, options), None
+    try:
+        handle = run(call)
+        span.end(handle)
+        return handle
+    except BaseException as error:
+        _fail(span, handle, error)
+        raise
+
+
+def acquire_async(
+    run: Callable[[Call[L]], Awaitable[L]], call: Call[L], keys: Keys, options: Options
+) -> Awaitable[L]:
+    """Like `acquire`. This is not a coroutine, so that an untraced call does not pay for one."""
+    if (instrumentation := current) is None or options.is_campaign:
+        return run(call)
+    return _trace_async(instrumentation, run, call, keys, options)
+
+
+async def _trace_async(
+    instrumentation: Instrumentation,
+    run: Callable[[Call[L]], Awaitable[L]],
+    call: Call[L],
+    keys: Keys,
+    options: Options,
+) -> L:
+    span, handle = instrumentation.start_span(keys, options), None
+    try:
+        handle = await run(call)
+        span.end(handle)
+        return handle
+    except BaseException as error:
+        _fail(span, handle, error)
+        raise
+
+
+def _fail(span: Span, handle: Lock | None, error: BaseException) -> None:
+    if handle is not None:  # The export was interrupted, and the traceback keeps the lock alive.
+        handle.abandon()
+    span.end(error)

@@ -1,0 +1,370 @@
+"""`fairlock.opentelemetry` with the real SDK. tests/recipes adds a web framework."""
+
+import asyncio
+import logging
+import signal
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any
+from unittest import mock
+
+import pytest
+
+pytest.importorskip("opentelemetry.sdk", reason="needs requirements-slow.txt")
+
+from opentelemetry import trace
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import fairlock
+from conftest import run, until
+from fairlock.opentelemetry import instrument, uninstrument
+
+pytestmark = pytest.mark.slow
+
+
+class Sdk:
+    def __init__(self) -> None:
+        self.exporter, self.reader = InMemorySpanExporter(), InMemoryMetricReader()
+        self.tracers = TracerProvider(shutdown_on_exit=False)
+        self.tracers.add_span_processor(SimpleSpanProcessor(self.exporter))
+        self.meters = MeterProvider([self.reader], shutdown_on_exit=False)
+
+    def instrument(self) -> None:
+        instrument(tracer_provider=self.tracers, meter_provider=self.meters)
+
+    def spans(self) -> list[Any]:
+        return [s for s in self.exporter.get_finished_spans() if s.name == "fairlock.acquire"]
+
+    def attributes(self, name: str) -> list[object]:
+        return [span.attributes.get(f"fairlock.{name}") for span in self.spans()]
+
+    def metrics(self) -> dict[str, Any]:
+        if (data := self.reader.get_metrics_data()) is None:
+            return {}
+        return {m.name: m for m in data.resource_metrics[0].scope_metrics[0].metrics}
+
+    def counts(self, name: str) -> dict[str, int]:
+        points = metric.data.data_points if (metric := self.metrics().get(name)) else []
+        return {point.attributes["outcome"]: point.count for point in points}
+
+
+@pytest.fixture
+def sdk(client: fairlock.Client, caplog: pytest.LogCaptureFixture) -> Iterator[Sdk]:
+    """Instrument `client` after its creation."""
+    sdk = Sdk()
+    sdk.instrument()
+    yield sdk
+    uninstrument()
+    # The next test must not receive the remaining records.
+    with caplog.at_level(logging.DEBUG, "fairlock"):
+        with fairlock.Client(client._core.servers) as last, last.lock("last"):
+            pass
+        until(lambda: any("release" in m and "last" in m for m in caplog.messages))
+
+
+def test_blocking_forms(sdk: Sdk, address: str) -> None:
+    with (
+        fairlock.Client(address, namespace="app:") as client,
+        sdk.tracers.get_tracer("app").start_as_current_span("request") as request,
+    ):
+        locks: list[Any] = [
+            client.acquire("a"),
+            client.try_acquire("b", shared=True),
+            client.acquire_all(["d", "c"]),
+            client.try_acquire_all([b"f", b"e\xff"]),
+        ]
+        with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
+            assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            with client.lock_all(["h", "i"], reentrant=True), client.election("x").campaign("me"):
+                pass
+        locks += permit, both, client.lock("j")(fairlock.current_lock)()
+        client.attach("a", locks[0].detach()).release()
+        for lock in locks:
+            lock.release()
+    check_forms(sdk, locks, request)
+
+
+def test_asyncio_forms(sdk: Sdk, address: str) -> None:
+    async def current_lock() -> Any:
+        return fairlock.current_lock()
+
+    async def main(client: fairlock.AsyncClient) -> list[Any]:
+        locks: list[Any] = [
+            await client.acquire("a"),
+            await client.try_acquire("b", shared=True),
+            await client.acquire_all(["d", "c"]),
+            await client.try_acquire_all([b"f", b"e\xff"]),
+        ]
+        async with client.semaphore("g", 2) as permit, client.lock_all(["i", "h"]) as both:
+            assert len(sdk.spans()) == 6 and trace.get_current_span() is request
+            async with client.lock_all(["h", "i"], reentrant=True):
+                async with client.election("x").campaign("me"):
+                    pass
+        locks += permit, both, await client.lock("j")(current_lock)()
+        await (await client.attach("a", locks[0].detach())).release()
+        for lock in locks:
+            await lock.release()
+        await client.close()
+        return locks
+
+    with sdk.tracers.get_tracer("app").start_as_current_span("request") as request:
+        locks = asyncio.run(main(fairlock.AsyncClient(address, namespace="app:")))
+    check_forms(sdk, locks, request)
+
+
+def check_forms(sdk: Sdk, locks: list[Any], request: trace.Span) -> None:
+    keys = ["a", "b", "c", "e\ufffd", "g", "h", "j"]
+    for span, key, lock in zip(sdk.spans(), keys, locks, strict=True):
+        assert dict(span.attributes) == {
+            "fairlock.key": key,
+            "fairlock.mode": {"b": "shared", "g": "permit"}.get(key, "exclusive"),
+            "fairlock.outcome": "granted",
+            "fairlock.token": str(lock.token_for(lock.key_bytes)),
+        }
+        assert (span.parent, span.kind) == (request.get_span_context(), trace.SpanKind.INTERNAL)
+        assert span.status.is_unset
+
+
+def interrupt(client: fairlock.Client, error: BaseException) -> None:
+    previous = signal.signal(signal.SIGUSR1, mock.Mock(side_effect=error))
+    try:
+        when_waiting(client, lambda: signal.raise_signal(signal.SIGUSR1))
+    except type(error):
+        pass
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def when_waiting(client: fairlock.Client, action: Callable[[], object]) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(until, lambda: client.inspect("key").waiters)
+        pool.submit(action)
+        client.acquire("key")
+
+
+def cancel_task(client: fairlock.Client) -> None:
+    async def main() -> None:
+        task = asyncio.create_task(client.lock("key")(asyncio.sleep)(0))
+        await asyncio.to_thread(until, lambda: client.inspect("key").waiters)
+        task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(main())
+
+
+def unreachable(_: object) -> None:
+    with fairlock.Client("127.0.0.1:1", retry_for=0) as client:
+        client.acquire("key")
+
+
+CASES: dict[str, tuple[str, Callable[[fairlock.Client], object]]] = {
+    "try": ("not_acquired", lambda client: client.try_acquire("key")),
+    "non-blocking": ("not_acquired", lambda client: client.acquire("key", blocking=False)),
+    "past deadline": ("not_acquired", lambda client: client.acquire("key", deadline=1)),
+    "deadline": ("timeout", lambda client: client.acquire("key", deadline=time.monotonic() + 0.5)),
+    "set": ("timeout", lambda client: client.acquire_all(["a", "key"], wait=0.5)),
+    "ctrl+c": ("cancelled", lambda client: interrupt(client, KeyboardInterrupt())),
+    "time limit": ("cancelled", lambda client: interrupt(client, TimeoutError())),
+    "task": ("cancelled", cancel_task),
+    "close": ("cancelled", lambda client: when_waiting(client, client.close)),
+    "conflict": ("failed", lambda client: client.acquire("key", limit=2)),
+    "outage": ("failed", unreachable),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_span_and_histogram_agree(
+    other: fairlock.Client, client: fairlock.Client, sdk: Sdk, case: str
+) -> None:
+    outcome, acquire = CASES[case]
+    uninstrument()
+    with other.lock("key"):
+        sdk.instrument()
+        with suppress(fairlock.Error):
+            acquire(client)
+        until(lambda: other.inspect("key").waiters == 0)
+    assert not other.locked("key")
+    [span] = sdk.spans()
+    assert sdk.attributes("outcome") == [outcome] and sdk.attributes("key") == ["key"]
+    assert sdk.attributes("token") == [None]
+    assert sdk.attributes("holder") == ["other client" if outcome == "timeout" else None]
+    assert span.status.is_ok == (outcome not in ("timeout", "failed"))
+    until(lambda: sdk.counts("fairlock.wait"))
+    assert sdk.counts("fairlock.wait") == {outcome: 1}
+
+
+@pytest.mark.parametrize("level", [logging.INFO, logging.DEBUG])
+def test_histograms_do_not_change_the_log(
+    sdk: Sdk, client: fairlock.Client, caplog: pytest.LogCaptureFixture, level: int
+) -> None:
+    caplog.set_level(level)
+    caplog.handler.setLevel(logging.NOTSET)
+    sdk.instrument()  # A second call counts nothing twice.
+    with client.lock("key"):
+        time.sleep(0.05)
+    until(lambda: sdk.counts("fairlock.hold") == {"released": 1})
+    assert sdk.counts("fairlock.wait") == {"granted": 1} and len(sdk.spans()) == 1
+    hold = sdk.metrics()["fairlock.hold"]
+    [point] = hold.data.data_points
+    assert hold.unit == "s" and 0.05 <= point.sum < 30 and list(point.attributes) == ["outcome"]
+    assert point.explicit_bounds[:2] == (0.001, 0.005)
+
+    def events() -> list[str]:
+        names = [getattr(record, "fairlock_event", record.name) for record in caplog.records]
+        return [name for name in names if name != "connected"]
+
+    until(lambda: events() == (["acquire", "release"] if level == logging.DEBUG else []))
+
+
+def test_uninstrument_ends_only_open_spans(sdk: Sdk, client: fairlock.Client) -> None:
+    held = client.acquire("key")
+
+    def finish() -> None:
+        uninstrument()
+        uninstrument()
+        held.release()
+
+    when_waiting(client, finish)
+    with client.lock("untraced"):
+        assert sdk.attributes("key") == ["key", "key"]
+
+
+def use_lock(client: fairlock.Client, is_async: bool) -> object:
+    if is_async:
+        return asyncio.run(client.lock("key")(asyncio.sleep)(0, True))
+    return client.lock("key")(lambda: True)()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("method", ["on_start", "on_end"])
+@pytest.mark.parametrize("error", [RuntimeError, KeyboardInterrupt])
+def test_failing_processor_leaks_no_lock(
+    sdk: Sdk,
+    client: fairlock.Client,
+    caplog: pytest.LogCaptureFixture,
+    is_async: bool,
+    method: str,
+    error: type[BaseException],
+) -> None:
+    processor = SpanProcessor()
+    sdk.tracers.add_span_processor(processor)
+    with mock.patch.object(processor, method, side_effect=error):
+        if error is KeyboardInterrupt:
+            with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
+                use_lock(client, is_async)
+        else:
+            assert use_lock(client, is_async)
+            assert "cannot record the telemetry" in caplog.text
+    until(lambda: not client.locked("key"), timeout=5)
+
+
+def test_failing_meter_loses_no_log_record(
+    sdk: Sdk, client: fairlock.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    meters = mock.Mock()
+    meters.get_meter().create_histogram().record.side_effect = RuntimeError
+    instrument(meter_provider=meters)
+    with pytest.raises(fairlock.LockLost), client.lock("key"):
+        client.force_release("key")
+    until(lambda: "lock lost" in caplog.text and "cannot record the telemetry" in caplog.text)
+
+
+SETUP = """
+import os, threading, time
+import fairlock.opentelemetry
+from opentelemetry import metrics, trace
+from opentelemetry.sdk.metrics import MeterProvider
+from opentelemetry.sdk.metrics.export import InMemoryMetricReader
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
+
+client = fairlock.Client()
+fairlock.opentelemetry.instrument()
+
+def show_span(span):
+    return f"{span.attributes['fairlock.outcome']} in {span.parent and span.parent.span_id}\\n"
+
+reader = InMemoryMetricReader()
+
+def wait_for_holds(count):
+    while True:
+        data = reader.get_metrics_data()
+        for metric in data.resource_metrics[0].scope_metrics[0].metrics if data else ():
+            if metric.name == "fairlock.hold" and metric.data.data_points[0].count == count:
+                return metric.data.data_points[0]
+        time.sleep(0.005)
+
+def start_sdk():
+    tracers = TracerProvider()
+    tracers.add_span_processor(SimpleSpanProcessor(ConsoleSpanExporter(formatter=show_span)))
+    trace.set_tracer_provider(tracers)
+    metrics.set_meter_provider(MeterProvider([reader]))
+"""
+
+
+def output_of(script: str, address: str) -> list[str]:
+    result = run(script, address, strict=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    return result.stdout.splitlines()
+
+
+def test_sdk_can_start_later(address: str) -> None:
+    script = """
+start_sdk()
+with client.lock("key"): pass
+print(wait_for_holds(1).explicit_bounds[0])
+"""
+    assert output_of(SETUP + script, address) == ["granted in None", "0.001"]
+
+
+def test_greenlets_have_their_own_parents(address: str) -> None:
+    script = """
+start_sdk()
+def request(number):
+    parent = trace.NonRecordingSpan(trace.SpanContext(1, number, False, trace.TraceFlags(1)))
+    with trace.use_span(parent), gevent.Timeout(0.2 if number == 1 else None, False):
+        client.acquire("key").release()
+with client.lock("key"):
+    greenlets = [gevent.spawn(request, number) for number in (1, 2)]
+    greenlets[0].join()
+gevent.joinall(greenlets)
+wait_for_holds(2)
+"""
+    lines = output_of("import gevent.monkey; gevent.monkey.patch_all()" + SETUP + script, address)
+    assert lines == ["granted in None", "cancelled in 1", "granted in 2"]
+
+
+def test_fork_during_a_measurement(address: str) -> None:
+    script = """
+from unittest import mock
+mutex, entered = threading.Lock(), threading.Event()  # The SDK has such a mutex.
+def record(*_):
+    with mutex:
+        entered.set()
+        time.sleep(0.3)
+meters = mock.Mock()
+meters.get_meter().create_histogram().record = record
+fairlock.opentelemetry.instrument(meter_provider=meters)
+lock = client.acquire("parent")
+entered.wait()
+if os.fork() == 0:
+    entered = threading.Event()
+    with client.lock("child"):
+        print(entered.wait(10))
+else:
+    os.wait()
+    lock.release()
+"""
+    ignore_fork_warning = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)"
+    assert output_of(ignore_fork_warning + SETUP + script, address) == ["True"]
+
+
+def test_package_does_not_import_opentelemetry() -> None:
+    script = "import sys, fairlock; fairlock.AsyncClient; print('opentelemetry' in sys.modules)"
+    assert output_of(script, "") == ["False"]
