@@ -49,11 +49,11 @@ def spawn_python(sandbox, arguments):
 
 
 def install_node_packages(sandbox):
-    """Make fairlock, Express and pg importable from the sandbox's home directory."""
+    """Make fairlock, Express, pg and OpenTelemetry importable from the sandbox's home directory."""
     modules = sandbox.home / "node_modules"
     modules.mkdir()
     (modules / "fairlock").symlink_to(RECIPES.parents[1] / "bindings/node")
-    for name in "express", "pg":
+    for name in "express", "pg", "@opentelemetry":
         (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
     sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
@@ -809,3 +809,49 @@ def test_python_requests_have_their_own_spans(sandbox, client, monkeypatch):
     waits.sort(key=lambda wait: int(wait.attributes["fairlock.token"]))
     assert [counts[wait.context.trace_id - 1] for wait in waits] == list(range(1, 21))
     assert max(wait.start_time for wait in waits) < min(wait.end_time for wait in waits)
+
+
+@pytest.mark.parametrize("failing", ["nothing", "onStart", "onEnd", "record"])
+def test_node_requests_have_their_own_spans(sandbox, client, failing):
+    install_node_packages(sandbox)
+    shutil.copy(RECIPES / "opentelemetry/telemetry.mjs", sandbox.home)
+    app = shutil.copy(Path(__file__).with_name("traced_app.mjs"), sandbox.home)
+    pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    process = sandbox.spawn("node", app, str(sandbox.ports[7430]), failing, **pipes)
+    counts = visit_concurrently(sandbox, client, ["/home"] * 20)
+    assert sorted(counts) == list(range(1, 21))
+    with client.lock("held"):
+        output, errors = process.communicate()
+        holder = client.holders("held").first[0].name
+    assert (process.returncode, errors) == (0, "") and not client.locked("visits:home")
+    report = json.loads(output)
+    assert (report["errors"] > 0) == (failing != "nothing")
+    if failing != "nothing":
+        return
+
+    *waits, tried, timeout, aborted = [
+        s for s in report["spans"] if s["name"] == "fairlock.acquire"
+    ]
+    requests = {span["trace"]: span["id"] for span in report["spans"] if span["name"] == "request"}
+    assert all(wait["parent"] == requests[wait["trace"]] for wait in waits)
+    waits.sort(key=lambda wait: int(wait["attributes"]["fairlock.token"]))
+    assert [counts[int(wait["trace"], 16) - 1] for wait in waits] == list(range(1, 21))
+
+    def summary(span):
+        return {name.removeprefix("fairlock."): v for name, v in span["attributes"].items()}
+
+    held = {"key": "held", "mode": "exclusive"}
+    assert summary(tried) == held | {"outcome": "not_acquired"}
+    assert summary(timeout) == held | {"outcome": "timeout", "holder": holder}
+    assert summary(aborted) == held | {"outcome": "cancelled"}
+    assert [span["isError"] for span in (waits[0], tried, timeout, aborted)] == [0, 0, 1, 0]
+    points = {(p["name"], p["attributes"]["outcome"]): p for p in report["points"]}
+    assert {name: point["count"] for name, point in points.items()} == {
+        ("fairlock.wait", "granted"): 20,
+        ("fairlock.wait", "not_acquired"): 1,
+        ("fairlock.wait", "timeout"): 1,
+        ("fairlock.wait", "cancelled"): 1,
+        ("fairlock.hold", "released"): 20,
+    }
+    hold = points["fairlock.hold", "released"]
+    assert 0.005 < hold["min"] < 1 and hold["buckets"]["boundaries"][0] == 0.001

@@ -9,6 +9,7 @@ const { flushLogs } = require('./log')
 const native = require('./native')
 const { packOptions } = require('./options')
 const { call, getQueue } = require('./queue')
+const { traceAcquire } = require('./tracing')
 const { asyncDispose, customInspect, formatObject, internal, serializable } = require('./util')
 const validate = require('./validate')
 
@@ -107,7 +108,7 @@ class Client {
   #acquire(validateKey, key, options, unexpected) {
     const start = (id) =>
       this.#native.acquire(id, validateKey(key), packOptions(options), options?.value)
-    return requestLock(options, unexpected, start)
+    return traceAcquire(validateKey, key, options, () => requestLock(options, unexpected, start))
   }
 
   tryAcquire(key, options, unexpected) {
@@ -121,7 +122,7 @@ class Client {
   #tryAcquire(validateKey, key, options, unexpected) {
     const start = (id) =>
       this.#native.tryAcquire(id, validateKey(key), packOptions(options), options?.value)
-    return requestLock(options, unexpected, start)
+    return traceAcquire(validateKey, key, options, () => requestLock(options, unexpected, start))
   }
 
   attach(key, token, options, unexpected) {

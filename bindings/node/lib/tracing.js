@@ -1,0 +1,62 @@
+'use strict'
+
+// Publishes acquires on a tracing channel. `AcquireContext` in index.d.ts documents the messages.
+
+const { tracingChannel } = require('node:diagnostics_channel')
+const { ClientClosed, FairlockError, WaitTimeout } = require('./errors').classes
+
+const channel = tracingChannel('fairlock:acquire')
+const { start, end, asyncStart, asyncEnd, error } = channel
+
+/** `TracingChannel.hasSubscribers` needs Node.js 20.13. */
+const hasSubscribers = () =>
+  start.hasSubscribers ||
+  end.hasSubscribers ||
+  asyncStart.hasSubscribers ||
+  asyncEnd.hasSubscribers ||
+  error.hasSubscribers
+
+/** Returns `request()`, which acquires `validateKey(key)`. */
+function traceAcquire(validateKey, key, options, request) {
+  const context = hasSubscribers() && newContext(validateKey, key, options)
+  if (!context) return request()
+  return channel.tracePromise(requestWithOutcome, context, undefined, context, options, request)
+}
+
+/** Returns `null` if the key is invalid, which the request then reports. */
+function newContext(validateKey, key, options) {
+  try {
+    const keys = [validateKey(key)].flat().map((each) => Buffer.from(each))
+    const mode = options?.limit ? 'permit' : options?.shared ? 'shared' : 'exclusive'
+    return { key: keys.sort(Buffer.compare)[0].toString(), mode }
+  } catch {
+    return null
+  }
+}
+
+async function requestWithOutcome(context, options, request) {
+  const startedAt = performance.now()
+  try {
+    const lock = await request()
+    context.outcome = lock === null ? 'not_acquired' : 'granted'
+    return lock
+  } catch (failure) {
+    const signal = options?.signal
+    // The reason of an abort can be the error of another lock, as it is for a `lostSignal`.
+    if (failure instanceof FairlockError && failure !== signal?.reason) {
+      context.key = failure.key ?? context.key
+      context.outcome = outcomeOf(failure, options?.deadline <= startedAt)
+    } else {
+      context.outcome = signal?.aborted ? 'cancelled' : 'failed'
+    }
+    throw failure
+  }
+}
+
+/** Returns the outcome of the `acquire` record. A call with a past deadline counts as a try. */
+function outcomeOf(failure, isTry) {
+  if (failure instanceof WaitTimeout) return isTry ? 'not_acquired' : 'timeout'
+  return failure instanceof ClientClosed ? 'cancelled' : 'failed'
+}
+
+module.exports = { traceAcquire }

@@ -1,0 +1,169 @@
+// The tracing channel. tests/recipes connects it to OpenTelemetry.
+
+import assert from 'node:assert/strict'
+import { AsyncLocalStorage } from 'node:async_hooks'
+import diagnostics from 'node:diagnostics_channel'
+import test from 'node:test'
+import { LockLost, WaitTimeout } from '../index.mjs'
+import * as helpers from './helpers.mjs'
+
+const { eventually, newClient, newKey, rejection, runScript, startServer, waiterCount } = helpers
+const server = await startServer()
+const channel = diagnostics.tracingChannel('fairlock:acquire')
+
+function subscribe(t, subscribers) {
+  channel.subscribe(subscribers)
+  t.after(() => channel.unsubscribe(subscribers))
+}
+
+/** Returns an array that receives the context of each acquire that ends. */
+function collect(t) {
+  const ended = []
+  subscribe(t, { asyncEnd: (context) => ended.push({ ...context }) })
+  return ended
+}
+
+/** Returns an array that receives the records of `fairlock:locks`. */
+function collectRecords(t) {
+  const records = []
+  const listener = (record) => records.push(record)
+  diagnostics.subscribe('fairlock:locks', listener)
+  t.after(() => diagnostics.unsubscribe('fairlock:locks', listener))
+  return records
+}
+
+test('every form of acquire is traced once, but no campaign or attach', async (t) => {
+  const client = newClient(t, server, { namespace: `${newKey()}:` })
+  const ended = collect(t)
+  const locks = [
+    await client.acquire('a'),
+    await client.tryAcquire('b', { shared: true }),
+    await client.acquire(Uint8Array.of(0x63, 0xff), { limit: 2 }),
+    // UTF-16 sorts these two the other way round.
+    await client.acquireAll(['\u{1f512}', '\uff21']),
+    await client.tryAcquireAll(['e', 'd']),
+    await client.withLock('f', (lock) => lock),
+    await client.withLockAll(['h', 'g'], (lock) => lock),
+  ]
+  await (await client.election('leader').campaign('me')).resign()
+  await (await client.attach('a', locks[0].detach())).release()
+  await Promise.all(locks.map((lock) => lock.release()))
+  assert.deepEqual(
+    ended.map(({ key, mode }) => `${key} ${mode}`),
+    ['a exclusive', 'b shared', 'c\ufffd permit', '\uff21 exclusive'].concat(
+      ['d', 'f', 'g'].map((key) => `${key} exclusive`),
+    ),
+  )
+  for (const [index, { key, outcome, result }] of ended.entries()) {
+    assert.equal(result, locks[index])
+    assert.deepEqual([key, outcome], [result.key, 'granted'])
+  }
+})
+
+test('the outcome is that of the acquire record', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const held = await newClient(t, server).acquire(key)
+  const [ended, records] = [collect(t), collectRecords(t)]
+  async function interrupt(caller, action, options) {
+    const acquire = rejection(caller.acquire(key, options))
+    await eventually(async () => (await waiterCount(client, key)) === 1)
+    await action()
+    await acquire
+    await eventually(async () => (await waiterCount(client, key)) === 0)
+  }
+  const abort = (reason) => {
+    const controller = new AbortController()
+    return interrupt(client, () => controller.abort(reason), { signal: controller.signal })
+  }
+  const closing = newClient(t, server)
+  const unreachable = newClient(t, '127.0.0.1:1', { retryForMs: 0 })
+  const cases = [
+    ['not_acquired', () => client.tryAcquire(key)],
+    ['timeout', () => rejection(client.acquire(key, { waitMs: 1 }))],
+    ['not_acquired', () => rejection(client.acquire(key, { deadline: 0 }))],
+    ['timeout', () => rejection(client.acquire(key, { deadline: performance.now() + 200 }))],
+    ['timeout', () => rejection(client.acquireAll([key, 'a'], { waitMs: 200 }))],
+    ['cancelled', () => abort(null)],
+    ['cancelled', () => abort(Object.assign(new LockLost(), { key: 'another' }))],
+    ['cancelled', () => interrupt(closing, () => closing.close())],
+    ['failed', () => rejection(client.acquire(key, { limit: 2 }))],
+    ['failed', () => rejection(unreachable.acquire(key))],
+  ]
+  for (const [outcome, acquire] of cases) {
+    await acquire()
+    await eventually(() => records.length > 0)
+    for (const actual of [ended, records]) {
+      const summary = actual.splice(0).map((each) => [each.key, each.outcome])
+      assert.deepEqual(summary, [[key, outcome]], String(acquire))
+    }
+  }
+  // These fail before they have a record.
+  await rejection(closing.acquire(key))
+  await rejection(client.acquire(key, { signal: AbortSignal.abort() }))
+  assert.deepEqual(
+    ended.map(({ outcome }) => outcome),
+    ['cancelled', 'cancelled'],
+  )
+  await held.release()
+})
+
+test("the trace starts in the caller's context, and does not enclose the body", async (t) => {
+  const client = newClient(t, server)
+  const storage = new AsyncLocalStorage()
+  const events = []
+  channel.start.bindStore(storage, () => `acquire in ${storage.getStore()}`)
+  t.after(() => channel.start.unbindStore(storage))
+  subscribe(t, { asyncEnd: () => events.push(storage.getStore()) })
+  const body = () => events.push(`body in ${storage.getStore()}`)
+  await storage.run('request', () => client.withLock(newKey(), body))
+  assert.deepEqual(events, ['acquire in request', 'body in request'])
+})
+
+test('a subscriber to any one event enables tracing', async (t) => {
+  const client = newClient(t, server)
+  for (const event of ['start', 'end', 'asyncStart', 'asyncEnd', 'error']) {
+    const subscribers = { [event]: t.mock.fn() }
+    channel.subscribe(subscribers)
+    await rejection(client.acquire('key', { signal: AbortSignal.abort() }))
+    channel.unsubscribe(subscribers)
+    assert.equal(subscribers[event].mock.callCount(), 1, event)
+  }
+})
+
+test('tracing does not change errors', async (t) => {
+  const client = newClient(t, server)
+  const calls = [
+    () => client.acquire(1),
+    () => client.acquire(''),
+    () => client.acquireAll([]),
+    () => client.tryAcquire('key', null),
+    () => client.acquire('key', { signal: 1 }),
+  ]
+  const errors = () => Promise.all(calls.map((call) => rejection(call())))
+  const untraced = await errors()
+  const ended = collect(t)
+  assert.deepEqual(await errors(), untraced)
+  await client.withLock(newKey(), async function caller({ key }) {
+    try {
+      await client.acquire(key, { waitMs: 1 })
+    } catch (error) {
+      assert.match(error.stack, /at async caller/)
+    }
+  })
+  assert.ok(ended.at(-1).error instanceof WaitTimeout)
+})
+
+test('a subscriber that throws neither fails the acquire nor leaks the lock', async () => {
+  const source = `
+    import { tracingChannel } from 'node:diagnostics_channel'
+    import { Client } from '../index.mjs'
+    const fail = (message) => () => { throw new Error(message) }
+    process.on('uncaughtException', (error) => console.log(error.message))
+    tracingChannel('fairlock:acquire').subscribe({ start: fail('start'), asyncEnd: fail('end') })
+    const client = new Client()
+    console.log(await client.withLock('throws', (lock) => lock.held), await client.locked('throws'))
+  `
+  const { output, code } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
+  assert.deepEqual([output, code], ['start\nend\ntrue false\n', 0])
+})

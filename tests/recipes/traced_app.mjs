@@ -1,0 +1,71 @@
+// Usage: node traced_app.mjs PORT METHOD, where METHOD is the method of the SDK that throws.
+// Serves requests until standard input closes, and then prints its telemetry as JSON.
+
+import { text } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { SpanStatusCode, context, diag, metrics, propagation, trace } from '@opentelemetry/api'
+import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
+import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
+import express from 'express'
+import { Client } from 'fairlock'
+import { measureLocks, traceLocks } from './telemetry.mjs'
+
+const [port, failing] = process.argv.slice(2)
+const report = { spans: [], points: [], errors: 0 }
+diag.setLogger({ error: () => report.errors++, warn: console.error })
+
+function failIf(method, span) {
+  if (method === failing && span?.name !== 'request') throw new Error(`${method} failed`)
+}
+
+const processor = {
+  onStart: (span) => failIf('onStart', span),
+  onEnd(span) {
+    failIf('onEnd', span)
+    const { name, attributes, status, parentSpanContext } = span
+    const { traceId, spanId } = span.spanContext()
+    const ids = { trace: traceId, id: spanId, parent: parentSpanContext?.spanId }
+    report.spans.push({ name, attributes, isError: status.code === SpanStatusCode.ERROR, ...ids })
+  },
+}
+new NodeTracerProvider({ spanProcessors: [processor] }).register()
+
+const reader = new (class extends MetricReader {})()
+const attributesProcessors = [{ process: (attributes) => (failIf('record'), attributes) }]
+const views = failing === 'record' ? [{ instrumentName: '*', attributesProcessors }] : []
+metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
+
+const client = new Client()
+traceLocks()
+measureLocks()
+
+let visits = 0
+async function visit() {
+  const count = visits + 1
+  await sleep(10)
+  return (visits = count)
+}
+
+const app = express().post('/:page', (request, response) => {
+  const parent = propagation.extract(context.active(), request.headers)
+  return trace.getTracer('app').startActiveSpan('request', {}, parent, async (span) => {
+    response.json(await client.withLock(`visits:${request.params.page}`, visit))
+    span.end()
+  })
+})
+const server = app.listen(port)
+await text(process.stdin)
+server.close().closeAllConnections()
+
+await client.tryAcquire('held')
+await client.acquire('held', { waitMs: 50 }).catch(() => {})
+await client.acquire('held', { signal: AbortSignal.timeout(50) }).catch(() => {})
+await client.close()
+
+const { resourceMetrics } = await reader.collect()
+for (const { descriptor, dataPoints } of resourceMetrics.scopeMetrics[0]?.metrics ?? []) {
+  for (const { attributes, value } of dataPoints) {
+    report.points.push({ name: descriptor.name, attributes, ...value })
+  }
+}
+console.log(JSON.stringify(report))
