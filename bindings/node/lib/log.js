@@ -12,6 +12,9 @@ const logsLocks = () => locksChannel.hasSubscribers
 /** The events that name no key, but block or endanger locks. */
 const LOCK_EVENTS = new Set(['connect_failed', 'locks_held', 'outage'])
 
+/** The number of acquire and release records that the addon buffers. */
+const MAX_LOCK_RECORDS = 512
+
 let scheduled = false
 
 /** Publishes one record per event loop iteration, so that losses overtake the remaining ones. */
@@ -26,6 +29,19 @@ function scheduleLogs(queue) {
     publish(record, false)
   }
   setImmediate(publishNext)
+}
+
+/**
+ * Publishes the waiting acquires and releases, up to the first other record. A busy client produces
+ * hundreds of them per event loop iteration, so `scheduleLogs` alone would lose most.
+ */
+function publishLockRecords(queue) {
+  for (let count = 0; count < MAX_LOCK_RECORDS; count++) {
+    const record = queue.nextLog(false)
+    if (record === null) return
+    publish(record, false)
+    if (record.outcome === undefined) return
+  }
 }
 
 function flushLogs(queue, exiting) {
@@ -47,4 +63,4 @@ function publish(record, exiting) {
   else process.emitWarning(warning)
 }
 
-module.exports = { flushLogs, logsLocks, scheduleLogs }
+module.exports = { flushLogs, logsLocks, publishLockRecords, scheduleLogs }

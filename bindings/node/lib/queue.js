@@ -8,7 +8,7 @@ const { nextTick } = require('node:process')
 const { setImmediate } = require('node:timers')
 const { onAbort, throwIfAborted } = require('./abort')
 const { convertErrors, fromNative } = require('./errors')
-const { flushLogs, scheduleLogs } = require('./log')
+const { flushLogs, logsLocks, publishLockRecords, scheduleLogs } = require('./log')
 const native = require('./native')
 
 const WAKEUPS_PER_YIELD = 8
@@ -101,6 +101,7 @@ function endBatch(corked) {
   inBatch = false
   if (corked) queue.uncork()
   updateReference()
+  if (logsLocks()) publishLockRecords(queue)
 }
 
 /**

@@ -167,3 +167,14 @@ test('a subscriber that throws neither fails the acquire nor leaks the lock', as
   const { output, code } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
   assert.deepEqual([output, code], ['start\nend\ntrue false\n', 0])
 })
+
+test('the records of locks keep up with a busy client', async (t) => {
+  const client = newClient(t, server)
+  const records = collectRecords(t)
+  async function work(key) {
+    for (let i = 0; i < 50; i++) await client.withLock(key, () => {})
+  }
+  await Promise.all(Array.from({ length: 50 }, () => work(newKey())))
+  await client.close()
+  assert.equal(records.length, 2 * 50 * 50)
+})
