@@ -48,6 +48,7 @@ updates:
       - /bindings/go/tests
       - /examples/fencing/go
       - /examples/go
+      - /examples/go/otellock
       - /tests/bench/clients/go
       - /tests/fencing/workers/go
     schedule:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"fairlock.example/fairlock/internal/core"
@@ -63,6 +64,8 @@ func (c *Client) TryAcquireAll(
 ) (lock *Lock, ok bool, err error) {
 	lock, err = c.acquireLock(ctx, keys, options, request{
 		submit: func(m *core.Module) int64 { return m.Xacquire(toFlag(true)) },
+		traced: true,
+		isTry:  true,
 	})
 	if errors.Is(err, ErrWaitTimeout) {
 		return nil, false, nil
@@ -89,14 +92,30 @@ type request struct {
 	submit func(*core.Module) int64
 	// sendsDeadline makes the context's deadline the wait, so that the server reports a timeout.
 	sendsDeadline bool
+	traced        bool
+	isTry         bool
 }
 
 var waitForKeys = request{
 	submit:        func(m *core.Module) int64 { return m.Xacquire(toFlag(false)) },
 	sendsDeadline: true,
+	traced:        true,
 }
 
 func (c *Client) acquire(
+	ctx context.Context, keys []string, options []Option, request request,
+) (*grant, error) {
+	if c.trace == nil || !request.traced || len(keys) == 0 {
+		return c.awaitGrant(ctx, keys, options, request)
+	}
+	key := slices.Min(keys)
+	end := c.startTrace(ctx, key, options)
+	g, err := c.awaitGrant(ctx, keys, options, request)
+	end(acquireResult(key, request, g, err))
+	return g, err
+}
+
+func (c *Client) awaitGrant(
 	ctx context.Context, keys []string, options []Option, request request,
 ) (*grant, error) {
 	logged := orDefault(c.logger).Enabled(ctx, slog.LevelDebug)

@@ -61,6 +61,15 @@ type Config struct {
 	// every acquire and release. A slow logger delays nothing, but loses records once 1,024 are
 	// waiting. The default is [slog.Default].
 	Logger *slog.Logger
+
+	// TraceAcquire is called when [Client.Acquire], [Client.TryAcquire], [Client.Do] or their form
+	// for a set starts, with the call's context. For a set, key is the smallest. The function that it
+	// returns, unless nil, is called once when the wait ends for any reason, before the locked work
+	// starts. Campaigns and [Client.Attach] are not traced.
+	//
+	// Both functions run on the caller's goroutine and delay the call. A panic in either is logged,
+	// and does not affect the call. See docs/tracing.md.
+	TraceAcquire func(ctx context.Context, key string, mode Mode) (end func(AcquireResult))
 }
 
 // Format prints the configuration without Secret, the credentials of a URL and the contents of TLS.
@@ -85,6 +94,7 @@ func (c Config) Format(f fmt.State, verb rune) {
 // See "Clients" in docs/semantics.md.
 type Client struct {
 	logger *slog.Logger
+	trace  func(context.Context, string, Mode) func(AcquireResult)
 
 	mu sync.Mutex
 	// open holds the configuration and the environment in a closure, where fmt cannot print secrets.
@@ -100,7 +110,7 @@ type Client struct {
 // New fails with [ErrInvalidArgument] if a setting is invalid or a file cannot be read.
 func New(config Config) (*Client, error) {
 	config.TLS = config.TLS.Clone()
-	c := &Client{logger: config.Logger, open: opener(config)}
+	c := &Client{logger: config.Logger, trace: config.TraceAcquire, open: opener(config)}
 	if _, err := c.currentSession(); err != nil {
 		return nil, err
 	}
@@ -144,7 +154,7 @@ func (c *Client) currentSession() (*session, error) {
 	defer c.mu.Unlock()
 	if c.session == nil || c.session.hasEnded() {
 		if c.closed {
-			return nil, &Error{kind: ErrClosed, message: "client is closed"}
+			return nil, &Error{kind: ErrClosed, message: "client is closed", outcome: OutcomeCancelled}
 		}
 		if c.open == nil {
 			c.open = opener(Config{})

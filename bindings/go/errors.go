@@ -70,6 +70,8 @@ type Error struct {
 	kind    error
 	message string
 	cause   error
+	// outcome is that of an acquire that ends with this error. Empty means OutcomeFailed.
+	outcome Outcome
 }
 
 func (e *Error) Error() string { return "fairlock: " + e.message }

@@ -117,6 +117,7 @@ func (h host) Xsettings(
 
 var errorKinds = map[string]error{
 	"wait_timeout":        ErrWaitTimeout,
+	"not_acquired":        ErrWaitTimeout,
 	"connection_failed":   ErrConnectionFailed,
 	"refused":             ErrRefused,
 	"lock_lost":           ErrLockLost,
@@ -127,7 +128,15 @@ var errorKinds = map[string]error{
 	"invalid_argument":    ErrInvalidArgument,
 }
 
+// errorOutcomes has the kinds of errors that do not make an acquire count as failed.
+var errorOutcomes = map[string]Outcome{
+	"wait_timeout": OutcomeTimeout,
+	"not_acquired": OutcomeNotAcquired,
+	"closed":       OutcomeCancelled,
+}
+
 func (h host) Xerror(kind, message, key, code, reason, position int64, retryable, hasSource int32) {
+	name := h.text(kind)
 	err := &Error{
 		Key:       h.text(key),
 		Code:      h.text(code),
@@ -135,7 +144,8 @@ func (h host) Xerror(kind, message, key, code, reason, position int64, retryable
 		Holder:    h.s.result.holder(),
 		Position:  int(position),
 		Retryable: retryable != 0,
-		kind:      errorKinds[h.text(kind)],
+		kind:      errorKinds[name],
+		outcome:   errorOutcomes[name],
 		message:   h.text(message),
 	}
 	if hasSource != 0 {

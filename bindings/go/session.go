@@ -350,6 +350,7 @@ func (s *session) call(
 	if outage, ok := errors.AsType[*Error](outage); ok {
 		err := outage.withContext(ctx)
 		err.Key = cancelled.Key
+		err.outcome = OutcomeCancelled
 		return result{err: err}
 	}
 	return result{err: ctx.Err()}

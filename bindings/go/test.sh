@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Generates the session's Go code, and runs the tests of the client and its examples with the race
 # detector. Arguments are passed to `go test`. BUILD=no uses the server in the target directory.
-# QUICK=yes omits the race detector, with which Go compiles the generated code a second time.
+# QUICK=yes omits the race detector, with which Go compiles the generated code a second time,
+# and the recipe that downloads OpenTelemetry.
 set -euo pipefail
 # shellcheck source=packaging/common.sh
 . "$(dirname "$0")/../../packaging/common.sh"
@@ -13,10 +14,11 @@ log=$(mktemp)
 trap 'rm "$log"' EXIT
 # `tests/run style` runs go vet, which takes long on the generated code.
 options=(-count 1 -timeout 5m -v -vet off)
-[ "${QUICK:-}" = yes ] || options+=(-race)
+modules=(bindings/go bindings/go/tests examples/go)
+[ "${QUICK:-}" = yes ] || options+=(-race) modules+=(examples/go/otellock)
 status=0
-for module in bindings/go bindings/go/tests examples/go; do
-    go -C $module test "${options[@]}" "$@" ./... 2>&1 | tee -a "$log" |
+for module in "${modules[@]}"; do
+    go -C "$module" test "${options[@]}" "$@" ./... 2>&1 | tee -a "$log" |
         grep -v '^=== ' || status=1
 done
 echo "go: $(grep -c -- '--- PASS' "$log") passed, $(grep -c -- '--- FAIL' "$log") failed"

@@ -23,7 +23,7 @@ pub(crate) fn outcome(outcome: &CallOutcome) {
                 host::grant((*lock).into(), lend(key.bytes()), token.get());
             }
         }
-        CallOutcome::NotAcquired(timeout) => error(timeout),
+        CallOutcome::NotAcquired(timeout) => error_as("not_acquired", timeout),
         CallOutcome::Confirmed => host::confirmed(),
         CallOutcome::Key(KeyState::Free { waiters }) => host::count(*waiters),
         CallOutcome::Key(KeyState::Held(held)) => {
@@ -67,6 +67,10 @@ pub(crate) fn error(error: &Error) {
         ErrorKind::Cancelled => "cancelled",
         _ => "invalid_argument",
     };
+    error_as(kind, error);
+}
+
+fn error_as(kind: &str, error: &Error) {
     let message = match error.as_invalid_duration() {
         Some(invalid) => invalid.message(go_name(invalid.option), format!("{:?}", invalid.value)),
         None => error.to_string(),

@@ -1,0 +1,169 @@
+package fairlock_test
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"fairlock.example/fairlock"
+	"fairlock.example/fairlock/fairlocktest"
+)
+
+// A span has the arguments of both parts of the hook.
+type span struct {
+	ctx      context.Context
+	startKey string
+	mode     fairlock.Mode
+	fairlock.AcquireResult
+}
+
+type tracedClient struct {
+	*fairlock.Client
+	spans chan span
+	logs  recorder
+}
+
+func newTracedClient(t *testing.T, config fairlock.Config) tracedClient {
+	c := tracedClient{spans: make(chan span, 100), logs: make(recorder, 1000)}
+	config.Logger = c.logs.logger(slog.LevelDebug)
+	config.TraceAcquire = func(
+		ctx context.Context, key string, mode fairlock.Mode,
+	) func(fairlock.AcquireResult) {
+		return func(result fairlock.AcquireResult) { c.spans <- span{ctx, key, mode, result} }
+	}
+	c.Client = newClient(t, config)
+	return c
+}
+
+// ended returns the only span that has ended since the last call.
+func (c tracedClient) ended(t *testing.T) span {
+	t.Helper()
+	wantEqual(t, len(c.spans), 1)
+	return <-c.spans
+}
+
+// wantOutcome checks the outcome of both the span and the acquire record.
+func (c tracedClient) wantOutcome(t *testing.T, want fairlock.Outcome) span {
+	t.Helper()
+	s := c.ended(t)
+	wantEqual(t, s.Outcome, want)
+	wantEqual(t, s.Err != nil, want == fairlock.OutcomeTimeout || want == fairlock.OutcomeFailed)
+	wantEqual(t, s.Token != 0, want == fairlock.OutcomeGranted)
+	wantText(t, c.logs.await(t, "acquire"), "outcome="+string(want))
+	return s
+}
+
+func TestTraceEndsBeforeTheLockedWork(t *testing.T) {
+	t.Parallel()
+	client := newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+	for mode, options := range map[fairlock.Mode][]fairlock.Option{
+		fairlock.ModeExclusive: nil,
+		fairlock.ModeShared:    {fairlock.Shared(), fairlock.Lease(time.Hour)},
+		fairlock.ModePermit:    {fairlock.Limit(3), fairlock.Weight(2)},
+	} {
+		keys := []string{"b", "a"}
+		err := client.DoAll(t.Context(), keys, func(_ context.Context, lock *fairlock.Lock) error {
+			token, _ := lock.TokenFor("a")
+			result := fairlock.AcquireResult{Key: "a", Outcome: fairlock.OutcomeGranted, Token: token}
+			wantEqual(t, client.ended(t), span{t.Context(), "a", mode, result})
+			return nil
+		}, options...)
+		wantError(t, err, nil)
+	}
+	wantEqual(t, len(client.spans), 0)
+}
+
+func TestTraceHasTheOutcomeOfTheRecord(t *testing.T) {
+	t.Parallel()
+	ctx, server := t.Context(), fairlocktest.Start(t)
+	holder := newClient(t, fairlock.Config{Servers: server.Addr, Name: "holder"})
+	must(holder.Acquire(ctx, "k", fairlock.Lease(time.Hour))).Detach()
+	config := fairlock.Config{Servers: server.Addr, RetryFor: time.Hour}
+	client := newTracedClient(t, config)
+
+	lock, _, _ := client.TryAcquire(ctx, "free")
+	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeGranted).Token, lock.Token())
+	wantError(t, lock.Release(ctx), nil)
+
+	client.TryAcquireAll(ctx, []string{"k", "a"})
+	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeNotAcquired).Key, "a")
+	client.Acquire(ctx, "k", fairlock.Deadline(time.Now()))
+	wantEqual(t, client.wantOutcome(t, fairlock.OutcomeNotAcquired).Holder, "")
+
+	_, err := client.AcquireAll(ctx, []string{"k", "a"}, fairlock.Wait(time.Second))
+	s := client.wantOutcome(t, fairlock.OutcomeTimeout)
+	wantEqual(t, s.startKey, "a")
+	wantEqual(t, s.AcquireResult, fairlock.AcquireResult{
+		Key: "k", Outcome: fairlock.OutcomeTimeout, Holder: "holder", Err: err,
+	})
+
+	// On a busy machine, the server's reply can miss the grace period.
+	eventually(t, func() bool {
+		doWithin(client.Client, 200*time.Millisecond, "k")
+		outcome := client.ended(t).Outcome
+		wantText(t, client.logs.await(t, "acquire"), "outcome="+string(outcome))
+		return outcome == fairlock.OutcomeTimeout
+	})
+
+	awaitWaiters(t, holder, "k", 0)
+	cancellable, cancel := context.WithCancel(ctx)
+	done := acquireLater(cancellable, client.Client, "k")
+	awaitWaiters(t, holder, "k", 1)
+	cancel()
+	receive(t, done)
+	client.wantOutcome(t, fairlock.OutcomeCancelled)
+
+	awaitWaiters(t, holder, "k", 0)
+	done = acquireLater(ctx, client.Client, "k")
+	awaitWaiters(t, holder, "k", 1)
+	client.Close()
+	receive(t, done)
+	client.wantOutcome(t, fairlock.OutcomeCancelled)
+	client.Acquire(ctx, "k")
+	wantEqual(t, client.ended(t).Outcome, fairlock.OutcomeCancelled)
+
+	server.Kill()
+	client = newTracedClient(t, config)
+	client.Acquire(ctx, "k", fairlock.Wait(300*time.Millisecond))
+	wantError(t, client.wantOutcome(t, fairlock.OutcomeFailed).Err, fairlock.ErrConnectionFailed)
+	cancellable, cancel = context.WithCancel(ctx)
+	time.AfterFunc(time.Second, cancel)
+	_, err = client.Acquire(cancellable, "k")
+	wantError(t, err, context.Canceled, fairlock.ErrConnectionFailed)
+	client.wantOutcome(t, fairlock.OutcomeCancelled)
+}
+
+func TestCampaignsAttachAndEmptySetsAreNotTraced(t *testing.T) {
+	t.Parallel()
+	ctx, client := t.Context(), newTracedClient(t, fairlock.Config{Namespace: t.Name()})
+	wantError(t, client.Election("e").Lead(ctx, "me", nothing), nil)
+	token := must(client.Election("e").Campaign(ctx, "me")).Detach()
+	wantError(t, must(client.Attach(ctx, "e", token)).Release(ctx), nil)
+	wantError(t, client.DoAll(ctx, nil, nothing), fairlock.ErrInvalidArgument)
+	wantEqual(t, len(client.spans), 0)
+}
+
+func TestPanicInTraceDoesNotAffectTheLock(t *testing.T) {
+	t.Parallel()
+	logs := make(recorder, 100)
+	client := newClient(t, fairlock.Config{
+		Namespace: t.Name(),
+		Logger:    logs.logger(slog.LevelWarn),
+		TraceAcquire: func(_ context.Context, key string, _ fairlock.Mode) func(fairlock.AcquireResult) {
+			switch key {
+			case "start":
+				panic("at the start")
+			case "end":
+				return func(fairlock.AcquireResult) { panic("at the end") }
+			}
+			return nil
+		},
+	})
+	for _, key := range []string{"no end", "start", "end"} {
+		wantError(t, client.Do(t.Context(), key, nothing), nil)
+		wantEqual(t, must(client.Locked(t.Context(), key)), false)
+	}
+	wantText(t, logs.await(t, "trace_failed"), "at the start")
+	wantText(t, logs.await(t, "trace_failed"), "at the end")
+}
