@@ -12,12 +12,26 @@ import org.jspecify.annotations.Nullable;
  * @param read decodes the result, never on the poller's thread
  * @param discardReply undoes a result that is not decoded, because its caller has given up
  * @param discard undoes a decoded result that no caller receives
+ * @param trace observes the call, if it is an acquire and the client has a tracer
  */
 record Call<T extends @Nullable Object>(
-    Request request, Function<Reply, T> read, Consumer<Reply> discardReply, Consumer<T> discard) {
+    Request request,
+    Function<Reply, T> read,
+    Consumer<Reply> discardReply,
+    Consumer<T> discard,
+    @Nullable Trace<T> trace) {
+
+  private interface Wait<T extends @Nullable Object, E extends Exception> {
+    T run() throws E;
+  }
 
   Call(Request request, Function<Reply, T> read) {
     this(request, read, reply -> {}, result -> {});
+  }
+
+  Call(
+      Request request, Function<Reply, T> read, Consumer<Reply> discardReply, Consumer<T> discard) {
+    this(request, read, discardReply, discard, null);
   }
 
   /** Creates a call without a result. */
@@ -25,8 +39,57 @@ record Call<T extends @Nullable Object>(
     return new Call<>(request, reply -> null);
   }
 
+  Call<T> withTrace(Trace<T> trace) {
+    return new Call<>(request, read, discardReply, discard, trace);
+  }
+
   /** Waits for the result. An interrupt cancels the call. */
   T await() throws InterruptedException {
+    return trace == null ? awaitReply() : traced(trace, this::awaitReply);
+  }
+
+  /** Waits for the result. An interrupt has no effect, except that the thread's flag stays set. */
+  T join() {
+    return trace == null ? joinReply() : traced(trace, this::joinReply);
+  }
+
+  /** Returns a future of the result. Completing it earlier cancels the call. */
+  CompletableFuture<T> start() {
+    Poller.Pending pending = Poller.submit(request);
+    var future = new CompletableFuture<T>();
+    if (trace != null) {
+      trace.start();
+    }
+    // Overriding `cancel` would miss `orTimeout`.
+    future.whenComplete(
+        (result, failure) -> {
+          // This goes first, or `deliver` could report the cancelled call as failed.
+          if (trace != null) {
+            trace.cancel();
+          }
+          if (!pending.reply().isDone()) {
+            Native.cancel(pending.id());
+          }
+        });
+    // Completing the future runs the application's stages, which the poller must not do.
+    pending.reply().thenAcceptAsync(reply -> deliver(reply, future), Threads.COMPLETIONS);
+    return future;
+  }
+
+  private <E extends Exception> T traced(Trace<T> trace, Wait<T, E> wait) throws E {
+    trace.start();
+    T result;
+    try {
+      result = wait.run();
+    } catch (Throwable e) {
+      trace.fail(e);
+      throw e;
+    }
+    trace.succeed(result);
+    return result;
+  }
+
+  private T awaitReply() throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
@@ -41,27 +104,10 @@ record Call<T extends @Nullable Object>(
     return read.apply(pending.reply().join().orThrow());
   }
 
-  /** Waits for the result. An interrupt has no effect, except that the thread's flag stays set. */
-  T join() {
+  private T joinReply() {
     Poller.Pending pending = Poller.submit(request);
     arrival(pending).acquireUninterruptibly();
     return read.apply(pending.reply().join().orThrow());
-  }
-
-  /** Returns a future of the result. Completing it earlier cancels the call. */
-  CompletableFuture<T> start() {
-    Poller.Pending pending = Poller.submit(request);
-    var future = new CompletableFuture<T>();
-    // Overriding `cancel` would miss `orTimeout`.
-    future.whenComplete(
-        (result, failure) -> {
-          if (!pending.reply().isDone()) {
-            Native.cancel(pending.id());
-          }
-        });
-    // Completing the future runs the application's stages, which the poller must not do.
-    pending.reply().thenAcceptAsync(reply -> deliver(reply, future), Threads.COMPLETIONS);
-    return future;
   }
 
   /**
@@ -79,8 +125,15 @@ record Call<T extends @Nullable Object>(
     try {
       result = read.apply(reply.orThrow());
     } catch (RuntimeException e) {
+      if (trace != null) {
+        trace.fail(e);
+      }
       future.completeExceptionally(e);
       return;
+    }
+    // The caller's stages run the locked work, so the trace ends before them.
+    if (trace != null) {
+      trace.succeed(result);
     }
     if (!future.complete(result)) {
       discard.accept(result);

@@ -3,7 +3,10 @@ package io.fairlock;
 import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.Collection;
+import java.util.Collections;
+import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
@@ -17,14 +20,16 @@ final class Calls {
   final ClientLog log;
   private final long number;
   private final Runnable beforeAcquire;
+  private final @Nullable AcquireTracer tracer;
   private final Cleaner.Cleanable cleanable;
   private final AtomicInteger locks = new AtomicInteger();
   private volatile boolean closeCompleted;
 
-  Calls(long number, ClientLog log, Runnable beforeAcquire) {
+  Calls(long number, ClientLog log, Runnable beforeAcquire, @Nullable AcquireTracer tracer) {
     this.number = number;
     this.log = log;
     this.beforeAcquire = beforeAcquire;
+    this.tracer = tracer;
     cleanable = Threads.cleaner().register(this, new Request("client.free").add(number)::call);
   }
 
@@ -33,19 +38,23 @@ final class Calls {
   }
 
   Call<LockHandle> lock(Bytes key, LockOptions options) {
-    return grant(request("client.acquire").add(key), options);
+    Request request = request("client.acquire").add(key);
+    return traced(grant(request, options), options, Optional::of, key);
   }
 
   Call<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
-    return optionalGrant(request("client.try_acquire").add(key), options);
+    Request request = request("client.try_acquire").add(key);
+    return traced(optionalGrant(request, options), options, lock -> lock, key);
   }
 
   Call<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
-    return grant(request("client.acquire_all").add(keys), options);
+    Request request = request("client.acquire_all").add(keys);
+    return traced(grant(request, options), options, Optional::of, keys);
   }
 
   Call<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
-    return optionalGrant(request("client.try_acquire_all").add(keys), options);
+    Request request = request("client.try_acquire_all").add(keys);
+    return traced(optionalGrant(request, options), options, lock -> lock, keys);
   }
 
   Call<LockHandle> attach(Bytes key, long token, LockOptions options) {
@@ -163,6 +172,15 @@ final class Calls {
         reply -> readGrant(reply, options),
         LockHandle::discardGrant,
         lock -> lock.ifPresent(LockHandle::discard));
+  }
+
+  private <T> Call<T> traced(
+      Call<T> call, LockOptions options, Function<T, Optional<LockHandle>> toLock, Bytes... keys) {
+    if (tracer == null || keys.length == 0) {
+      return call;
+    }
+    Bytes key = Collections.min(List.of(keys), (a, b) -> Arrays.compareUnsigned(a.array, b.array));
+    return call.withTrace(new Trace<>(tracer, key.toString(), options, toLock));
   }
 
   private Optional<LockHandle> readGrant(Reply reply, LockOptions options) {

@@ -17,6 +17,10 @@ final class ClientLog {
     this.logLocks = logLocks;
   }
 
+  static void logFailure(String callback, Throwable error) {
+    LOGGER.log(System.Logger.Level.ERROR, callback + " failed", error);
+  }
+
   boolean logsLocks() {
     return logLocks || LOGGER.isLoggable(System.Logger.Level.DEBUG);
   }
@@ -51,7 +55,7 @@ final class ClientLog {
     try {
       listener.accept(record);
     } catch (RuntimeException e) {
-      LOGGER.log(System.Logger.Level.ERROR, "log listener failed", e);
+      logFailure("log listener", e);
     }
   }
 }

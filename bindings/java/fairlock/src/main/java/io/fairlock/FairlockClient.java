@@ -6,6 +6,7 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
@@ -295,6 +296,7 @@ public final class FairlockClient implements AutoCloseable {
     private Consumer<LogRecord> onLog = record -> {};
     private boolean logLocks;
     private Runnable beforeAcquire = () -> {};
+    private @Nullable AcquireTracer tracer;
 
     private Builder() {}
 
@@ -432,6 +434,12 @@ public final class FairlockClient implements AutoCloseable {
       return this;
     }
 
+    /** Sets the tracer, which observes the start and the end of each acquire. Default: none. */
+    public Builder tracer(AcquireTracer tracer) {
+      this.tracer = Objects.requireNonNull(tracer);
+      return this;
+    }
+
     /**
      * Creates the client, without waiting for a connection.
      *
@@ -449,7 +457,7 @@ public final class FairlockClient implements AutoCloseable {
       Reply reply = new Request("client.new").addOptions(options).call();
       long number = reply.number();
       var log = new ClientLog(reply.number(), onLog, logLocks);
-      var calls = new Calls(number, log, beforeAcquire);
+      var calls = new Calls(number, log, beforeAcquire, tracer);
       log.follow();
       return new FairlockClient(calls, reply.list(Reply::text));
     }

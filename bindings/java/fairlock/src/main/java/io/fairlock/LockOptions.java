@@ -41,7 +41,11 @@ public final class LockOptions {
   }
 
   /** Equal for options that request the same kind of grant. */
-  record GrantMode(boolean shared, @Nullable Long limit, @Nullable Long weight) {}
+  record GrantMode(boolean shared, @Nullable Long limit, @Nullable Long weight) {
+    Mode kind() {
+      return limit != null ? Mode.PERMIT : shared ? Mode.SHARED : Mode.EXCLUSIVE;
+    }
+  }
 
   private static final LockOptions DEFAULTS = new LockOptions(Map.of(), null, null);
 
@@ -201,6 +205,10 @@ public final class LockOptions {
 
   boolean limitsWait() {
     return deadline != null || values.containsKey(Option.MAX_WAIT);
+  }
+
+  boolean deadlineHasPassed() {
+    return deadline != null && deadline - System.nanoTime() <= 0;
   }
 
   GrantMode mode() {

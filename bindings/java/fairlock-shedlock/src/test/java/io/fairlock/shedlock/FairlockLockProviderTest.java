@@ -14,6 +14,8 @@ import io.fairlock.Server;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -46,6 +48,20 @@ class FairlockLockProviderTest {
             .executeWithLock(() -> new FairlockLockProvider(other).lock(job).isEmpty(), job);
     assertEquals(true, result.getResult());
     assertFalse(other.locked("job"));
+  }
+
+  @Test
+  void eachAttemptIsTraced() {
+    var outcomes = new ArrayList<String>();
+    var builder = FairlockClient.builder().servers(server.address());
+    builder.tracer((key, mode) -> result -> outcomes.add(key + " " + result.outcome()));
+    try (var traced = builder.build()) {
+      var provider = new FairlockLockProvider(traced);
+      SimpleLock lock = provider.lock(job(ofHours(1), ZERO)).orElseThrow();
+      provider.lock(job(ofHours(1), ZERO));
+      lock.unlock();
+    }
+    assertEquals(List.of("job granted", "job not_acquired"), outcomes);
   }
 
   @Test

@@ -3,6 +3,9 @@ package io.fairlock.spring;
 import io.fairlock.FairlockClient;
 import io.fairlock.shedlock.FairlockLockProvider;
 import io.micrometer.core.instrument.MeterRegistry;
+import io.micrometer.core.instrument.config.MeterFilter;
+import io.micrometer.observation.ObservationRegistry;
+import java.util.Set;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.springframework.aop.config.AopConfigUtils;
@@ -22,6 +25,8 @@ import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Role;
+import org.springframework.core.Ordered;
+import org.springframework.core.annotation.Order;
 import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -34,9 +39,9 @@ import org.springframework.util.function.SingletonSupplier;
  * entities. This also enables {@link Locked}.
  *
  * <p>If their libraries are present, this also creates a health indicator, the timers {@code
- * fairlock.wait} and {@code fairlock.hold}, a {@link FencedTransactionTemplate}, a {@link
- * LockRegistry} and a {@link LockProvider}. An application's own client, template, registry or
- * provider takes precedence.
+ * fairlock.wait} and {@code fairlock.hold}, the observation {@code fairlock.acquire}, a {@link
+ * FencedTransactionTemplate}, a {@link LockRegistry} and a {@link LockProvider}. An application's
+ * own client, template, registry or provider takes precedence.
  */
 @AutoConfiguration(
     afterName = {
@@ -107,6 +112,25 @@ public final class FairlockAutoConfiguration {
     @ConditionalOnBean(MeterRegistry.class)
     FairlockClientCustomizer fairlockTimers(MeterRegistry registry) {
       return new FairlockTimers(registry);
+    }
+
+    /** Spring Boot derives timers from every observation, and these would repeat fairlock.wait. */
+    @Bean
+    static MeterFilter fairlockObservationMeterFilter() {
+      var names = Set.of(FairlockObservations.NAME, FairlockObservations.NAME + ".active");
+      return MeterFilter.deny(id -> names.contains(id.getName()));
+    }
+  }
+
+  @Configuration(proxyBeanMethods = false)
+  @ConditionalOnClass(ObservationRegistry.class)
+  static class ObservationConfiguration {
+    /** It runs first, so that an application's customizer can set another tracer. */
+    @Bean
+    @Order(Ordered.HIGHEST_PRECEDENCE)
+    FairlockClientCustomizer fairlockObservations(ObjectProvider<ObservationRegistry> registries) {
+      return builder ->
+          registries.ifUnique(registry -> builder.tracer(new FairlockObservations(registry)));
     }
   }
 

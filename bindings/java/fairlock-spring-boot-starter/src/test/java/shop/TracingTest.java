@@ -1,0 +1,224 @@
+package shop;
+
+import static java.util.stream.Collectors.toMap;
+import static java.util.stream.Collectors.toSet;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import io.fairlock.FairlockClient;
+import io.fairlock.LockOptions;
+import io.fairlock.Server;
+import io.fairlock.WaitTimeoutException;
+import io.fairlock.spring.CurrentLock;
+import io.fairlock.spring.Locked;
+import io.micrometer.common.KeyValue;
+import io.micrometer.core.instrument.MeterRegistry;
+import io.micrometer.core.instrument.Timer;
+import io.micrometer.observation.Observation;
+import io.micrometer.observation.ObservationFilter;
+import io.micrometer.observation.ObservationRegistry;
+import io.micrometer.tracing.Tracer;
+import io.opentelemetry.api.trace.SpanKind;
+import io.opentelemetry.api.trace.StatusCode;
+import io.opentelemetry.sdk.common.CompletableResultCode;
+import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import io.opentelemetry.sdk.trace.data.SpanData;
+import io.opentelemetry.sdk.trace.export.SpanExporter;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodyHandlers;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Import;
+import org.springframework.web.bind.annotation.GetMapping;
+import org.springframework.web.bind.annotation.RestController;
+
+/** Uses Spring Boot's tracing with the OpenTelemetry SDK. It also runs on Spring Boot 3. */
+@Timeout(120)
+class TracingTest {
+  private static final int REQUESTS = 20;
+
+  @EnableAutoConfiguration
+  @Import({Counter.class, Exporter.class, LowCardinalityKeys.class})
+  static class Application {}
+
+  @RestController
+  static class Counter {
+    private final Tracer tracer;
+    private volatile int count;
+
+    Counter(Tracer tracer) {
+      this.tracer = tracer;
+    }
+
+    /** Returns the current span, the token and the new count. */
+    @GetMapping("/")
+    @Locked(key = "'counter'")
+    public String increment() throws InterruptedException {
+      int read = count;
+      Thread.sleep(1);
+      count = read + 1;
+      String span = tracer.currentSpan().context().spanId();
+      return span + " " + CurrentLock.get("counter").token() + " " + count;
+    }
+  }
+
+  static class Exporter implements SpanExporter {
+    final List<SpanData> spans = new CopyOnWriteArrayList<>();
+
+    @Override
+    public CompletableResultCode export(Collection<SpanData> batch) {
+      spans.addAll(batch);
+      return flush();
+    }
+
+    @Override
+    public CompletableResultCode flush() {
+      return CompletableResultCode.ofSuccess();
+    }
+
+    @Override
+    public CompletableResultCode shutdown() {
+      return flush();
+    }
+  }
+
+  static class LowCardinalityKeys implements ObservationFilter {
+    final Set<String> keys = ConcurrentHashMap.newKeySet();
+
+    @Override
+    public Observation.Context map(Observation.Context context) {
+      if ("fairlock.acquire".equals(context.getName())) {
+        context.getLowCardinalityKeyValues().stream().map(KeyValue::getKey).forEach(keys::add);
+      }
+      return context;
+    }
+  }
+
+  private final Server server = Server.builder().listen("127.0.0.1:0").start();
+  private final FairlockClient other =
+      FairlockClient.builder().servers(server.address()).name("other").build();
+  private final ConfigurableApplicationContext context =
+      SpringApplication.run(
+          Application.class,
+          "--fairlock.servers=" + server.address(),
+          "--management.tracing.sampling.probability=1",
+          "--server.port=0",
+          "--spring.main.web-application-type=servlet",
+          "--spring.main.banner-mode=off",
+          "--logging.level.root=off");
+
+  @AfterEach
+  void stop() {
+    context.close();
+    other.close();
+    server.close();
+  }
+
+  private List<SpanData> acquireSpans() {
+    context.getBean(SdkTracerProvider.class).forceFlush().join(1, TimeUnit.MINUTES);
+    return context.getBean(Exporter.class).spans.stream()
+        .filter(span -> span.getName().equals("fairlock.acquire"))
+        .toList();
+  }
+
+  /** Returns the attributes without their prefix. */
+  private static Map<String, Object> attributes(SpanData span) {
+    return span.getAttributes().asMap().entrySet().stream()
+        .collect(
+            toMap(entry -> entry.getKey().getKey().replace("fairlock.", ""), Map.Entry::getValue));
+  }
+
+  private long timerCount(String name) {
+    return context.getBean(MeterRegistry.class).find(name).timers().stream()
+        .mapToLong(Timer::count)
+        .sum();
+  }
+
+  @Test
+  void concurrentRequestsHaveTheirOwnSpansAndAreCountedOnce() throws Exception {
+    String port = context.getEnvironment().getProperty("local.server.port");
+    var request = HttpRequest.newBuilder(URI.create("http://127.0.0.1:" + port)).build();
+    var http = HttpClient.newHttpClient();
+    var gate = other.lock("counter");
+    var responses =
+        Stream.generate(() -> http.sendAsync(request, BodyHandlers.ofString()))
+            .limit(REQUESTS)
+            .toList();
+    while (other.waiters("counter").count() < REQUESTS) {
+      Thread.sleep(10);
+    }
+    gate.close();
+    List<String[]> replies = responses.stream().map(r -> r.join().body().split(" ")).toList();
+    assertEquals(REQUESTS, replies.stream().map(reply -> reply[2]).distinct().count());
+
+    Map<String, SpanData> byParent =
+        acquireSpans().stream().collect(toMap(SpanData::getParentSpanId, span -> span));
+    assertEquals(replies.stream().map(reply -> reply[0]).collect(toSet()), byParent.keySet());
+    assertEquals(REQUESTS, byParent.size());
+    for (String[] reply : replies) {
+      SpanData span = byParent.get(reply[0]);
+      assertEquals(
+          Map.of("key", "counter", "mode", "exclusive", "outcome", "granted", "token", reply[1]),
+          attributes(span));
+      assertEquals(SpanKind.INTERNAL, span.getKind());
+    }
+
+    while (timerCount("fairlock.hold") < REQUESTS) {
+      Thread.sleep(10);
+    }
+    assertEquals(REQUESTS, timerCount("fairlock.wait"));
+    assertEquals(
+        Set.of("fairlock.wait", "fairlock.hold"),
+        context.getBean(MeterRegistry.class).getMeters().stream()
+            .map(meter -> meter.getId().getName())
+            .filter(name -> name.startsWith("fairlock"))
+            .collect(toSet()));
+  }
+
+  @Test
+  void timeoutIsAnErrorButATryOrACancellationIsNot() throws Exception {
+    var client = context.getBean(FairlockClient.class);
+    var briefly = LockOptions.defaults().maxWait(Duration.ofSeconds(1));
+    var parent = Observation.start("job", context.getBean(ObservationRegistry.class));
+    String parentId;
+    try (var scope = parent.openScope();
+        var held = other.lock("k")) {
+      parentId = context.getBean(Tracer.class).currentSpan().context().spanId();
+      client.tryLock("k", LockOptions.defaults().shared());
+      client.async().lock("k").cancel(false);
+      assertThrows(WaitTimeoutException.class, () -> client.lockAll(List.of("a", "k"), briefly));
+      client.async().lock("free").get().close();
+    }
+    parent.stop();
+
+    List<SpanData> spans = acquireSpans();
+    assertEquals(
+        List.of(
+            Map.of("key", "k", "mode", "shared", "outcome", "not_acquired"),
+            Map.of("key", "k", "mode", "exclusive", "outcome", "cancelled"),
+            Map.of("key", "k", "mode", "exclusive", "outcome", "timeout", "holder", "other")),
+        spans.stream().limit(3).map(TracingTest::attributes).toList());
+    assertEquals(
+        List.of(false, false, true, false),
+        spans.stream().map(span -> span.getStatus().getStatusCode() == StatusCode.ERROR).toList());
+    assertEquals(Set.of(parentId), spans.stream().map(SpanData::getParentSpanId).collect(toSet()));
+    assertEquals(
+        Set.of("fairlock.mode", "fairlock.outcome"),
+        context.getBean(LowCardinalityKeys.class).keys);
+  }
+}

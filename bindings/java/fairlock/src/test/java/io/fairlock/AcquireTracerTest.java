@@ -1,0 +1,174 @@
+package io.fairlock;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import io.fairlock.AcquireTracer.Result;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeoutException;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+
+class AcquireTracerTest extends Fixture {
+  private record Span(Thread caller, String key, Mode mode, Result result) {}
+
+  private final BlockingQueue<Span> spans = new LinkedBlockingQueue<>();
+  private final BlockingQueue<LogRecord> records = new LinkedBlockingQueue<>();
+  private final FairlockClient traced =
+      builder()
+          .logLocks(true)
+          .onLog(records::add)
+          .tracer(
+              (key, mode) -> {
+                Thread caller = Thread.currentThread();
+                return result -> spans.add(new Span(caller, key, mode, result));
+              })
+          .build();
+
+  @AfterEach
+  void noOtherSpanHasEnded() {
+    traced.close();
+    assertEquals(List.of(), List.copyOf(spans));
+  }
+
+  private void assertGranted(String key, Mode mode, long token) {
+    var result = new Result(key, "granted", token, null, null);
+    assertEquals(new Span(Thread.currentThread(), key, mode, result), spans.poll());
+  }
+
+  /** Checks the next span, and that the next acquire record has the same outcome. */
+  private void assertEnded(Result expected) throws InterruptedException {
+    assertEquals(expected, spans.take().result);
+    LogRecord record;
+    do {
+      record = records.take();
+    } while (!record.event().equals("acquire"));
+    assertEquals(expected.outcome(), record.outcome());
+  }
+
+  private void assertEnded(String key, String outcome) throws InterruptedException {
+    assertEnded(new Result(key, outcome, null, null, null));
+  }
+
+  @Test
+  void eachRequestForALockHasOneSpan() throws Exception {
+    try (var lock = traced.tryLock("k", DEFAULTS.limit(2)).orElseThrow()) {
+      assertGranted("k", Mode.PERMIT, lock.token());
+    }
+    // The order of these keys in UTF-16 is the opposite.
+    try (var lock = traced.lockAll(List.of("\uD83D\uDD12", "\uFF21"))) {
+      assertGranted("\uFF21", Mode.EXCLUSIVE, lock.tokenFor("\uFF21"));
+    }
+    FencedLock reader = traced.readWriteLock("k").readLock();
+    reader.lock();
+    reader.lock();
+    assertGranted("k", Mode.SHARED, reader.token());
+    reader.unlock();
+    reader.unlock();
+
+    traced.election("e").campaign("me").close();
+    traced.attach("k", other.lock("k").detach()).close();
+    assertThrows(IllegalArgumentException.class, () -> traced.lockAll(List.of()));
+  }
+
+  @Test
+  void asyncSpanStartsOnTheCallersThreadAndEndsBeforeTheBody() throws Exception {
+    var held = other.lock("k");
+    CompletableFuture<Long> token =
+        traced
+            .async()
+            .withLock(
+                "k",
+                lock -> {
+                  assertEquals(1, spans.size());
+                  return CompletableFuture.completedFuture(lock.token());
+                });
+    held.close();
+    assertGranted("k", Mode.EXCLUSIVE, token.get());
+  }
+
+  @Test
+  void heldKeyIsAnErrorOnlyAfterAWait() throws Exception {
+    try (var held = other.lock("k")) {
+      traced.tryLock("k");
+      assertEnded("k", "not_acquired");
+      traced.async().tryLockAll(List.of("k", "a")).get();
+      assertEnded("a", "not_acquired");
+      traced.reentrantLock("k").tryLock(0, MILLISECONDS);
+      assertEnded("k", "not_acquired");
+
+      var briefly = DEFAULTS.maxWait(Duration.ofSeconds(1));
+      var timeout =
+          assertThrows(
+              WaitTimeoutException.class, () -> traced.lockAll(List.of("k", "a"), briefly));
+      assertEnded(new Result("k", "timeout", null, "other", timeout));
+      timeout = assertFails(WaitTimeoutException.class, traced.async().lock("k", briefly));
+      assertEnded(new Result("k", "timeout", null, "other", timeout));
+    }
+  }
+
+  @Test
+  void outageIsAFailure() throws Exception {
+    server.kill();
+    var briefly = DEFAULTS.maxWait(Duration.ofMillis(300));
+    var outage = assertThrows(ConnectionFailedException.class, () -> traced.lock("k", briefly));
+    assertEnded(new Result("k", "failed", null, null, outage));
+  }
+
+  @Test
+  void cancellationEndsTheSpan() throws Exception {
+    try (var held = other.lock("k")) {
+      var task = new Task<>(() -> traced.lock("k"));
+      awaitWaiters("k", 1);
+      task.thread.interrupt();
+      assertEnded("k", "cancelled");
+
+      awaitWaiters("k", 0);
+      var scope = traced.async().withLock("k", CompletableFuture::completedFuture);
+      awaitWaiters("k", 1);
+      scope.cancel(false);
+      assertEnded("k", "cancelled");
+
+      awaitWaiters("k", 0);
+      var future = traced.async().lock("k");
+      awaitWaiters("k", 1);
+      assertFails(TimeoutException.class, future.orTimeout(1, MILLISECONDS));
+      assertEnded("k", "cancelled");
+
+      awaitWaiters("k", 0);
+      traced.async().lock("k");
+      awaitWaiters("k", 1);
+      traced.close();
+      assertEnded("k", "cancelled");
+    }
+  }
+
+  @Test
+  void failingTracerDoesNotAffectTheCall() throws Exception {
+    AcquireTracer failing =
+        (key, mode) -> {
+          if (key.equals("start")) {
+            throw new IllegalStateException("expected by the test");
+          }
+          return result -> {
+            throw new NoClassDefFoundError("expected by the test");
+          };
+        };
+    try (var client = builder().tracer(failing).build()) {
+      for (String key : List.of("start", "end")) {
+        client.lock(key).close();
+        try (var lock = client.async().lock(key).get()) {
+          var briefly = DEFAULTS.maxWait(Duration.ofMillis(200));
+          assertThrows(WaitTimeoutException.class, () -> client.lock(key, briefly));
+        }
+        assertFalse(other.locked(key));
+      }
+    }
+  }
+}
