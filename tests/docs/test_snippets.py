@@ -39,6 +39,7 @@ PAGES = [
     "docs/runbooks/rotate.md",
     "docs/runbooks/upgrade.md",
     "docs/semantics.md",
+    "docs/tracing.md",
     "docs/troubleshooting.md",
 ]
 EXAMPLES = {
