@@ -37,7 +37,7 @@ fn request(server: &mut Harness, line: &str) -> String {
     server.request(client, line)
 }
 
-/// Restarts the node from `disk`, reports the `tokens`, and returns after how many seconds it serves.
+/// Restarts the node from `disk`, reports the `tokens`, and returns the seconds until it serves.
 fn wait_after_restart(disk: &MemoryDisk, tokens: &[u64]) -> u64 {
     let mut server = Harness::recover(config(), Durability::Write, 1, disk.clone());
     for token in tokens {

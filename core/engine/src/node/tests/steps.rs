@@ -1,6 +1,6 @@
 //! Bounds on the work of one step, and backpressure. Work is counted, never timed.
 
-use super::harness::{Harness, token_in};
+use super::harness::Harness;
 use super::raft::{commit, leader};
 use crate::acl::{Credential, Permission, User};
 use crate::journal::{DiskQueue, Durability};
@@ -129,26 +129,23 @@ fn releasing_delayed_replies() {
     assert_spread(&sent, ITEMS, 4096);
 }
 
+/// Outside Raft mode, grants wait in a lane of their own.
 #[test]
 fn releasing_delayed_grants() {
-    let mut server = leader();
-    let (holder, client) = (server.connect(), server.connect());
-    server.request(holder, "A k 30 -");
-    commit(&mut server);
-    let token = token_in(&server.read(holder));
-    for _ in 0..ITEMS / 100 {
-        server.request(client, &["A k 30 0 mode=shared"; 100].join("\n"));
-        commit(&mut server);
+    let mut server = Harness::new(Config::default(), Durability::Fsync);
+    server.advance(0);
+    server.stalled = Some(DiskQueue::Sync);
+    // A single connection would be backpressured, and resuming it causes further steps.
+    let clients = [(); ITEMS / 100].map(|()| server.connect());
+    for client in clients {
+        let lines = ["A k 30 - mode=shared"; 100].join("\n");
+        assert_eq!(server.request(client, &lines), "");
     }
-    // The grants form one batch, because the one before it is still in flight.
-    server.request(holder, "A other 30 -");
-    server.request(holder, &format!("R k {token}"));
-    commit(&mut server);
-    let sent = steps(
-        &mut server,
-        Input::Raft(RaftEvent::Committed),
-        replies(client),
-    );
+    let grants = |server: &mut Harness| clients.iter().map(|&client| replies(client)(server)).sum();
+    let mut sent = Vec::new();
+    while let Some(fsync) = server.disk.finish(DiskQueue::Sync) {
+        sent.extend(steps(&mut server, Input::Disk(fsync), grants));
+    }
     assert_spread(&sent, ITEMS, 4096);
 }
 
