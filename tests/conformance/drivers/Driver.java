@@ -41,6 +41,33 @@ import java.util.function.Supplier;
  * See ../README.md for the commands. An instance serves one run.
  */
 public final class Driver {
+  private static final List<String> CLIENT_OPTIONS =
+      List.of(
+          "servers=",
+          "url_prefix=",
+          "namespace=",
+          "name=",
+          "secret=",
+          "ca_file=",
+          "connect_timeout=",
+          "retry_for=",
+          "follow_redirects=",
+          "log=");
+  private static final List<String> CALL_OPTIONS =
+      List.of(
+          "lease=",
+          "wait=",
+          "deadline=",
+          "keep_alive",
+          "min_hold=",
+          "max_hold=",
+          "release_after_disconnect=",
+          "shared",
+          "limit=",
+          "weight=",
+          "value=",
+          "cancellable");
+
   private static boolean useAsync;
 
   private final Consumer<String> output;
@@ -108,7 +135,13 @@ public final class Driver {
     if (command.split(" ")[0].equals("exit")) {
       System.exit(0);
     }
-    var operation = new Operation(command.split(" ", -1));
+    String[] words = command.split(" ", -1);
+    var operation = new Operation(words);
+    Optional<String> unknown = unknownOption(words);
+    if (unknown.isPresent()) {
+      operation.report("unknown option " + unknown.get());
+      return null;
+    }
     if (operation.verb.equals("cancel")) {
       Optional.ofNullable(pending.get(operation.name)).ifPresent(Operation::cancel);
       return null;
@@ -119,6 +152,16 @@ public final class Driver {
       Thread.yield();
     }
     return operation;
+  }
+
+  private static Optional<String> unknownOption(String[] words) {
+    List<String> known = words[0].equals("open") ? CLIENT_OPTIONS : CALL_OPTIONS;
+    int operands =
+        Map.of("open", 0, "attach", 2, "campaign", 2, "token", 2).getOrDefault(words[0], 1);
+    return Arrays.stream(words)
+        .skip(2 + operands)
+        .filter(word -> !word.isEmpty() && !known.contains(word.replaceFirst("=.*", "=")))
+        .findFirst();
   }
 
   private final class Operation extends Thread {

@@ -18,6 +18,15 @@
 
 enum { MAX_OPERATIONS = 32, MAX_WORDS = 24 };
 
+static const char *const CLIENT_OPTIONS[] = {
+    "servers=", "url_prefix=", "namespace=", "name=", "secret=", "ca_file=",
+    "connect_timeout=", "retry_for=", "follow_redirects=", "log=", NULL,
+};
+static const char *const CALL_OPTIONS[] = {
+    "lease=", "wait=", "deadline=", "keep_alive", "min_hold=", "max_hold=",
+    "release_after_disconnect=", "shared", "limit=", "weight=", "value=", "cancellable", NULL,
+};
+
 struct context;
 
 /* An operation, with its acquired lock and its cancellation token. */
@@ -205,6 +214,18 @@ static int is(const struct command *command, const char *verb) {
     return strcmp(command->words[0], verb) == 0;
 }
 
+static const char *unknown_option(const struct command *command) {
+    int operands = is(command, "open") ? 0 : is(command, "attach") || is(command, "campaign") || is(command, "token") ? 2 : 1;
+    for (int at = 2 + operands; at < command->count; at++) {
+        const char *word = command->words[at];
+        const char *const *known = is(command, "open") ? CLIENT_OPTIONS : CALL_OPTIONS;
+        /* The length includes the `=` of an option, or the terminator of a flag. */
+        while (*known != NULL && strncmp(*known, word, strcspn(word, "=") + 1) != 0) known++;
+        if (*known == NULL) return word;
+    }
+    return NULL;
+}
+
 static int is_asynchronous(const struct command *command) {
     return has_flag(command, "cancellable") && (is(command, "acquire") || is(command, "try") || is(command, "acquire_all"));
 }
@@ -329,7 +350,11 @@ static void execute(struct command *command) {
     struct operation *operation = command->operation;
     char text[64];
     fairlock_use_cancel_token(operation->token);
-    if (is(command, "open")) {
+    const char *unknown = unknown_option(command);
+    if (unknown != NULL) {
+        snprintf(text, sizeof text, "unknown option %s", unknown);
+        report(operation, text);
+    } else if (is(command, "open")) {
         open_client(command);
     } else if (is(command, "acquire") || is(command, "try") || is(command, "acquire_all") || is(command, "attach") ||
                is(command, "campaign")) {

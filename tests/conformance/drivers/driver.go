@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,6 +19,16 @@ import (
 )
 
 var errScope = errors.New("scope")
+
+var clientOptions = []string{
+	"servers=", "url_prefix=", "namespace=", "name=", "secret=", "ca_file=",
+	"connect_timeout=", "retry_for=", "follow_redirects=", "log=",
+}
+
+var callOptions = []string{
+	"lease=", "wait=", "deadline=", "keep_alive", "min_hold=", "max_hold=",
+	"release_after_disconnect=", "shared", "limit=", "weight=", "value=", "cancellable",
+}
 
 // A run is the state of one scenario.
 type run struct {
@@ -80,7 +91,11 @@ func main() {
 			runs[r.id] = r
 		}
 		if words[1] != "end" {
-			r.start(parse(words[1:]))
+			if word := unknownOption(words[1], words[3:]); word != "" {
+				r.report(words[2], "unknown option "+word)
+			} else {
+				r.start(parse(words[1:]))
+			}
 			continue
 		}
 		delete(runs, r.id)
@@ -99,6 +114,22 @@ func (r *run) end() {
 	for _, lock := range r.locks.Range {
 		go lock.(*fairlock.Lock).Release(context.Background())
 	}
+}
+
+func unknownOption(verb string, words []string) string {
+	operands, known := 1, callOptions
+	switch verb {
+	case "open":
+		operands, known = 0, clientOptions
+	case "attach", "campaign", "token":
+		operands = 2
+	}
+	for at, word := range words {
+		if at >= operands && word != "" && !slices.Contains(known, strings.SplitAfter(word, "=")[0]) {
+			return word
+		}
+	}
+	return ""
 }
 
 func parse(words []string) command {

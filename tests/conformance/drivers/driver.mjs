@@ -18,6 +18,39 @@ subscribe('fairlock', ({ key, event, message }) => {
   logRuns.get(key)?.report('log', `${event} ${message}`)
 })
 
+const CLIENT_OPTIONS = [
+  'servers=',
+  'url_prefix=',
+  'namespace=',
+  'name=',
+  'secret=',
+  'ca_file=',
+  'connect_timeout=',
+  'retry_for=',
+  'follow_redirects=',
+  'log=',
+]
+const CALL_OPTIONS = [
+  'lease=',
+  'wait=',
+  'deadline=',
+  'keep_alive',
+  'min_hold=',
+  'max_hold=',
+  'release_after_disconnect=',
+  'shared',
+  'limit=',
+  'weight=',
+  'value=',
+  'cancellable',
+]
+
+function unknownOption(verb, words) {
+  const known = verb === 'open' ? CLIENT_OPTIONS : CALL_OPTIONS
+  const operands = { open: 0, attach: 2, campaign: 2, token: 2 }[verb] ?? 1
+  return words.slice(operands).find((word) => word && !known.includes(word.replace(/=.*/, '=')))
+}
+
 class ScopeError extends Error {}
 
 const report = (line) => process.stdout.write(`${line}\n`)
@@ -246,6 +279,8 @@ class Context {
 
   async execute(verb, op, words) {
     if (verb === 'cancel') return this.aborts.get(op)?.abort()
+    const unknown = unknownOption(verb, words)
+    if (unknown) return this.report(op, `unknown option ${unknown}`)
     const flags = words.filter((word) => !word.includes('='))
     const options = Object.fromEntries(
       words

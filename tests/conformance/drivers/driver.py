@@ -18,6 +18,33 @@ from urllib.parse import unquote_to_bytes
 
 import fairlock
 
+CLIENT_OPTIONS = {
+    "servers=",
+    "url_prefix=",
+    "namespace=",
+    "name=",
+    "secret=",
+    "ca_file=",
+    "connect_timeout=",
+    "retry_for=",
+    "follow_redirects=",
+    "log=",
+}
+CALL_OPTIONS = {
+    "lease=",
+    "wait=",
+    "deadline=",
+    "keep_alive",
+    "min_hold=",
+    "max_hold=",
+    "release_after_disconnect=",
+    "shared",
+    "limit=",
+    "weight=",
+    "value=",
+    "cancellable",
+}
+
 # The run that reports the warnings about each key.
 LOG_RUNS: dict[object, str] = {}
 
@@ -45,6 +72,15 @@ class Command:
         self.run_id, self.verb, *rest = line.split(" ")
         self.op = rest[0] if rest else ""
         self.arguments = rest[1:]
+
+    def unknown_option(self) -> str | None:
+        known = CLIENT_OPTIONS if self.verb == "open" else CALL_OPTIONS
+        operands = {"open": 0, "attach": 2, "campaign": 2, "token": 2}.get(self.verb, 1)
+        for word in self.arguments[operands:]:
+            name, equals, _ = word.partition("=")
+            if word and name + equals not in known:
+                return word
+        return None
 
     def option(self, name: str) -> str | None:
         for word in self.arguments:
@@ -289,7 +325,9 @@ def run_sync() -> None:
         for line in sys.stdin:
             command = Command(line.rstrip("\n"))
             context = contexts.setdefault(command.run_id, Context(command.run_id))
-            if command.verb == "end":
+            if word := command.unknown_option():
+                context.report(command.op, f"unknown option {word}")
+            elif command.verb == "end":
                 # Close the client so that it stops reconnecting.
                 finished = contexts.pop(command.run_id)
                 finished.end()
@@ -396,7 +434,9 @@ async def run_asyncio() -> None:
     while (line := await lines.get()) is not None:
         command = Command(line)
         context = contexts.setdefault(command.run_id, Context(command.run_id))
-        if command.verb == "end":
+        if word := command.unknown_option():
+            context.report(command.op, f"unknown option {word}")
+        elif command.verb == "end":
             finished = contexts.pop(command.run_id)
             # The run is over: discard further results and cancel the remaining tasks.
             finished.report = lambda op, text: None  # type: ignore[method-assign]

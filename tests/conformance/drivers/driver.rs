@@ -14,6 +14,33 @@ use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+const CLIENT_OPTIONS: &[&str] = &[
+    "servers=",
+    "url_prefix=",
+    "namespace=",
+    "name=",
+    "secret=",
+    "ca_file=",
+    "connect_timeout=",
+    "retry_for=",
+    "follow_redirects=",
+    "log=",
+];
+const CALL_OPTIONS: &[&str] = &[
+    "lease=",
+    "wait=",
+    "deadline=",
+    "keep_alive",
+    "min_hold=",
+    "max_hold=",
+    "release_after_disconnect=",
+    "shared",
+    "limit=",
+    "weight=",
+    "value=",
+    "cancellable",
+];
+
 /// The state of one scenario run.
 #[derive(Default)]
 struct Context {
@@ -59,6 +86,9 @@ fn main() {
 impl Context {
     fn execute(&mut self, command: &Command<'_>) {
         let report = self.reporter(command.op);
+        if let Some(word) = command.unknown_option() {
+            return report(&format!("unknown option {word}"));
+        }
         match command.verb {
             "open" => self.open(command),
             "acquire" | "acquire_all" | "attach" | "campaign" | "enter_scope" => {
@@ -341,6 +371,18 @@ impl Command<'_> {
     fn token(&self) -> Token {
         let token = self.arguments[1].parse().ok().and_then(Token::new);
         token.expect("valid token")
+    }
+
+    fn unknown_option(&self) -> Option<&str> {
+        let (operands, known) = match self.verb {
+            "open" => (0, CLIENT_OPTIONS),
+            "attach" | "campaign" | "token" => (2, CALL_OPTIONS),
+            _ => (1, CALL_OPTIONS),
+        };
+        self.arguments.iter().copied().skip(operands).find(|word| {
+            let name = word.split_inclusive('=').next();
+            name.is_some_and(|name| !known.contains(&name))
+        })
     }
 
     fn has_flag(&self, word: &str) -> bool {
