@@ -26,8 +26,8 @@ struct Options {
     /// Cluster mode
     #[arg(long, default_value = "priority")]
     mode: ClusterMode,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=16))]
+    /// Number of nodes, at least 3 in Raft mode
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=16))]
     nodes: u8,
     /// Seed of the faults and workloads
     #[arg(long, default_value_t = 1)]
@@ -87,6 +87,10 @@ fn main() {
             "{fault:?} needs Raft mode"
         );
     }
+    assert!(
+        options.nodes >= 3 || options.mode == ClusterMode::Priority,
+        "Raft mode needs at least 3 nodes"
+    );
     assert_eq!(
         std::process::id(),
         1,

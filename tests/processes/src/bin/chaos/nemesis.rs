@@ -299,7 +299,9 @@ impl Nemesis {
                 }
             }
             Fault::Partial => {
-                let mut others = nodes[1..self.rng.usize(2..self.size)].to_vec();
+                // The target keeps a link to one peer, unless it has only one.
+                let cut = self.rng.usize(1..=(self.size - 2).max(1));
+                let mut others = nodes[1..=cut].to_vec();
                 others.extend(&clients[..self.rng.usize(..CLIENTS)]);
                 self.block(&[target], &others);
                 self.block(&others, &[target]);
@@ -431,6 +433,7 @@ impl Nemesis {
                         && field(status, "active") == field(active, "node")
                 };
                 field(active, "role") == "active"
+                    && field(active, "standbys") != "-"
                     && field(active, "standbys").split(',').count() == self.size - 1
                     && statuses.iter().filter(follows).count() == self.size - 1
                     && (self.mode == ClusterMode::Priority
