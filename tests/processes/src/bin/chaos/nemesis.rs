@@ -480,32 +480,48 @@ impl Nemesis {
         }
     }
 
-    /// Abandons a lock with a long lease, which a waiter must get after its disconnect delay.
+    /// Repeats [`Self::abandon_lock`] until it is conclusive.
     fn check_release_after_disconnect(&self) -> Result<(), String> {
+        let inconclusive = || "inconclusive: see the abandoned locks in faults.log".to_owned();
+        retry(|| self.abandon_lock().ok_or_else(inconclusive))?
+    }
+
+    /// Abandons a lock with a long lease, which a waiter must get after its disconnect delay.
+    /// Returns `None` if the attempt proves nothing.
+    fn abandon_lock(&self) -> Option<Result<(), String>> {
         const DELAY: Duration = Duration::from_millis(200);
-        let Some(&node) = self.active_nodes().first() else {
-            return Ok(());
-        };
+        let node = *self.active_nodes().first()?;
         let term = || Some(field(&self.request(node, "S")?, "term").to_owned());
-        let (term_before, key) = (term(), format!("abandoned-{}", now()));
+        let (term_before, key) = (term()?, format!("abandoned-{}", now()));
         let (id, delay) = (now(), DELAY.as_secs_f64());
         let lines = format!("H 1 id={id:032x}\nA {key} 600 0 release_after_disconnect={delay}");
         let start = Instant::now();
         let held = self.exchange(node, &lines, RECOVERY_TIMEOUT);
+        let disconnected_after = start.elapsed();
         let next = self.exchange(node, &format!("A {key} 1 5"), RECOVERY_TIMEOUT);
-        let is_grant = |reply: &Option<String>| reply.as_ref().is_some_and(|r| r.starts_with("A "));
         let elapsed = start.elapsed();
-        if is_grant(&held) && is_grant(&next) && elapsed < DELAY {
-            return Err(format!("early release: {key} after {elapsed:?}"));
+        self.log(&format!(
+            "abandoned {held:?} after {disconnected_after:?}, then {next:?} after {elapsed:?}"
+        ));
+        let (held, next) = (held?, next?);
+        if !held.starts_with("A ") {
+            return None;
+        }
+        let is_granted = next.starts_with("A ");
+        if is_granted && elapsed < DELAY {
+            return Some(Err(format!("early release: {key} after {elapsed:?}")));
         }
         // After a preemption in between, the lease applies.
-        if next == Some(format!("T {key}")) && term() == term_before {
-            return Err(format!("stuck key: {key} outlived its disconnected holder"));
+        if term()? != term_before {
+            return None;
         }
-        self.log(&format!(
-            "abandoned {held:?}, then {next:?} after {elapsed:?}"
-        ));
-        Ok(())
+        if next == format!("T {key}") {
+            return Some(Err(format!(
+                "stuck key: {key} outlived its disconnected holder"
+            )));
+        }
+        // A slow first grant would hide an early release.
+        (is_granted && disconnected_after < DELAY / 2).then_some(Ok(()))
     }
 
     /// Acquires every key in the history, after any orphaned grant has expired.
@@ -576,7 +592,7 @@ impl Nemesis {
 }
 
 /// Repeats `step` until it succeeds, for at most [`RECOVERY_TIMEOUT`].
-fn retry(mut step: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+fn retry<T>(mut step: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     let started = Instant::now();
     loop {
         match step() {
