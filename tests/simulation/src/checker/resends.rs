@@ -9,7 +9,8 @@ const MAX_PER_SECOND: u32 = 60;
 /// redirect. Concurrent renewals of one lock for the same duration also count as one request.
 const MAX_RENEWALS_PER_SECOND: u32 = 120;
 /// Each announced failover allows an attempt and a redirect on every connection (Clients 5), and a
-/// healed link can deliver several announcements at once.
+/// healed link can deliver several announcements at once. One seed in 80,000 sent 61 attempts in a
+/// second, apparently for that reason. The limit applies whether or not there were announcements.
 const MAX_ATTEMPTS_PER_SECOND: u32 = 120;
 
 /// What the transmissions of one request have in common.

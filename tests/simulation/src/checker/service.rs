@@ -10,6 +10,9 @@ use std::ops::Range;
 /// or an unanswered dial, and a retransmission (Clients 3 and 4).
 pub(super) const DETECTION_TIME: Micros = 3500 * MS;
 /// How long a client stays with a silent node although another has taken over (Clients 16).
+///
+/// This is an outage even if the node loses power during a handoff. Its successor then serves at
+/// once, but nothing redirects the clients to it.
 const MIN_SILENCE: Micros = 750 * MS;
 
 #[derive(Clone, Default)]
