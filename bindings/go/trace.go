@@ -83,7 +83,7 @@ func (c *Client) runHook(hook func()) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			if s, err := c.currentSession(); err == nil {
-				message := fmt.Sprintf("TraceAcquire has panicked: %q", fmt.Sprint(cause))
+				message := fmt.Sprintf("TraceAcquire panicked: %q", fmt.Sprint(cause))
 				s.logs.add(slog.LevelError, message, slog.String("event", "trace_failed"))
 			}
 		}

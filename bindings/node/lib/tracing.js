@@ -16,7 +16,7 @@ const hasSubscribers = () =>
   asyncEnd.hasSubscribers ||
   error.hasSubscribers
 
-/** Returns `request()`, which acquires `validateKey(key)`. */
+/** Calls `request`, and traces it if the channel has subscribers. */
 function traceAcquire(validateKey, key, options, request) {
   const context = hasSubscribers() && newContext(validateKey, key, options)
   if (!context) return request()

@@ -34,7 +34,8 @@ def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Opt
     """Return `run(call)`, where `call` acquires `keys`."""
     if (instrumentation := current) is None or options.is_campaign:
         return run(call)
-    span, handle = instrumentation.start_span(keys, options), None
+    span = instrumentation.start_span(keys, options)
+    handle = None
     try:
         handle = run(call)
         span.end(handle)
@@ -60,7 +61,8 @@ async def _trace_async(
     keys: Keys,
     options: Options,
 ) -> L:
-    span, handle = instrumentation.start_span(keys, options), None
+    span = instrumentation.start_span(keys, options)
+    handle = None
     try:
         handle = await run(call)
         span.end(handle)
@@ -71,6 +73,7 @@ async def _trace_async(
 
 
 def _fail(span: Span, handle: Lock | None, error: BaseException) -> None:
-    if handle is not None:  # The export was interrupted, and the traceback keeps the lock alive.
+    # An interrupt during `span.end` would leak the lock, because the traceback references it.
+    if handle is not None:
         handle.abandon()
     span.end(error)

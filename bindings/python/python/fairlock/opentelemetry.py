@@ -91,7 +91,8 @@ class _Instrumentation:
         key = min(keys, default=b"") if isinstance(keys, list) else keys
         mode = "permit" if options.limit else "shared" if options.shared else "exclusive"
         attributes = {"fairlock.key": _convert.decode(key), "fairlock.mode": mode}
-        waits, span = options.time_left() != 0, None
+        waits = options.time_left() != 0
+        span = None
         with _log_errors():
             span = self._tracer.start_span("fairlock.acquire", attributes=attributes)
         return _Span(span, waits)

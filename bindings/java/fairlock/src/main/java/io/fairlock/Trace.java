@@ -8,8 +8,8 @@ import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Reports one acquire to an {@link AcquireTracer}. It catches errors too, because one that escaped
- * after a grant would leave the lock without an owner.
+ * Reports one acquire to an {@link AcquireTracer}. It catches {@code Throwable}, because one that
+ * escaped after a grant would leave the lock without an owner.
  */
 final class Trace<T extends @Nullable Object> {
   private final AcquireTracer tracer;
@@ -18,7 +18,7 @@ final class Trace<T extends @Nullable Object> {
   private final Function<T, Optional<LockHandle>> toLock;
   private final boolean triesOnce;
 
-  /** The first end takes it, because a cancellation can race with the reply. */
+  /** Cleared by the first call to {@link #end}, because a cancellation can race with the reply. */
   private final AtomicReference<@Nullable Consumer<Result>> consumer = new AtomicReference<>();
 
   Trace(
