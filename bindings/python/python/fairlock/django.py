@@ -1,4 +1,10 @@
-"""Fenced transactions for Django."""
+"""Fenced transactions for Django.
+
+With or without this module, the client warns about a lock inside a Django transaction. The warning
+appears once for each line that locks, and at most 100 times. Callers of a utility that locks share
+its line, and so do class-based views that decorate `dispatch` or `as_view()`. If a warning points
+to a utility, check all of its callers.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

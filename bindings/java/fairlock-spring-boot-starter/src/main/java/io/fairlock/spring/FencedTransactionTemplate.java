@@ -39,6 +39,9 @@ import org.springframework.transaction.support.TransactionTemplate;
  * changed entities of a request's {@code EntityManager} without a fence. A second-level cache is
  * not fenced or cleared. On MySQL, Hibernate must keep its connection after a commit, as it does by
  * default in Spring, or the connection returns to the pool with the idle limit.
+ *
+ * <p>To use it inside a RabbitMQ transaction, configure that manager as described in {@link
+ * Locked}.
  */
 public final class FencedTransactionTemplate {
   private final TransactionTemplate transactions;

@@ -31,8 +31,17 @@ import java.lang.annotation.Target;
  * {@code @EnableTransactionManagement(order = 0)}, a method's own transaction begins first, so put
  * this annotation on its caller.
  *
+ * <p>A completed transaction is recognized in every after-commit listener only with JDBC and JPA.
+ * With another store, such as MongoDB, the call does not throw if an earlier listener has run a
+ * transaction of its own. Make after-commit listeners {@code @Async}.
+ *
  * <p>A listener's Kafka, JMS or RabbitMQ transaction is allowed, unless its manager has
  * synchronization turned on. The lock is released before that transaction commits.
+ *
+ * <p>Spring reports a transaction of {@code new RabbitTransactionManager(factory)} like one of a
+ * database, so this annotation and {@link FencedTransactionTemplate} throw inside it. Call the
+ * manager's {@code setTransactionSynchronization(SYNCHRONIZATION_NEVER)}, which is the default for
+ * Kafka and JMS. Or use {@code channelTransacted} without a manager.
  *
  * <p>Until the lock is released, the thread's other calls for its key share the grant. After a loss
  * they throw {@link LockLostException} without running, whatever {@link #throwOnLost} says.
