@@ -123,17 +123,17 @@ fn retry_keeps_queue_position() {
 }
 
 #[test]
-fn detached_waiter_expires_after_grace() {
+fn disconnected_waiter_expires_after_grace() {
     let server = server_with(|settings| settings.reconnect_grace = Duration::from_millis(100));
     let mut holder = RawClient::connect(server.address());
     let held = holder.acquire("A k 30 5");
-    let mut detached = RawClient::with_id(server.address(), 'a');
-    detached.send_line("A k 30 0 #7");
+    let mut disconnected = RawClient::with_id(server.address(), 'a');
+    disconnected.send_line("A k 30 0 #7");
     until_waiting(&mut holder, "k", 1);
     let mut next = RawClient::connect(server.address());
     next.send_line("A k 30 0");
     until_waiting(&mut holder, "k", 2);
-    drop(detached);
+    drop(disconnected);
     until(&mut holder, "S", |reply| {
         reply.split(' ').any(|field| field == "connections=2")
     });

@@ -86,7 +86,7 @@ pub(super) fn watch(
         let exit_code = job.exit_code();
         if let Some(code) = exit_code {
             if (options.close && !stopping) || job.is_empty() {
-                job.detach();
+                job.disown();
                 return End::Finished(code);
             }
             if let Some(signal) = termination.take() {

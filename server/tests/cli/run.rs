@@ -386,7 +386,7 @@ fn does_not_wait_for_new_session() {
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
     assert_eq!(server.state("k"), (false, 0));
     dir.write("gate", "");
-    eventually("the detached process finishes", || {
+    eventually("the process in the new session finishes", || {
         dir.path().join("gate.done").exists()
     });
 }

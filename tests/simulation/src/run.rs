@@ -291,7 +291,8 @@ fn remaining_keys(node: &Node) -> Option<String> {
 fn leftovers(node: &Node) -> Option<String> {
     let status = node.status();
     let (stats, open, deferred) = (status.stats, status.connections, status.deferred);
-    let entries = stats.keys + stats.held + stats.waiting + stats.detached + stats.dedup_entries;
+    let entries =
+        stats.keys + stats.held + stats.waiting + stats.disconnected_waiters + stats.dedup_entries;
     (entries + stats.connections + open + deferred > 0).then(|| {
         format!(
             "{:?} has {open} connections, {deferred} deferred requests and {stats:?}",

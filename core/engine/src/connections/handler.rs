@@ -95,7 +95,7 @@ impl Handler {
         cx.store.engine.set_user_max_memory(self.connection, limit);
     }
 
-    /// Detaches the connection's waiters.
+    /// Unbinds the connection's waiters.
     pub(super) fn disconnect(
         self,
         cx: &mut ConnectionContext<'_>,

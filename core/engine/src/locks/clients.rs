@@ -68,7 +68,7 @@ impl Engine {
     /// Closes a connection, and returns its owner unless it was already closed.
     ///
     /// Its waiters are no longer granted anything (Locks 9). If there are many, most of them are
-    /// detached later, by [`Self::handle_timeout`].
+    /// unbound later, by [`Self::handle_timeout`].
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -88,7 +88,7 @@ impl Engine {
         }
         self.observers.close(connection);
         if self.is_running() {
-            self.detach_orphans(now, self.config.cleanup_batch_size as usize);
+            self.unbind_orphans(now, self.config.cleanup_batch_size as usize);
         }
         Some(owner)
     }
@@ -152,7 +152,7 @@ impl Engine {
     }
 
     fn reject(&mut self, now: Time, waiters: Vec<RequestSlot>, reason: RejectReason) {
-        // Detach all of them first, so that removing one cannot grant the key to another.
+        // Unbind all of them first, so that removing one cannot grant the key to another.
         for &slot in &waiters {
             self.complete(slot, WaitOutcome::Rejected(reason));
         }
@@ -164,7 +164,7 @@ impl Engine {
     }
 
     /// Processes up to `limit` waiters of closed connections, and returns their number.
-    pub(super) fn detach_orphans(&mut self, now: Time, limit: usize) -> usize {
+    pub(super) fn unbind_orphans(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
             match self.connections.pop_orphan() {
                 Some((slot, grace_end)) => self.await_retry(now, slot, grace_end),
@@ -174,7 +174,7 @@ impl Engine {
         limit
     }
 
-    /// Keeps the position of a detached waiter until `grace_end`, if it can be retried (Locks 8).
+    /// Keeps a disconnected waiter's position until `grace_end`, if it can be retried (Locks 8).
     pub(super) fn await_retry(&mut self, now: Time, slot: RequestSlot, grace_end: Time) {
         if self.table.request_id(slot).is_some() {
             self.set_timer(now, slot, grace_end);

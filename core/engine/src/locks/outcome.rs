@@ -186,12 +186,12 @@ impl Engine {
         }
     }
 
-    /// Replies to a waiter if it has an open connection, and detaches it.
+    /// Replies to a waiter if it has an open connection, and unbinds it.
     pub(super) fn complete(&mut self, slot: RequestSlot, outcome: WaitOutcome) {
         if let Some(connection) = self.connections.of_waiter(slot) {
             self.reply(connection, slot, outcome);
         }
-        self.connections.detach(slot);
+        self.connections.unbind(slot);
     }
 
     pub(super) fn reply(

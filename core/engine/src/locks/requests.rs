@@ -201,7 +201,7 @@ impl Engine {
             campaign: acquire.options.campaign,
         };
         let slot = self.add_request(now, acquire.hash, Record::Enqueued(waiter));
-        self.connections.attach(slot, acquire.connection);
+        self.connections.bind(slot, acquire.connection);
         self.request_disconnect_timer(
             acquire.connection,
             slot,
@@ -240,9 +240,9 @@ impl Engine {
             }
             RequestState::Waiting(waiter) => {
                 if self.connections.of_waiter(slot) != Some(connection) {
-                    self.connections.attach(slot, connection);
+                    self.connections.bind(slot, connection);
                 }
-                // This replaces the grace period of a detached waiter. The attempt's own wait
+                // This replaces the grace period of a disconnected waiter. The attempt's own wait
                 // counts, because a deadline from a journal or from another node can be late.
                 let wait_end = match acquire.wait {
                     Wait::No => now,

@@ -84,7 +84,7 @@ impl Engine {
                 self.check_for_conflict(slot);
             }
             // Requests since the promotion may have renewed, retried or replaced it.
-            if self.timers.is_set(slot) || self.connections.is_attached(slot) {
+            if self.timers.is_set(slot) || self.connections.is_bound(slot) {
                 continue;
             }
             if is_grant {

@@ -40,10 +40,10 @@ pub struct EngineStats {
     pub observers: u64,
     /// Keys that have a holder or a waiter.
     pub keys: u64,
-    /// Waiters, including detached ones.
+    /// Waiters, including disconnected ones.
     pub waiting: u64,
     /// Waiters without a connection to this node.
-    pub detached: u64,
+    pub disconnected_waiters: u64,
     /// Open connections.
     pub connections: u64,
     /// Entries in the deduplication cache.
@@ -65,7 +65,7 @@ pub struct EngineStats {
     /// Total leases that expired.
     pub expired: u64,
     /// Expired grants that `release_after_disconnect` ended before their lease did.
-    pub disconnected: u64,
+    pub released_after_disconnect: u64,
     /// Total grants that were revoked because their reply was not delivered.
     pub undelivered: u64,
     /// Total attempts that arrived after a later attempt.

@@ -37,7 +37,7 @@ impl Engine {
             return false;
         }
         // Closed connections get only half of the budget, so that they cannot delay expiry.
-        budget -= self.detach_orphans(now, budget.div_ceil(2));
+        budget -= self.unbind_orphans(now, budget.div_ceil(2));
         budget -= self.adopt_inherited(now, budget.div_ceil(2));
         // Every inherited holder schedules its key, which would otherwise be scanned repeatedly.
         if self.inherited.slots.is_empty() {
@@ -65,7 +65,7 @@ impl Engine {
         {
             // A waiter is left to its grace period. It gets no grant unless its client retries.
             if let Some(grant) = self.table.grant_at(slot) {
-                self.counters.disconnected += 1;
+                self.counters.released_after_disconnect += 1;
                 self.expire_grant(now, grant, EndCause::Disconnected);
             }
             budget -= 1;

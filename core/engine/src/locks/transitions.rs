@@ -73,7 +73,7 @@ impl Engine {
         debug_assert!(
             !self.timers.is_set(slot)
                 && !self.revocations.contains_key(&slot)
-                && !self.connections.is_attached(slot),
+                && !self.connections.is_bound(slot),
             "the slot's previous request was not cleaned up"
         );
         self.set_timer(now, slot, Time::NEVER);
@@ -144,13 +144,13 @@ impl Engine {
         }
         self.timers.cancel(slot);
         self.disconnect_timers.remove(slot);
-        self.connections.detach(slot);
+        self.connections.unbind(slot);
         self.commit_hashed(now, hash, record);
         self.remember_attempt(now, user, id, attempt);
     }
 
     /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
-    /// detached (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
+    /// disconnected (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
     pub(super) fn serve_queue(&mut self, now: Time, lock: LockSlot) {
         let mut dropped = 0;
         while let Some(slot) = self.table.grantable_waiter(lock)
@@ -202,7 +202,7 @@ impl Engine {
         self.record_granted_wait(now, slot);
         let (hash, key) = self.table.hashed_key(slot);
         self.commit_hashed(now, hash, Record::WaiterGranted { key, waiter, token });
-        self.connections.detach(slot);
+        self.connections.unbind(slot);
         self.set_timer(now, slot, Time::NEVER);
         self.counters.granted += 1;
         self.counters.waiter_grants += 1;

@@ -147,7 +147,7 @@ fn mass_expiry_does_not_delay_the_timer() {
     f.disconnect(b, &[]);
     f.now = f.now.after(Millis(DELAY));
     assert!(f.handle_timeout(100));
-    assert_eq!(f.engine.stats().disconnected, 1);
+    assert_eq!(f.engine.stats().released_after_disconnect, 1);
 }
 
 #[test]

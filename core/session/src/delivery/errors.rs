@@ -148,7 +148,7 @@ fn transport_error(failure: Option<&AttemptError>) -> Option<&ConnectionError> {
     }
 }
 
-/// Attaches the most recent transport error as the source of `error`.
+/// Sets the most recent transport error as the source of `error`.
 fn with_last_cause<'a>(
     error: Error,
     pool: &'a Pool,

@@ -125,7 +125,7 @@ impl ProcessTree {
         unsafe { TerminateJobObject(self.job.handle() as HANDLE, exit::LOST.into()) };
     }
 
-    pub(crate) fn detach(self) {
+    pub(crate) fn disown(self) {
         let mut limits = ExtendedLimitInfo::new();
         limits.limit_breakaway_ok();
         let _ = self.job.set_extended_limit_info(&limits);

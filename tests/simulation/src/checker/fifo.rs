@@ -33,7 +33,7 @@ struct Waiter {
 
 impl Waiter {
     /// Returns whether the waiter has a position to keep.
-    fn detach(&mut self, now: Micros, grace: Micros) -> bool {
+    fn disconnect(&mut self, now: Micros, grace: Micros) -> bool {
         // It may have an unsent grant, which can expire before the grace period ends.
         let deadline = now + grace.min(self.lease * 3 / 4);
         self.retry_by = self.retry_by.map(|earlier| earlier.min(deadline));
@@ -78,7 +78,7 @@ impl Fifo {
                 },
             );
         } else {
-            self.detach(request.read_at, acquire.id, FAILOVER_GRACE);
+            self.disconnect(request.read_at, acquire.id, FAILOVER_GRACE);
             if let Some(waiter) = self.waiters.get_mut(&acquire.id) {
                 waiter.connections.push(connection);
             }
@@ -101,24 +101,24 @@ impl Fifo {
         }
     }
 
-    pub(super) fn detach(&mut self, now: Micros, id: AcquireId, grace: Micros) {
+    pub(super) fn disconnect(&mut self, now: Micros, id: AcquireId, grace: Micros) {
         if self
             .waiters
             .get_mut(&id)
-            .is_some_and(|waiter| !waiter.detach(now, grace))
+            .is_some_and(|waiter| !waiter.disconnect(now, grace))
         {
             self.waiters.remove(&id);
         }
     }
 
-    pub(super) fn detach_all(
+    pub(super) fn disconnect_all(
         &mut self,
         now: Micros,
         grace: Micros,
         affected: impl Fn(Connection) -> bool,
     ) {
         self.waiters.retain(|_, waiter| {
-            !waiter.connections.iter().copied().any(&affected) || waiter.detach(now, grace)
+            !waiter.connections.iter().copied().any(&affected) || waiter.disconnect(now, grace)
         });
     }
 

@@ -261,12 +261,12 @@ impl Checker {
         self.grants.fault(now, event, &self.model);
         if let Stopped(node) | Crashed(node, _) | Paused(node) = event {
             self.fifo
-                .detach_all(now, FAILOVER_GRACE, |connection| connection.node == node);
+                .disconnect_all(now, FAILOVER_GRACE, |connection| connection.node == node);
         }
         // The grace period can start before the old leader knows that it must redirect its waiters.
         if self.model.is_raft() && matches!(event, Partitioned | ForcedElection(_) | DiskFailed(_))
         {
-            self.fifo.detach_all(now, FAILOVER_GRACE, |_| true);
+            self.fifo.disconnect_all(now, FAILOVER_GRACE, |_| true);
         }
         if let Stopped(node) | Crashed(node, _) = event {
             self.record_pending_renewals(now);
@@ -676,7 +676,7 @@ impl Checker {
                 self.replies
                     .mark_backpressured(connection, matches!(traffic, Traffic::Closed));
                 self.fifo
-                    .detach_all(now, RECONNECT_GRACE, |other| other == connection);
+                    .disconnect_all(now, RECONNECT_GRACE, |other| other == connection);
             }
         }
     }
@@ -771,7 +771,7 @@ impl Checker {
             _ => {}
         }
         if let Some(acquire) = request.acquire {
-            self.fifo.detach(now, acquire.id, FAILOVER_GRACE);
+            self.fifo.disconnect(now, acquire.id, FAILOVER_GRACE);
         }
     }
 

@@ -272,7 +272,10 @@ impl Server {
         };
         coverage.add(Case::WaiterGranted, status.stats.waiter_grants);
         coverage.add(Case::LeaseExpiry, status.stats.expired);
-        coverage.add(Case::ReleasedAfterDisconnect, status.stats.disconnected);
+        coverage.add(
+            Case::ReleasedAfterDisconnect,
+            status.stats.released_after_disconnect,
+        );
         coverage.add(Case::GrantRevoked, status.stats.undelivered);
         coverage.add(Case::StaleRetryDropped, status.stats.stale_retries_dropped);
         coverage.add(Case::RequestDeferred, status.counters.deferred);
