@@ -13,7 +13,7 @@ prints `ready`, and answers each line of input with `ok [VALUE]`, `stale MESSAGE
     sql STATEMENT                      run it in that transaction, or else in autocommit mode, and
                                        answer with the first column of the first row
     commit, rollback                   leave the transaction normally, or by raising an error
-    cancel                             leave it normally, but abandon the helper 100 ms later, as a
+    cancel                             leave it normally, but cancel the helper 100 ms later, as a
                                        disconnected caller would, and release the lock
 """
 

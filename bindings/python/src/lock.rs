@@ -18,7 +18,7 @@ type FenceSql = (
     String,
 );
 
-/// A granted lock. Until `retain` is called, dropping it has the effect of `abandon`.
+/// A granted lock. Until `retain` is called, dropping it has the effect of `discard`.
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Lock {
     pub(crate) inner: fairlock::Lock,
@@ -150,7 +150,7 @@ impl Lock {
     }
 
     /// Undoes an acquire or attach whose caller was cancelled.
-    fn abandon(&self, py: Python<'_>) -> PyResult<()> {
+    fn discard(&self, py: Python<'_>) -> PyResult<()> {
         error::catch_panic(py, || self.inner.discard())
     }
 

@@ -380,15 +380,15 @@ impl CommitGate {
             // active node has this node's grants (Clustering 17).
             state => (state.is_merging(), state.is_merging()),
         };
-        let mut abandoned = BTreeSet::new();
+        let mut to_close = BTreeSet::new();
         let mut emit = |reply: GatedReply, line: &[u8], delayed| {
-            // The next leader may still commit an abandoned batch, so neither a result nor an error
+            // The next leader may still commit an in-doubt batch, so neither a result nor an error
             // would be true (Raft mode 5). The connection's later replies are dropped too, because
             // they must not overtake the missing one.
-            if reply.is_result() && watermarks.abandoned.contains(&reply.index) {
-                abandoned.insert(reply.socket);
+            if reply.is_result() && watermarks.in_doubt.contains(&reply.index) {
+                to_close.insert(reply.socket);
             }
-            if abandoned.contains(&reply.socket) {
+            if to_close.contains(&reply.socket) {
                 return;
             }
             if !watermarks.is_final
@@ -429,7 +429,7 @@ impl CommitGate {
                 _ => emit(reply, line, false),
             }
         });
-        abandoned
+        to_close
     }
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.

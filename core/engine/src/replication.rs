@@ -51,7 +51,7 @@ pub(crate) struct Watermarks {
     /// The indexes below this belong to a leadership that has ended.
     pub(crate) ended_before: u64,
     /// The indexes among those whose outcome is unknown (Raft mode 5).
-    pub(crate) abandoned: Range<u64>,
+    pub(crate) in_doubt: Range<u64>,
     /// Whether a commit settles a lease. If so, it stays valid after a step-down, but its time at
     /// the gate counts: restarting it would be another change, which a later leader might lack.
     pub(crate) is_final: bool,
@@ -66,7 +66,7 @@ impl Watermarks {
         failed_after: u64::MAX,
         acknowledged: u64::MAX,
         ended_before: 0,
-        abandoned: 0..0,
+        in_doubt: 0..0,
         is_final: false,
     };
 
@@ -110,8 +110,8 @@ impl Watermarks {
         Self {
             results: batches.settled,
             leases: batches.settled,
-            ended_before: batches.abandoned.end,
-            abandoned: batches.abandoned.clone(),
+            ended_before: batches.in_doubt.end,
+            in_doubt: batches.in_doubt.clone(),
             is_final: true,
             ..Self::OPEN
         }

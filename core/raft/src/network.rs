@@ -9,8 +9,8 @@
 //!
 //! The server sends a zero byte after each read of an incomplete request, and at intervals while it
 //! handles a call. A call times out if the server is silent, so it can cross a slow link and wait
-//! for a slow disk. The server abandons a call after [`IDLE_TIMEOUT`], unless it is installing a
-//! snapshot. The client abandons a vote or a transfer sooner.
+//! for a slow disk. The server aborts a call after [`IDLE_TIMEOUT`], unless it is installing a
+//! snapshot. The client aborts a vote or a transfer sooner.
 
 use crate::api::{Host, ReplicaConfig, Stream};
 use crate::health::Probe;

@@ -570,7 +570,7 @@ impl RaftNode {
                 let response = self.raft.handle_transfer_leader(request).await?;
                 encode(&response.map_err(wire::TransferError::from))
             }
-            // Chunk 0 starts again, because an abandoned transfer may have used this connection.
+            // Chunk 0 starts again, because an aborted transfer may have used this connection.
             RaftCall::SnapshotChunk { index, data } if index == 0 || index == chunks.len() => {
                 chunks.truncate(index);
                 chunks.push(data);

@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoned_dial_ends_without_a_turn() {
+    async fn aborted_dial_ends_without_a_turn() {
         let (
             dial,
             ConnectOutcome::ClientHello {

@@ -220,7 +220,7 @@ class Worker:
     def __init__(self, database):
         self.database = database
         self.client = fairlock.AsyncClient()
-        self.held = self.end = self.abandoned = None
+        self.held = self.end = self.cancelled = None
 
     async def lock(self, arguments):
         keys, lease_ms, *shared = arguments.split()
@@ -251,14 +251,14 @@ class Worker:
         await self.database.end(LookupError, LookupError("rollback"), None)
 
     async def cancel(self, _):
-        self.abandoned = asyncio.create_task(self.commit(""))
+        self.cancelled = asyncio.create_task(self.commit(""))
         await asyncio.sleep(0.1)
-        self.abandoned.cancel()
+        self.cancelled.cancel()
         await self.held.release()
 
     async def run(self, line):
-        if self.abandoned:
-            await asyncio.gather(self.abandoned, return_exceptions=True)
+        if self.cancelled:
+            await asyncio.gather(self.cancelled, return_exceptions=True)
         command, _, arguments = line.strip().partition(" ")
         try:
             value = await getattr(self, command)(arguments)

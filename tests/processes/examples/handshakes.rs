@@ -19,7 +19,7 @@ const ROUNDS: usize = 3;
 /// Each has two connections.
 const CLIENTS: u64 = 100;
 const FLOOD_TIME: Duration = Duration::from_secs(3);
-/// The flood abandons a dial after this many later ones. That exceeds the listener's backlog, which
+/// The flood closes a dial after this many later ones. That exceeds the listener's backlog, which
 /// a node accepts in less time than a client waits.
 const OPEN_DIALS: usize = 6000;
 /// A dial that finds the backlog full would otherwise stop the flood for a second.
@@ -77,7 +77,7 @@ fn connect(node: &Node, ca: &str) -> f64 {
 }
 
 /// Dials as fast as possible. Returns the rates of the answers that arrive before their dial is
-/// abandoned, and of the dials.
+/// closed, and of the dials.
 fn flood(node: &Node, hello: &[u8]) -> (f64, f64) {
     let is_answered = |socket: TcpStream| {
         // A reset leaves no port in `TIME_WAIT`.

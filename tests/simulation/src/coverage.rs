@@ -22,7 +22,7 @@ cases! {
         // Faults
         Fault GracefulStop Kill PowerLoss NodePause WallClockStep DiskError DiskStall
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
-        PartialHeal SideAbandoned ClientClose SilentConnection SlowPath LossyPath
+        PartialHeal SidePoweredOff ClientClose SilentConnection SlowPath LossyPath
         // Requests
         Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable
         SharedTogether PermitsTogether WeightsTogether LimitsMixed

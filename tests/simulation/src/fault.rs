@@ -36,7 +36,7 @@ pub enum Fault {
     RestoreDisk(usize),
     /// Steps a wall clock by this many seconds.
     StepWallClock(usize, i64),
-    /// Makes a Raft node start an election in which the voters abandon their leader, as after a
+    /// Makes a Raft node start an election in which the voters depose their leader, as after a
     /// delayed request to take over.
     Elect(usize),
     /// Drops all packets in one direction.

@@ -69,7 +69,7 @@ impl<'a> Nemesis<'a> {
             }
         }
         if profile == Profile::Partitions && self.world.plan().has_synchronized_clocks() {
-            self.abandon_one_side()?;
+            self.power_off_one_side()?;
         }
         self.world.inject(Fault::Heal);
         for node in 0..self.nodes {
@@ -293,7 +293,7 @@ impl<'a> Nemesis<'a> {
     }
 
     /// Ends a partition by powering off one side, and checks that the other can work without it.
-    fn abandon_one_side(&mut self) -> Result {
+    fn power_off_one_side(&mut self) -> Result {
         self.partition();
         self.wait(3 * SECOND..8 * SECOND)?;
         let survivor = Host::Node(self.rng.choice(self.world.serving()).unwrap_or(0));
@@ -304,7 +304,7 @@ impl<'a> Nemesis<'a> {
         for node in side.take(self.nodes - self.world.plan().quorum()) {
             self.world.inject(Fault::Crash(node, Crash::PowerLoss));
         }
-        self.world.hit(Case::SideAbandoned);
+        self.world.hit(Case::SidePoweredOff);
         self.world.inject(Fault::Heal);
         self.settle()?;
         self.world.set_light_load(true);

@@ -270,7 +270,7 @@ fn compare_replicas(world: &World) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Forces the release of long leases that were detached or abandoned.
+/// Forces the release of long leases that were detached or left to expire.
 fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
     world.checker().forget_clients();
     let grants = nodes(world).flat_map(|node| node.engine().table().grants(Time(0)));

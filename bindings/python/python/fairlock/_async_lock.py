@@ -31,7 +31,7 @@ class _AsyncBlocks(Scope):
             return lock
         except BaseException:
             if is_new:
-                handle.abandon()  # Comes first, because a release would keep `min_hold`.
+                handle.discard()  # Comes first, because a release would keep `min_hold`.
             self._abort(block)
             raise
 

@@ -129,5 +129,5 @@ async def run(call: _native.Call[T]) -> T:
             # alive, so a lock in it must be released explicitly.
             result = future.result()
             if isinstance(result, _native.Lock):
-                result.abandon()
+                result.discard()
         raise

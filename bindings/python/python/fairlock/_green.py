@@ -174,7 +174,7 @@ def run(call: _native.Call[T], timeout: float | None = None) -> T:
     except BaseException:
         call.cancel()
         if future.ready() and isinstance(lock := future.wait(), _native.Lock):
-            lock.abandon()
+            lock.discard()
         else:
             # The traceback keeps the future alive, so a late grant must not be stored in it.
             dispatcher.ignore(completion_id)

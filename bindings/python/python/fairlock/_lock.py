@@ -116,7 +116,7 @@ class BlockingScope(BaseLockScope):
             return lock
         except BaseException:  # A signal handler can raise after any step.
             if handle is not None:
-                handle.abandon()  # Comes first, because a release would keep `min_hold`.
+                handle.discard()  # Comes first, because a release would keep `min_hold`.
             if block is not None:
                 self._abort(block)
             raise

@@ -75,5 +75,5 @@ async def _trace_async(
 def _fail(span: Span, handle: Lock | None, error: BaseException) -> None:
     # An interrupt during `span.end` would leak the lock, because the traceback references it.
     if handle is not None:
-        handle.abandon()
+        handle.discard()
     span.end(error)

@@ -13,7 +13,7 @@
 //!
 //! Invariants:
 //!
-//! - Merging is idempotent, so a new round may repeat what an abandoned one has sent.
+//! - Merging is idempotent, so a new round may repeat what an interrupted one has sent.
 //! - Parts are merged in order and without gaps, so the coverage of a part also describes the
 //!   earlier ones.
 //! - A tombstone ends a grant only in a sweep, which starts when the coverage rises. By then, the

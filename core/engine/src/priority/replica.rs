@@ -87,7 +87,7 @@ pub(super) struct LocalReplica {
     relay: Option<NodeId>,
     phase: SyncPhase,
     /// Incomplete snapshots, which are too large to drop on this thread.
-    abandoned: Vec<SyncPhase>,
+    interrupted: Vec<SyncPhase>,
     condition: Condition,
     round: u64,
     ack_interval: Millis,
@@ -111,7 +111,7 @@ impl LocalReplica {
             source: None,
             relay: None,
             phase: SyncPhase::Requesting,
-            abandoned: Vec::new(),
+            interrupted: Vec::new(),
             condition: if recovered {
                 Condition::Recovered
             } else {
@@ -175,7 +175,7 @@ impl LocalReplica {
         self.restart();
     }
 
-    /// Starts a new round, abandoning any partial merge or snapshot.
+    /// Starts a new round, interrupting any partial merge or snapshot.
     pub(super) fn restart(&mut self) {
         self.reset_phase();
         self.round = self.round.wrapping_add(1);
@@ -185,13 +185,13 @@ impl LocalReplica {
     fn reset_phase(&mut self) {
         let previous = std::mem::replace(&mut self.phase, SyncPhase::Requesting);
         if matches!(previous, SyncPhase::Loading { .. }) {
-            self.abandoned.push(previous);
+            self.interrupted.push(previous);
         }
     }
 
     /// Passes the incomplete snapshots on, to be dropped in the background.
-    pub(super) fn discard_abandoned(&mut self, engine: &mut Engine) {
-        for phase in self.abandoned.drain(..) {
+    pub(super) fn discard_interrupted(&mut self, engine: &mut Engine) {
+        for phase in self.interrupted.drain(..) {
             engine.discard(phase);
         }
     }

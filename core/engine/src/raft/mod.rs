@@ -11,7 +11,7 @@
 //!   interrupted epoch has arrived. During an epoch it is ahead of the log.
 //! - At most one batch is in flight, so a commit needs no number: it refers to the last proposal.
 //! - The end of an epoch settles every batch that a reply may be waiting for. Those that had not
-//!   committed are abandoned rather than failed, because the next leader may still commit them
+//!   committed are in doubt rather than failed, because the next leader may still commit them
 //!   (Raft mode 5).
 //! - A frozen node has no uncommitted records, so it keeps its table after a handoff.
 
@@ -52,16 +52,16 @@ enum EpochPhase {
 /// Commit progress. Batches are numbered from 1, across epochs.
 ///
 /// A reply that waits for batch `n` is held while `n > settled`. After that it is dropped if
-/// `abandoned` contains `n`, and sent otherwise. So `abandoned` must contain every uncommitted
+/// `in_doubt` contains `n`, and sent otherwise. So `in_doubt` must contain every uncommitted
 /// batch up to `settled` for which a reply is still queued, and no committed one. One range is
 /// enough: a commit between two ranges needs a flush, which also drops the replies of the earlier
 /// range.
 #[derive(Clone, Default)]
 pub(crate) struct Batches {
-    /// The last batch that was committed or abandoned.
+    /// The last batch that was committed or left in doubt.
     pub(crate) settled: u64,
     /// The batches whose outcome was unknown when the last epoch ended.
-    pub(crate) abandoned: Range<u64>,
+    pub(crate) in_doubt: Range<u64>,
 }
 
 /// This node's part in a Raft cluster.
@@ -73,7 +73,7 @@ pub struct Raft {
     status: RaftStatus,
     /// The software version of each node that has connected. That can precede its membership.
     releases: BTreeMap<String, String>,
-    /// The last batch that was proposed or abandoned.
+    /// The last batch that was proposed or left in doubt.
     proposed: u64,
     batches: Batches,
     proposed_at: Time,
@@ -239,17 +239,17 @@ impl Raft {
         debug_assert!(self.state != EpochPhase::Frozen || unproposed.is_none());
         engine.demote();
         self.state = EpochPhase::Following;
-        // At most one batch is in flight, and only settled batches have been abandoned.
+        // At most one batch is in flight, and only settled batches are in doubt.
         debug_assert!((self.batches.settled..=self.batches.settled + 1).contains(&self.proposed));
-        debug_assert!(self.batches.abandoned.end <= self.batches.settled + 1);
+        debug_assert!(self.batches.in_doubt.end <= self.batches.settled + 1);
         // Replies may be waiting for the next batch, too.
         self.proposed += 1;
-        let Batches { settled, abandoned } = &mut self.batches;
+        let Batches { settled, in_doubt } = &mut self.batches;
         // Extend the previous range if nothing has committed since: its replies may be queued.
-        if abandoned.end != *settled + 1 {
-            abandoned.start = *settled + 1;
+        if in_doubt.end != *settled + 1 {
+            in_doubt.start = *settled + 1;
         }
-        (abandoned.end, *settled) = (self.proposed + 1, self.proposed);
+        (in_doubt.end, *settled) = (self.proposed + 1, self.proposed);
     }
 
     /// Proposes the next batch if there are records, or if a reply is waiting for it.

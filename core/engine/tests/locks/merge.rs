@@ -71,7 +71,7 @@ fn retry_waits_for_other_holder() {
 }
 
 #[test]
-fn grant_replaces_abandoned_waiter() {
+fn grant_replaces_superseded_waiter() {
     let (mut f, [a, b]) = setup();
     f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));
@@ -85,7 +85,7 @@ fn grant_replaces_abandoned_waiter() {
 
 /// The client has retried on the other side, and has received and released the key there.
 #[test]
-fn abandoned_waiter_gets_no_grant() {
+fn superseded_waiter_gets_no_grant() {
     let (mut f, [a, b, c]) = setup();
     let held = f.hold(a, "k");
     f.queue(b, "k", tag(1, 0));

@@ -74,7 +74,7 @@ pub(crate) struct Exchange {
     last_slot: Option<PoolSlot>,
     /// A tag that stays registered between transmissions.
     reserved_tag: Option<Tag>,
-    /// The latest transmission, until it is answered or abandoned.
+    /// The latest transmission, until it is answered or given up.
     current: Option<Transmission>,
     /// Earlier transmissions that may still be answered, oldest first.
     superseded: Vec<Transmission>,

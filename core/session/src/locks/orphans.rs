@@ -4,31 +4,31 @@ use fairlock_protocol::{Tag, Token};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Beyond this limit the oldest acquires are forgotten, and their minimum holds may apply.
-const MAX_ABANDONED: usize = 16_384;
+const MAX_CANCELLED: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct Orphans {
     /// The grants that are being released. Each attempt of an acquire can repeat one.
     releasing: BTreeSet<Token>,
-    /// The tag numbers of the latest abandoned acquires that had a minimum hold time. They
+    /// The tag numbers of the latest cancelled acquires that had a minimum hold time. They
     /// outlive their cancels, which can time out or be lost in a failover.
-    abandoned: VecDeque<u64>,
+    cancelled: VecDeque<u64>,
 }
 
 impl Orphans {
     /// Records that no caller will get a grant with `tag`, so its minimum hold must not apply. A
     /// cancel is not enough, because it has no effect once the release has overtaken it.
     pub(crate) fn waive_min_hold(&mut self, tag: Tag) {
-        if self.abandoned.len() == MAX_ABANDONED {
-            self.abandoned.pop_front();
+        if self.cancelled.len() == MAX_CANCELLED {
+            self.cancelled.pop_front();
         }
-        self.abandoned.push_back(tag.number);
+        self.cancelled.push_back(tag.number);
     }
 
     /// Returns whether to end the minimum hold. If the acquire succeeded, the orphan may duplicate
     /// the grant that its caller has used and released, whose minimum hold must remain.
     pub(crate) fn needs_force(&self, tag: Tag) -> bool {
-        self.abandoned.contains(&tag.number)
+        self.cancelled.contains(&tag.number)
     }
 
     /// Records that a release starts. Returns false if the grant already has one.

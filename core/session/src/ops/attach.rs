@@ -1,8 +1,8 @@
 //! Takes over a grant by its token. The server replaces it with one that has a new token.
 //!
 //! As with an acquire, all attempts share one tag number, so a retry gets the same new token. An
-//! abandoned attach is not cancelled: releasing the key could start the next holder's work while
-//! the task that the grant protects is still to be done.
+//! attach that its caller gives up is not undone: releasing the key could start the next holder's
+//! work while the task that the grant protects is still to be done.
 
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};

@@ -1,4 +1,4 @@
-//! Cancels an abandoned acquire or observation on the server. Always runs in the background.
+//! Cancels on the server an acquire or observation that was given up. Always in the background.
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::retransmit::Retransmit;

@@ -238,7 +238,7 @@ impl Session {
     }
 
     /// Disposes of a lock that the caller never received. It is released like a cancelled acquire,
-    /// unless it was attached: as with any abandoned attach, that grant is left to expire.
+    /// unless it was attached: as with any cancelled attach, that grant is left to expire.
     pub fn discard_lock(&mut self, lock: LockId, now: Timestamp) {
         match self.cx.locks.get(lock) {
             Some(held) if held.cancel_tag.is_none() => self.detach_lock(lock, now),

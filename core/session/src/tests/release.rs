@@ -638,8 +638,8 @@ fn grant_after_cancel_ends_its_minimum_hold() {
 #[test]
 fn duplicate_of_used_grant_keeps_its_minimum_hold() {
     let mut h = Harness::connected(&["a:1"]);
-    let (abandoned, ..) = acquire_with_min_hold(&mut h);
-    h.cancel(abandoned);
+    let (cancelled, ..) = acquire_with_min_hold(&mut h);
+    h.cancel(cancelled);
     h.all_lines();
     let (call, slot, grant) = acquire_with_min_hold(&mut h);
     h.reply(slot, &grant);

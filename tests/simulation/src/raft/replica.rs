@@ -82,7 +82,7 @@ pub(super) struct Thread {
     pub(super) contact: Option<(usize, Micros)>,
     /// When to start an election or, as the leader, to send heartbeats.
     pub(super) timer: Micros,
-    /// Whether the next election is a transfer, in which voters abandon a live leader.
+    /// Whether the next election is a transfer, in which voters depose a live leader.
     pub(super) forced: bool,
     pub(super) next_step: Micros,
     view: Option<View>,

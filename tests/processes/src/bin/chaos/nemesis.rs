@@ -480,19 +480,19 @@ impl Nemesis {
         }
     }
 
-    /// Repeats [`Self::abandon_lock`] until it is conclusive.
+    /// Repeats [`Self::disconnect_holder`] until it is conclusive.
     fn check_release_after_disconnect(&self) -> Result<(), String> {
-        let inconclusive = || "inconclusive: see the abandoned locks in faults.log".to_owned();
-        retry(|| self.abandon_lock().ok_or_else(inconclusive))?
+        let inconclusive = || "inconclusive: see the disconnected holders in faults.log".to_owned();
+        retry(|| self.disconnect_holder().ok_or_else(inconclusive))?
     }
 
-    /// Abandons a lock with a long lease, which a waiter must get after its disconnect delay.
+    /// Disconnects the holder of a long lease. A waiter must get the lock after the delay.
     /// Returns `None` if the attempt proves nothing.
-    fn abandon_lock(&self) -> Option<Result<(), String>> {
+    fn disconnect_holder(&self) -> Option<Result<(), String>> {
         const DELAY: Duration = Duration::from_millis(200);
         let node = *self.active_nodes().first()?;
         let term = || Some(field(&self.request(node, "S")?, "term").to_owned());
-        let (term_before, key) = (term()?, format!("abandoned-{}", now()));
+        let (term_before, key) = (term()?, format!("disconnected-{}", now()));
         let (id, delay) = (now(), DELAY.as_secs_f64());
         let lines = format!("H 1 id={id:032x}\nA {key} 600 0 release_after_disconnect={delay}");
         let start = Instant::now();
@@ -501,7 +501,7 @@ impl Nemesis {
         let next = self.exchange(node, &format!("A {key} 1 5"), RECOVERY_TIMEOUT);
         let elapsed = start.elapsed();
         self.log(&format!(
-            "abandoned {held:?} after {disconnected_after:?}, then {next:?} after {elapsed:?}"
+            "holder {held:?} after {disconnected_after:?}, then {next:?} after {elapsed:?}"
         ));
         let (held, next) = (held?, next?);
         if !held.starts_with("A ") {
