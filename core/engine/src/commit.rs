@@ -374,7 +374,7 @@ impl CommitGate {
         let (hold_delayed_leases, hold_staged_leases) = match store.state() {
             // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
             // another node may have taken over. In a handoff the successor inherits them, and a
-            // redirect would orphan the lock of a client without an ID.
+            // redirect would strand the lock of a client without an ID.
             ServingState::Frozen { after_pause } => (true, after_pause),
             // After a step-down, leases become redirects. A client must not follow one before the
             // active node has this node's grants (Clustering 17).

@@ -483,8 +483,8 @@ impl Checker<'_> {
         } else if self.left_behind(loser) {
             Some("lost with its node")
         } else {
-            self.has_orphaned_rival(loser, lost)
-                .then_some("lost to an orphaned grant")
+            self.has_unused_rival(loser, lost)
+                .then_some("lost to an unused grant")
         }
     }
 
@@ -543,7 +543,7 @@ impl Checker<'_> {
 
     /// Returns whether another client of the key changed sides. The node that knew that it had
     /// released or abandoned a grant may then be missing from the merge.
-    fn has_orphaned_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
+    fn has_unused_rival(&self, loser: &Attempt, lost: Timestamp) -> bool {
         self.contenders(loser, lost)
             .flat_map(|(_, call)| self.during_call(call))
             .any(|window| matches!(window.effect, Effect::ChangedSides(at) if at <= lost))
@@ -1019,7 +1019,7 @@ mod tests {
         let mut windows = division();
         assert_eq!(violated_rules(&history, &windows), [NO_WITNESS]);
         windows[2].effect = Effect::ChangedSides(at(14));
-        assert_witness(&history, &windows, "lost to an orphaned grant");
+        assert_witness(&history, &windows, "lost to an unused grant");
     }
 
     #[test]

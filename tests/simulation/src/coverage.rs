@@ -57,7 +57,7 @@ cases! {
         // A leader serves after its successor has begun, and proposes or learns of a commit.
         StaleLeader StaleProposal LateAcknowledgement
         // The last batch of an epoch is decided after the epoch has ended.
-        OrphanCommitted OrphanDiscarded RequestAfterEpoch
+        InDoubtCommitted InDoubtDiscarded RequestAfterEpoch
         // Nodes
         LeadershipLost Handoff HandoffFailed HandoffInterrupted BatchesApplied TableReloaded
         NodeBlocked

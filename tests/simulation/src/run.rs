@@ -121,7 +121,7 @@ fn run(world: &mut World, mut rng: Rng) -> Result<(), Violation> {
         world.clients().iter().find_map(Client::leftovers)
     })?;
     world.audit();
-    release_orphans(world, active)?;
+    release_long_leases(world, active)?;
     eventually(world, Property::NoStuckKeys, |world| {
         nodes(world).find_map(remaining_keys)
     })?;
@@ -271,7 +271,7 @@ fn compare_replicas(world: &World) -> Result<(), Violation> {
 }
 
 /// Forces the release of long leases that were detached or left to expire.
-fn release_orphans(world: &mut World, active: usize) -> Result<(), Violation> {
+fn release_long_leases(world: &mut World, active: usize) -> Result<(), Violation> {
     world.checker().forget_clients();
     let grants = nodes(world).flat_map(|node| node.engine().table().grants(Time(0)));
     let releases: BTreeSet<_> = grants

@@ -88,7 +88,7 @@ impl Engine {
         }
         self.observers.close(connection);
         if self.is_running() {
-            self.unbind_orphans(now, self.config.cleanup_batch_size as usize);
+            self.unbind_closing(now, self.config.cleanup_batch_size as usize);
         }
         Some(owner)
     }
@@ -164,9 +164,9 @@ impl Engine {
     }
 
     /// Processes up to `limit` waiters of closed connections, and returns their number.
-    pub(super) fn unbind_orphans(&mut self, now: Time, limit: usize) -> usize {
+    pub(super) fn unbind_closing(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
-            match self.connections.pop_orphan() {
+            match self.connections.pop_closing_waiter() {
                 Some((slot, grace_end)) => self.await_retry(now, slot, grace_end),
                 None => return count,
             }

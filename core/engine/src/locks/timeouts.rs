@@ -37,7 +37,7 @@ impl Engine {
             return false;
         }
         // Closed connections get only half of the budget, so that they cannot delay expiry.
-        budget -= self.unbind_orphans(now, budget.div_ceil(2));
+        budget -= self.unbind_closing(now, budget.div_ceil(2));
         budget -= self.adopt_inherited(now, budget.div_ceil(2));
         // Every inherited holder schedules its key, which would otherwise be scanned repeatedly.
         if self.inherited.slots.is_empty() {

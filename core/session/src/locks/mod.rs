@@ -1,12 +1,12 @@
 //! The locks that the session has acquired, with their renewal and expiry timers.
 //!
 //! [`lease`] computes those timers, [`join`] combines the results for the keys of a lock set,
-//! [`orphans`] handles the grants that arrive too late, and [`replay_log`] keeps the releases that
-//! may have to be sent again.
+//! [`late_grants`] handles the grants that arrive after their acquire has ended, and [`replay_log`]
+//! keeps the releases that may have to be sent again.
 
 pub(crate) mod join;
+pub(crate) mod late_grants;
 pub(crate) mod lease;
-pub(crate) mod orphans;
 pub(crate) mod replay_log;
 
 use crate::error::{Error, ErrorExt, LostReason};

@@ -5,8 +5,8 @@ use crate::delivery::router::Router;
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::locks::join::Joins;
+use crate::locks::late_grants::LateGrants;
 use crate::locks::lease::Lease;
-use crate::locks::orphans::Orphans;
 use crate::locks::replay_log::ReplayLog;
 use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
@@ -64,7 +64,7 @@ pub(crate) struct OpContext {
     pub(crate) locks: TrackedLocks,
     pub(crate) joins: Joins,
     pub(crate) replay: ReplayLog,
-    pub(crate) orphans: Orphans,
+    pub(crate) late_grants: LateGrants,
     pub(crate) scheduler: Scheduler<dyn Operation>,
     pub(crate) events: VecDeque<ClientEvent>,
     /// The earliest time for another `self_wait`, `long_wait` or `holder_disconnected` warning.
@@ -81,7 +81,7 @@ impl OpContext {
             locks: TrackedLocks::default(),
             joins: Joins::default(),
             replay: ReplayLog::default(),
-            orphans: Orphans::default(),
+            late_grants: LateGrants::default(),
             scheduler: Scheduler::new(),
             events: VecDeque::new(),
             next_wait_warning: now,

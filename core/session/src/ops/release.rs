@@ -362,7 +362,7 @@ impl Operation for ReleaseOp {
             OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
         if exchange.state == RouteState::Finished {
-            cx.orphans.finish_release(self.token);
+            cx.late_grants.finish_release(self.token);
         }
     }
 

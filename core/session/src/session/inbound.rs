@@ -112,10 +112,12 @@ impl InboundReply<'_> {
         match self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
-                // Release an orphaned grant, unless it is in use or already being released.
-                if !delivered && !cx.locks.contains_token(token) && cx.orphans.start_release(token)
+                // Release a late grant, unless it is in use or already being released.
+                if !delivered
+                    && !cx.locks.contains_token(token)
+                    && cx.late_grants.start_release(token)
                 {
-                    let force = tag.is_some_and(|tag| cx.orphans.needs_force(tag));
+                    let force = tag.is_some_and(|tag| cx.late_grants.needs_force(tag));
                     ReleaseOp::by_token(key.to_key(), token, force, None, cx);
                 }
             }

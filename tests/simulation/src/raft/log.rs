@@ -45,10 +45,10 @@ impl Log {
     pub(super) fn begin(&mut self, commit: bool, coverage: &mut Coverage) {
         match self.proposed.take().filter(|data| !data.is_empty()) {
             Some(data) if commit => {
-                coverage.hit(Case::OrphanCommitted);
+                coverage.hit(Case::InDoubtCommitted);
                 self.batches.push(data);
             }
-            Some(_) => coverage.hit(Case::OrphanDiscarded),
+            Some(_) => coverage.hit(Case::InDoubtDiscarded),
             None => {}
         }
         self.epoch += 1;

@@ -524,7 +524,7 @@ impl Nemesis {
         (is_granted && disconnected_after < DELAY / 2).then_some(Ok(()))
     }
 
-    /// Acquires every key in the history, after any orphaned grant has expired.
+    /// Acquires every key in the history, after any unused grant has expired.
     fn check_keys_are_free(&self) -> Result<(), String> {
         let client = Client::new(self.cluster.servers()).expect("valid addresses");
         let keys: BTreeSet<String> = self

@@ -177,7 +177,7 @@ impl Worker {
 
     /// Holds a lock for long enough that an overlap can outlast the recovery from a fault.
     fn long_hold(&mut self) -> Option<()> {
-        // The keys change over time, because every failover extends an orphaned grant.
+        // The keys change over time, because every failover extends an unused grant.
         let key = format!("long-{}", now() / (3 * SECOND) + self.rng.u64(..3));
         let (attempt, request) = self.request_with_timeout(&key);
         let (request, reliable_for) = match self.rng.u8(..4) {

@@ -1,4 +1,4 @@
-//! Decides how to release orphaned grants, which arrive after their acquire has ended.
+//! Decides how to release late grants, which arrive after their acquire has ended.
 
 use fairlock_protocol::{Tag, Token};
 use std::collections::{BTreeSet, VecDeque};
@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 const MAX_CANCELLED: usize = 16_384;
 
 #[derive(Default)]
-pub(crate) struct Orphans {
+pub(crate) struct LateGrants {
     /// The grants that are being released. Each attempt of an acquire can repeat one.
     releasing: BTreeSet<Token>,
     /// The tag numbers of the latest cancelled acquires that had a minimum hold time. They
@@ -15,7 +15,7 @@ pub(crate) struct Orphans {
     cancelled: VecDeque<u64>,
 }
 
-impl Orphans {
+impl LateGrants {
     /// Records that no caller will get a grant with `tag`, so its minimum hold must not apply. A
     /// cancel is not enough, because it has no effect once the release has overtaken it.
     pub(crate) fn waive_min_hold(&mut self, tag: Tag) {
@@ -25,8 +25,8 @@ impl Orphans {
         self.cancelled.push_back(tag.number);
     }
 
-    /// Returns whether to end the minimum hold. If the acquire succeeded, the orphan may duplicate
-    /// the grant that its caller has used and released, whose minimum hold must remain.
+    /// Returns whether to end the minimum hold. If the acquire succeeded, a late grant may
+    /// duplicate the one that its caller has used and released, whose minimum hold must remain.
     pub(crate) fn needs_force(&self, tag: Tag) -> bool {
         self.cancelled.contains(&tag.number)
     }
