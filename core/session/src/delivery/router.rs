@@ -94,7 +94,7 @@ impl Router {
         let usable =
             |c: &Connection| c.is_healthy() && (c.is_seed || pool.is_spare(c) || !seed_healthy);
         let choice = choice
-            .or_else(|| next(&|c| usable(c) && c.standing.claims_active()))
+            .or_else(|| next(&|c| usable(c) && c.evidence.claims_active()))
             .or_else(|| next(&usable))
             .or_else(|| next(&Connection::is_up));
         let Some(slot) = choice else {

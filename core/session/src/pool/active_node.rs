@@ -40,9 +40,9 @@ const MIN_SILENCE: Micros = 750 * MILLISECOND;
 /// leaves a call part of the default `retry_for` to try the other nodes.
 const DECLINE_TIMEOUT: Micros = 2 * SECOND;
 
-/// What one connection contributes to the choice. Only this module changes it.
+/// One connection's evidence of whether its server is active. Only this module changes it.
 #[derive(Default)]
-pub(crate) struct Standing {
+pub(crate) struct RoleEvidence {
     /// Whether the client has accepted the hello's role `active`. This outlives the socket.
     claims_active: bool,
     suspect: bool,
@@ -50,7 +50,7 @@ pub(crate) struct Standing {
     rival: Option<Address>,
 }
 
-impl Standing {
+impl RoleEvidence {
     pub(crate) fn claims_active(&self) -> bool {
         self.claims_active
     }
@@ -118,7 +118,7 @@ impl ActiveNode {
     pub(crate) fn is_reached_by(&self, connection: &Connection) -> bool {
         match self.address() {
             Some(address) => connection.leads_to(address),
-            None => connection.standing.claims_active,
+            None => connection.evidence.claims_active,
         }
     }
 
@@ -148,9 +148,9 @@ impl ActiveNode {
         now: Timestamp,
     ) {
         let has_peers = hello.peers.len() > 1;
-        connections[slot].standing = Standing {
+        connections[slot].evidence = RoleEvidence {
             suspect: hello.role != Role::Active && hello.active.is_none() && has_peers,
-            ..Standing::default()
+            ..RoleEvidence::default()
         };
         // A node that knew no active node may have won the election. Its requests can stay there.
         for connection in connections.iter_mut() {
@@ -159,7 +159,7 @@ impl ActiveNode {
                 .as_ref()
                 .is_some_and(|node| connection.leads_to(node))
             {
-                connection.standing.suspect = false;
+                connection.evidence.suspect = false;
             }
         }
         // A balancer may have replaced the last connection to the named node with this one.
@@ -176,7 +176,7 @@ impl ActiveNode {
         }
         for connection in connections.iter_mut() {
             if connection.leads_to(&node) {
-                connection.standing.claims_active |= connection.is_up();
+                connection.evidence.claims_active |= connection.is_up();
             } else if hello.is_priority_node {
                 // The previous node may recover, and requests must not alternate between the two.
                 self.disown(connection);
@@ -197,7 +197,7 @@ impl ActiveNode {
         node: &Address,
         now: Timestamp,
     ) -> bool {
-        connections[from].standing.rival = None;
+        connections[from].evidence.rival = None;
         let reporter = &connections[from];
         let Some(own) = connections.iter().find(|c| self.is_viable(c)) else {
             return false;
@@ -208,7 +208,7 @@ impl ActiveNode {
         // Requests wait for a named node to reconnect, instead of trying the rival.
         self.named
             .get_or_insert_with(|| (own.node_address().clone(), Source::Redirect));
-        connections[from].standing.rival = Some(node.clone());
+        connections[from].evidence.rival = Some(node.clone());
         self.start_check(connections, now);
         true
     }
@@ -279,10 +279,10 @@ impl ActiveNode {
         let successor = connections
             .iter_mut()
             .filter(|c| c.stream.last_answered_sent_at >= confirmed_after)
-            .find_map(|c| c.standing.rival.take())?;
+            .find_map(|c| c.evidence.rival.take())?;
         // If the client may not dial the successor, this makes it look for another way there.
         for connection in connections {
-            connection.standing.suspect |= connection.is_up() && self.is_reached_by(connection);
+            connection.evidence.suspect |= connection.is_up() && self.is_reached_by(connection);
         }
         Some(successor)
     }
@@ -298,11 +298,11 @@ impl ActiveNode {
         let is_announced = source == Source::Announcement;
         for connection in connections {
             let leads_there = connection.leads_to(node);
-            let standing = &mut connection.standing;
-            standing.suspect &= !(is_announced || leads_there);
-            standing.claims_active &= leads_there;
+            let evidence = &mut connection.evidence;
+            evidence.suspect &= !(is_announced || leads_there);
+            evidence.claims_active &= leads_there;
             if is_new {
-                standing.rival = None;
+                evidence.rival = None;
             }
         }
         if is_new {
@@ -328,7 +328,7 @@ impl ActiveNode {
 
     /// Stops treating a server as the own node, without naming another.
     pub(crate) fn disown(&mut self, connection: &mut Connection) {
-        connection.standing.claims_active = false;
+        connection.evidence.claims_active = false;
         self.named.take_if(|(node, _)| connection.leads_to(node));
     }
 
@@ -410,18 +410,18 @@ pub(crate) fn first_to_establish<'a>(
 
 /// Marks all connections to the node at `slot` (rule 4).
 pub(crate) fn set_suspect(connections: &mut [Connection], slot: PoolSlot, suspect: bool) {
-    if connections[slot].standing.suspect != suspect {
+    if connections[slot].evidence.suspect != suspect {
         let node = connections[slot].node.clone();
         for connection in connections {
             if connection.is_up() && connection.node == node {
-                connection.standing.suspect = suspect;
+                connection.evidence.suspect = suspect;
             }
         }
     }
 }
 
 fn is_reporter(connection: &Connection) -> bool {
-    connection.standing.rival.is_some()
+    connection.evidence.rival.is_some()
 }
 
 fn ping(connections: &mut [Connection], filter: impl Fn(&Connection) -> bool) {

@@ -1,7 +1,7 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
 use crate::io::{PoolConnectionId, PoolSlot};
-use crate::pool::active_node::Standing;
+use crate::pool::active_node::RoleEvidence;
 use crate::pool::cluster_selector::{ClusterReport, DialProgress, ServerReport};
 use crate::pool::liveness::Liveness;
 use crate::time::{Micros, SECOND, Timestamp};
@@ -127,7 +127,7 @@ pub(crate) struct Connection {
     pub(crate) greeting: Option<Greeting>,
     /// The address that the server advertised in its last hello.
     pub(crate) node: Option<Address>,
-    pub(crate) standing: Standing,
+    pub(crate) evidence: RoleEvidence,
     /// The shortest time in which the server has answered, since the last hello.
     pub(crate) round_trip: Micros,
     is_leaving: bool,
@@ -155,7 +155,7 @@ impl Connection {
             stream: SocketState::default(),
             greeting: None,
             node: None,
-            standing: Standing::default(),
+            evidence: RoleEvidence::default(),
             round_trip: 0,
             is_leaving: false,
             failure: None,
@@ -172,7 +172,7 @@ impl Connection {
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_up() && !self.standing.is_suspect()
+        self.is_up() && !self.evidence.is_suspect()
     }
 
     /// Returns whether a ping is late, and nothing has arrived since it was sent.
@@ -276,14 +276,14 @@ impl Connection {
 
     /// Returns whether the connection, or a request on its current socket, has failed.
     pub(crate) fn has_failed(&self) -> bool {
-        self.standing.is_suspect() || self.last_error(self.stream.established_at).is_some()
+        self.evidence.is_suspect() || self.last_error(self.stream.established_at).is_some()
     }
 
     /// Returns whether closing the connection would interrupt no request that its node can serve.
     pub(crate) fn is_replaceable(&self) -> bool {
         let error = self.last_error(self.stream.established_at);
         let declined =
-            self.standing.is_suspect() && matches!(error, Some(AttemptError::Unavailable(_)));
+            self.evidence.is_suspect() && matches!(error, Some(AttemptError::Unavailable(_)));
         declined || self.stream.liveness.is_idle()
     }
 

@@ -863,7 +863,7 @@ impl Pool {
         self.events
             .push_back(ClientEvent::Close { connection, reset });
         self[slot].greeting = None;
-        self[slot].standing.on_close();
+        self[slot].evidence.on_close();
         let SocketState {
             served_sequence,
             uses_disconnect_timer,

@@ -103,7 +103,7 @@ pub(crate) fn reopen_seed(pool: &mut Pool, now: Timestamp) -> Option<Transition>
         .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
         .min()?;
     if busy {
-        pool[slot].standing.drain();
+        pool[slot].evidence.drain();
         return None;
     }
     let transition = pool.close(slot, false);
