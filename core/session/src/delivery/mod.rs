@@ -5,11 +5,11 @@
 //!
 //! | Policy | Resends | Requests |
 //! |---|---|---|
-//! | [`retry`] | After an attempt has failed | Acquires, attaches and queries |
-//! | [`retransmit`] | Periodically, until any reply arrives | Releases, cancels and renewals |
+//! | [`resend_on_failure`] | After an attempt has failed | Acquires, attaches and queries |
+//! | [`resend_periodically`] | Until any reply arrives | Releases, cancels and renewals |
 
 pub(crate) mod errors;
 pub(crate) mod exchange;
-pub(crate) mod retransmit;
-pub(crate) mod retry;
+pub(crate) mod resend_on_failure;
+pub(crate) mod resend_periodically;
 pub(crate) mod router;

@@ -6,7 +6,7 @@
 
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
-use crate::delivery::retry::{Retry, RetryConfig};
+use crate::delivery::resend_on_failure::{ResendOnFailure, RetryConfig};
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome};
 use crate::locks::TrackedLock;
@@ -21,7 +21,7 @@ pub(crate) struct AttachOp {
     options: AcquireRequest,
     /// The tag of the current or next transmission.
     tag: Tag,
-    retry: Retry,
+    resend: ResendOnFailure,
 }
 
 impl AttachOp {
@@ -43,7 +43,7 @@ impl AttachOp {
             token,
             options,
             tag,
-            retry: Retry::new(retry, &cx.router.pool),
+            resend: ResendOnFailure::new(retry, &cx.router.pool),
         };
         cx.start(exchange, attach);
     }
@@ -76,7 +76,7 @@ impl AttachOp {
         if cx.now >= lease.lost_at() {
             // The caller would get a lock that is already lost. A retry renews the grant.
             let action = self
-                .retry
+                .resend
                 .fail_attempt(cx.now, exchange, &mut cx.router, cx.now);
             if matches!(action, Delivery::Fail(_)) {
                 return cx.finish(exchange, Err(errors::lease_too_short(&self.key, length)));
@@ -103,7 +103,9 @@ impl Operation for AttachOp {
                 if matches!(trigger, Trigger::Disconnected { .. } | Trigger::Superseded) {
                     self.tag.attempt = self.tag.attempt.saturating_add(1);
                 }
-                let action = self.retry.handle(trigger, exchange, &mut cx.router, cx.now);
+                let action = self
+                    .resend
+                    .handle(trigger, exchange, &mut cx.router, cx.now);
                 self.apply(action, exchange, cx);
             }
             OpInput::Reply {
@@ -123,6 +125,6 @@ impl Operation for AttachOp {
     }
 
     fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
-        self.retry.deadline(exchange, now)
+        self.resend.deadline(exchange, now)
     }
 }

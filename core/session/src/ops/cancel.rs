@@ -1,7 +1,7 @@
 //! Cancels on the server an acquire or observation that was given up. Always in the background.
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
-use crate::delivery::retransmit::Retransmit;
+use crate::delivery::resend_periodically::ResendPeriodically;
 use crate::io::{CallOutcome, OperationId};
 use crate::locks::replay_log::Replay;
 use crate::ops::operation::{OpContext, OpInput, Operation};
@@ -18,7 +18,7 @@ pub(crate) struct CancelOp {
     in_flight: Option<Transmission>,
     /// For a replay, when the original request was confirmed, if it was.
     confirmed_at: Option<Timestamp>,
-    retransmit: Retransmit,
+    resend: ResendPeriodically,
 }
 
 impl CancelOp {
@@ -50,7 +50,7 @@ impl CancelOp {
             tag,
             in_flight: None,
             confirmed_at: None,
-            retransmit: Retransmit::new(now),
+            resend: ResendPeriodically::new(now),
         }
     }
 
@@ -62,13 +62,10 @@ impl CancelOp {
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         let (tag, action) = match self.in_flight.take() {
-            Some(acquire) => (
-                acquire.tag,
-                self.retransmit.send_on(acquire.connection.slot),
-            ),
+            Some(acquire) => (acquire.tag, self.resend.send_on(acquire.connection.slot)),
             None => (
                 self.tag,
-                self.retransmit
+                self.resend
                     .handle(trigger, exchange, &mut cx.router, cx.now),
             ),
         };
@@ -89,7 +86,7 @@ impl CancelOp {
 impl Operation for CancelOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+            OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
                 let (key, tag) = (self.key.clone(), self.tag);
                 cx.replay.keep(Replay::Cancel { key, tag });
                 cx.finish(exchange, Ok(CallOutcome::Done));
@@ -114,6 +111,6 @@ impl Operation for CancelOp {
     }
 
     fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
-        self.retransmit.deadline(exchange)
+        self.resend.deadline(exchange)
     }
 }

@@ -4,7 +4,7 @@
 use super::cancel::CancelOp;
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
-use crate::delivery::retransmit::{RETRANSMIT_TIMEOUT, Retransmit};
+use crate::delivery::resend_periodically::{RETRANSMIT_TIMEOUT, ResendPeriodically};
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
 use crate::locks::replay_log::{REPLAY_WINDOW, Replay};
@@ -47,7 +47,7 @@ pub(crate) struct ReleaseOp {
     cancel_tag: Option<Tag>,
     /// Whether to end the grant's minimum hold as well.
     force: bool,
-    retransmit: Retransmit,
+    resend: ResendPeriodically,
     /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
     /// waits until then for the remaining replies.
     stale_deadline: Option<Timestamp>,
@@ -65,9 +65,9 @@ impl ReleaseOp {
         if call.is_some() {
             cx.lose_own_grant(&key, token);
         }
-        let retransmit = Retransmit::new(cx.now).fail_if_rejected();
+        let resend = ResendPeriodically::new(cx.now).fail_if_rejected();
         ReleaseOp {
-            retransmit,
+            resend,
             force,
             ..ReleaseOp::new(key, token, cx.now)
         }
@@ -189,7 +189,7 @@ impl ReleaseOp {
             cause: ReleaseCause::Token,
             cancel_tag: None,
             force: false,
-            retransmit: Retransmit::new(now),
+            resend: ResendPeriodically::new(now),
             stale_deadline: None,
         }
     }
@@ -201,7 +201,7 @@ impl ReleaseOp {
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         match self
-            .retransmit
+            .resend
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
             Delivery::Send(slot) => {
@@ -230,7 +230,7 @@ impl ReleaseOp {
         let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
         if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
             let deadline = cx.now + 2 * (cx.now - request.sent_at);
-            let limit = self.retransmit.started_at() + RETRANSMIT_TIMEOUT;
+            let limit = self.resend.started_at() + RETRANSMIT_TIMEOUT;
             self.stale_deadline = Some(deadline.min(limit));
         } else {
             self.complete(ok, exchange, cx);
@@ -285,7 +285,7 @@ impl ReleaseOp {
             .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
         // A new active node that never received the grant may still have the acquire in its queue.
         if !ok
-            && (is_replay || self.retransmit.send_count() > 1)
+            && (is_replay || self.resend.send_count() > 1)
             && let Some(tag) = self.cancel_tag
         {
             CancelOp::replay(self.key.clone(), tag, Some(confirmed_at), cx);
@@ -308,10 +308,10 @@ impl ReleaseOp {
             return cx.finish(exchange, Ok(CallOutcome::Done));
         }
         let pool = &cx.router.pool;
-        let error = if self.cause.lock().is_none() && self.retransmit.send_count() == 0 {
-            self.retransmit.connection_failed(pool)
+        let error = if self.cause.lock().is_none() && self.resend.send_count() == 0 {
+            self.resend.connection_failed(pool)
         } else {
-            let since = self.retransmit.started_at();
+            let since = self.resend.started_at();
             errors::release_unconfirmed(&self.key, pool, since, RETRANSMIT_TIMEOUT)
         };
         self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
@@ -345,7 +345,7 @@ impl Operation for ReleaseOp {
             OpInput::Trigger(_) if self.stale_deadline.is_some() => {
                 self.complete(false, exchange, cx)
             }
-            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
+            OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
                 self.time_out(exchange, cx)
             }
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
@@ -368,7 +368,7 @@ impl Operation for ReleaseOp {
 
     fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
         self.stale_deadline
-            .or_else(|| self.retransmit.deadline(exchange))
+            .or_else(|| self.resend.deadline(exchange))
     }
 
     fn lock(&self) -> Option<LockId> {

@@ -8,7 +8,7 @@
 //! active node, and shows that its timer is not running.
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
-use crate::delivery::retransmit::Retransmit;
+use crate::delivery::resend_periodically::ResendPeriodically;
 use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
 use crate::locks::lease::Lease;
@@ -45,7 +45,7 @@ pub(crate) struct RenewOp {
     refusal_logged: bool,
     /// Whether a node has refused the lease as too long, as after `max_lease` was lowered.
     is_too_long: bool,
-    retransmit: Retransmit,
+    resend: ResendPeriodically,
 }
 
 impl RenewOp {
@@ -56,7 +56,7 @@ impl RenewOp {
         call: CallId,
         cx: &mut OpContext,
     ) {
-        let retransmit = Retransmit::new(cx.now).fail_if_rejected();
+        let resend = ResendPeriodically::new(cx.now).fail_if_rejected();
         RenewOp {
             key,
             token,
@@ -65,7 +65,7 @@ impl RenewOp {
             target: RenewTarget::Token,
             refusal_logged: false,
             is_too_long: false,
-            retransmit,
+            resend,
         }
         .spawn(Some(call), cx);
     }
@@ -79,7 +79,7 @@ impl RenewOp {
         cx: &mut OpContext,
     ) -> OperationId {
         let lease = options.lease;
-        let retransmit = Retransmit::every(interval(lease), cx.now);
+        let resend = ResendPeriodically::every(interval(lease), cx.now);
         RenewOp {
             key,
             token,
@@ -88,7 +88,7 @@ impl RenewOp {
             target: RenewTarget::Acquire(acquire),
             refusal_logged: false,
             is_too_long: false,
-            retransmit,
+            resend,
         }
         .spawn(None, cx)
     }
@@ -112,9 +112,9 @@ impl RenewOp {
         };
         let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires.
-        let retransmit =
-            Retransmit::every(interval(lease.min(lock.lease.shortest_length())), cx.now);
-        let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), retransmit);
+        let resend =
+            ResendPeriodically::every(interval(lease.min(lock.lease.shortest_length())), cx.now);
+        let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), resend);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
     }
@@ -129,7 +129,7 @@ impl RenewOp {
                 lock,
                 Millis(1),
                 RenewTarget::Detached,
-                Retransmit::new(cx.now),
+                ResendPeriodically::new(cx.now),
             );
             renew.release_after_disconnect = Some(Millis(0));
             renew.spawn(None, cx);
@@ -147,7 +147,12 @@ impl RenewOp {
             None => VERIFY_INTERVAL,
         };
         let target = RenewTarget::Verification { lock: id, notified };
-        let renew = RenewOp::new(lock, Millis(1), target, Retransmit::every(period, cx.now));
+        let renew = RenewOp::new(
+            lock,
+            Millis(1),
+            target,
+            ResendPeriodically::every(period, cx.now),
+        );
         if let Some(previous) = lock.verification {
             cx.terminate(previous, Error::cancelled());
         }
@@ -159,7 +164,7 @@ impl RenewOp {
         lock: &TrackedLock,
         lease: Millis,
         target: RenewTarget,
-        retransmit: Retransmit,
+        resend: ResendPeriodically,
     ) -> RenewOp {
         RenewOp {
             key: lock.key.clone(),
@@ -169,7 +174,7 @@ impl RenewOp {
             target,
             refusal_logged: false,
             is_too_long: false,
-            retransmit,
+            resend,
         }
     }
 
@@ -180,7 +185,7 @@ impl RenewOp {
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         match self
-            .retransmit
+            .resend
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
             Delivery::Send(slot) => {
@@ -307,8 +312,8 @@ impl RenewOp {
 impl Operation for RenewOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
-            OpInput::Trigger(Trigger::Timeout) if self.retransmit.is_expired(cx.now) => {
-                let error = self.retransmit.connection_failed(&cx.router.pool);
+            OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
+                let error = self.resend.connection_failed(&cx.router.pool);
                 if let RenewTarget::Detached = self.target {
                     let message = format!("cannot turn off release_after_disconnect: {error}");
                     cx.log(LogLevel::Warn, "detach_failed", &self.key, message);
@@ -340,7 +345,7 @@ impl Operation for RenewOp {
     }
 
     fn deadline(&self, exchange: &Exchange, _now: Timestamp) -> Option<Timestamp> {
-        self.retransmit.deadline(exchange)
+        self.resend.deadline(exchange)
     }
 
     fn lock(&self) -> Option<LockId> {

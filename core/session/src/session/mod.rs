@@ -8,7 +8,7 @@ mod transitions;
 use crate::ConnectionError;
 use crate::delivery::errors;
 use crate::delivery::exchange::Trigger;
-use crate::delivery::retry::RetryConfig;
+use crate::delivery::resend_on_failure::RetryConfig;
 use crate::delivery::router::Router;
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::fence_sql::{self, FenceRow, FenceSql, SqlDialect};

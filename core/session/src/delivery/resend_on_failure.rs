@@ -52,7 +52,7 @@ struct Outage {
     logged: bool,
 }
 
-pub(crate) struct Retry {
+pub(crate) struct ResendOnFailure {
     config: RetryConfig,
     may_wait: bool,
     /// The end of the call's wait, which also ends `retry_for`.
@@ -66,9 +66,9 @@ pub(crate) struct Retry {
     failovers: u64,
 }
 
-impl Retry {
-    pub(crate) fn new(config: RetryConfig, pool: &Pool) -> Retry {
-        Retry {
+impl ResendOnFailure {
+    pub(crate) fn new(config: RetryConfig, pool: &Pool) -> ResendOnFailure {
+        ResendOnFailure {
             config,
             may_wait: config.forever,
             wait_deadline: None,
@@ -80,8 +80,8 @@ impl Retry {
     }
 
     /// Adapts the policy to a call that may wait in a queue, until `deadline` if there is one.
-    pub(crate) fn waiting(self, deadline: Option<Timestamp>) -> Retry {
-        Retry {
+    pub(crate) fn waiting(self, deadline: Option<Timestamp>) -> ResendOnFailure {
+        ResendOnFailure {
             may_wait: true,
             wait_deadline: deadline,
             ..self

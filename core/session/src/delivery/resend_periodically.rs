@@ -12,7 +12,7 @@ use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, earliest};
 const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
 pub(crate) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
 
-pub(crate) struct Retransmit {
+pub(crate) struct ResendPeriodically {
     started_at: Timestamp,
     interval: Micros,
     next_at: Timestamp,
@@ -23,18 +23,18 @@ pub(crate) struct Retransmit {
     unreachable_count: u32,
 }
 
-impl Retransmit {
+impl ResendPeriodically {
     /// Retransmits at the default interval for [`RETRANSMIT_TIMEOUT`].
-    pub(crate) fn new(now: Timestamp) -> Retransmit {
-        Retransmit {
+    pub(crate) fn new(now: Timestamp) -> ResendPeriodically {
+        ResendPeriodically {
             expires_at: Some(now + RETRANSMIT_TIMEOUT),
-            ..Retransmit::every(RETRANSMIT_INTERVAL, now)
+            ..ResendPeriodically::every(RETRANSMIT_INTERVAL, now)
         }
     }
 
     /// Retransmits without a time limit.
-    pub(crate) fn every(interval: Micros, now: Timestamp) -> Retransmit {
-        Retransmit {
+    pub(crate) fn every(interval: Micros, now: Timestamp) -> ResendPeriodically {
+        ResendPeriodically {
             started_at: now,
             interval,
             next_at: now + interval,
@@ -46,7 +46,7 @@ impl Retransmit {
     }
 
     /// Fails a call early if nothing has been sent and every server rejects the client.
-    pub(crate) fn fail_if_rejected(mut self) -> Retransmit {
+    pub(crate) fn fail_if_rejected(mut self) -> ResendPeriodically {
         self.fail_if_rejected = true;
         self
     }
