@@ -53,7 +53,7 @@ const FREE_KEY = {
 
 /** Workers, test runners and Bun do not pass changes of `process.env` on to the operating system. */
 function environment() {
-  // Windows ignores the case of names, so each is looked up as the core spells it.
+  // Windows ignores the case of names, so each is looked up in upper case, as in the core.
   const names = Object.keys(process.env).map((name) => name.toUpperCase())
   const isSet = (name) => name.startsWith('FAIRLOCK_') && process.env[name] !== undefined
   return Object.fromEntries(names.filter(isSet).map((name) => [name, `${process.env[name]}`]))

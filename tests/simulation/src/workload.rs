@@ -130,7 +130,7 @@ impl Workload {
                 holds.extend(lock.holds.iter().map(|hold| (hold.clone(), remaining)));
             }
         }
-        // The replacement of a closed client is not idle, and observes only now and then.
+        // The replacement of a closed client is not idle, and observes only occasionally.
         let leader = self.leader.filter(|_| self.idle && !self.is_closed);
         Beliefs { holds, leader }
     }

@@ -324,9 +324,9 @@ async fn follower_of_minority_leader_has_no_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_follower_is_told() {
+async fn removed_follower_is_notified() {
     let mut world = World::running(4, 0).await;
-    let is_told = |world: &World| {
+    let is_notified = |world: &World| {
         let status = &world.nodes[3].app.status;
         status.needs_membership && status.members.len() == 3
     };
@@ -342,7 +342,7 @@ async fn removed_follower_is_told() {
                 .unwrap();
         }
         world.start(3);
-        world.until(is_told).await;
+        world.until(is_notified).await;
         world
             .change(0, MembershipChange::Add("3".into()))
             .await

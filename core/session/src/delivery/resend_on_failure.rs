@@ -104,8 +104,8 @@ impl ResendOnFailure {
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
-        // Reconnect less often as the outage goes on, but more often again towards its deadline, so
-        // that the call does not fail on the basis of an old attempt.
+        // Reconnect less often as the outage continues, but more often again towards its deadline,
+        // so that the call does not fail on the basis of an old attempt.
         let since = self.outage?.since;
         let delay = (now - since) / 4;
         let delay = match self.ends_at(now) - now {

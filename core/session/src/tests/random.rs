@@ -472,7 +472,7 @@ impl Simulation {
                 "a closed session without locks did not finish"
             );
             for (lock, token, key) in &self.locks[client] {
-                // Unlike its status, this includes a campaign that has been told of the close.
+                // Unlike its status, this includes a campaign that has been notified of the close.
                 if self.sessions[client].is_held(*lock, self.now) {
                     let holder = self.model.holder(key.as_bytes());
                     assert_eq!(
