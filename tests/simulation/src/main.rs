@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: simulate [--raft] [--ordinary] SEED                      replay one seed with a trace
-       simulate [--raft] [--ordinary] FIRST..END [--threads N]  run many seeds, by default on all cores";
+       simulate [--raft] [--ordinary] FIRST..END [--threads N]  run many seeds, by default on all cores
+       simulate [--raft] [--ordinary] FIRST..END --digests      print the digest of each seed";
 const PROGRESS_INTERVAL: u64 = 1000;
 
 fn main() -> ExitCode {
@@ -32,6 +33,7 @@ fn execute(arguments: &[String]) -> Option<bool> {
     match arguments {
         [seed] if !seed.contains("..") => Some(replay(mode, faults, seed.parse().ok()?)),
         [seeds] => Some(search(mode, faults, parse_seeds(seeds)?, None)),
+        [seeds, flag] if flag == "--digests" => Some(digests(mode, faults, parse_seeds(seeds)?)),
         [seeds, flag, threads] if flag == "--threads" => Some(search(
             mode,
             faults,
@@ -53,6 +55,19 @@ fn replay(mode: ClusterMode, faults: Faults, seed: u64) -> bool {
     result
         .inspect_err(|violation| println!("{violation}"))
         .is_ok()
+}
+
+/// Two builds that print the same lines have sent the same packets at the same times.
+fn digests(mode: ClusterMode, faults: Faults, seeds: Range<u64>) -> bool {
+    let report = run_seeds(mode, faults, seeds, None, |_, _| ControlFlow::Continue(()));
+    for (seed, digest) in &report.digests {
+        let failed = report.failures.contains_key(seed);
+        println!(
+            "{seed} {digest:016x}{}",
+            if failed { " failed" } else { "" }
+        );
+    }
+    report.failures.is_empty()
 }
 
 fn search(

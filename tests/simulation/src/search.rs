@@ -18,6 +18,8 @@ pub struct Report {
     pub runs: u64,
     /// The violations, by seed.
     pub failures: BTreeMap<u64, Violation>,
+    /// A hash of all packets and their times, by seed.
+    pub digests: BTreeMap<u64, u64>,
     /// The coverage of the successful runs.
     pub coverage: Coverage,
     duration: Micros,
@@ -41,6 +43,7 @@ pub fn run_seeds(
             let mut report = report.lock().expect("not poisoned");
             report.runs += 1;
             report.duration += run.duration;
+            report.digests.insert(seed, run.digest);
             report.coverage.merge(&run.coverage);
             if let Err(violation) = run.result {
                 report.failures.insert(seed, violation);
