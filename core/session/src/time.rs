@@ -128,4 +128,11 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         self.set(key, None);
         Some(key)
     }
+
+    /// Returns every timer, earliest first.
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Timestamp, K)> {
+        assert_eq!(self.queue.len(), self.deadlines.len());
+        self.queue.iter().copied()
+    }
 }

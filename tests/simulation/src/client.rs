@@ -6,6 +6,7 @@ use crate::coverage::Case;
 use crate::fault::Crash;
 use crate::network::{Host, Packet, Socket, node_address, resolve};
 use crate::plan::{one_in, pick};
+use crate::session::CheckedSession;
 use crate::time::{Clock, Micros, NEVER};
 use crate::workload::Workload;
 use fairlock_protocol::ClientId;
@@ -21,7 +22,7 @@ use std::time::Duration;
 pub(crate) struct Client {
     index: usize,
     clock: Clock,
-    session: Session,
+    session: CheckedSession,
     workload: Workload,
     connections: BTreeMap<Socket, PoolConnectionId>,
     /// The bytes that the last write has left in each send buffer. The checker has seen them.
@@ -58,7 +59,7 @@ impl Client {
         Self {
             index,
             clock,
-            session: Session::new(config, Timestamp(clock.read(cx.now))),
+            session: CheckedSession::new(Session::new(config, Timestamp(clock.read(cx.now)))),
             workload: Workload::new(index, clock, retry_seconds > 0),
             connections: BTreeMap::new(),
             backlogs: BTreeMap::new(),
@@ -131,7 +132,12 @@ impl Client {
     /// Describes what keeps the client from exiting.
     pub(crate) fn leftovers(&self) -> Option<String> {
         let count = self.session.in_flight() + self.session.lock_count() + self.connections.len();
-        (count > 0).then(|| format!("client {} has not finished: {:?}", self.index, self.session))
+        (count > 0).then(|| {
+            format!(
+                "client {} has not finished: {:?}",
+                self.index, *self.session
+            )
+        })
     }
 
     pub(crate) fn wake(&mut self, cx: &Context) {
@@ -148,7 +154,7 @@ impl Client {
             self.read(cx, socket, now);
         }
         if self.session.poll_timeout().is_some_and(|at| at <= now) {
-            self.session.handle_timeout(now);
+            self.session.input(|session| session.handle_timeout(now));
         }
         self.handle_events(cx);
         self.workload.step(cx, &mut self.session);
@@ -182,9 +188,9 @@ impl Client {
 
     fn read(&mut self, cx: &mut Context, socket: Socket, now: Timestamp) {
         while let Some(packet) = cx.network.read(socket) {
-            let (session, id) = (&mut self.session, self.connections[&socket]);
+            let id = self.connections[&socket];
             let error = |kind: io::ErrorKind| ConnectionError::io(kind.into());
-            match packet {
+            self.session.input(|session| match packet {
                 Packet::Syn => unreachable!("clients do not listen"),
                 Packet::SynAck => session.handle_connected(id, now),
                 Packet::Data(data) => session.handle_bytes(id, &data, now),
@@ -195,7 +201,7 @@ impl Client {
                 Packet::Reset => {
                     session.handle_disconnected(id, error(io::ErrorKind::ConnectionReset), now)
                 }
-            }
+            });
         }
     }
 

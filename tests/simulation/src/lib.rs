@@ -17,6 +17,7 @@ mod raft;
 mod run;
 mod search;
 mod server;
+mod session;
 mod time;
 mod trace;
 mod workload;

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::coverage::Case;
 use crate::history::{Hold, Terms};
 use crate::plan::{LONG_LEASE, Profile, one_in, pick};
+use crate::session::CheckedSession;
 use crate::time::{Clock, MS, Micros, NEVER, SECOND};
 use fairlock_protocol::{Key, Millis, Mode, Permits, Token, Value, Wait};
 use fairlock_session::{
@@ -189,11 +190,11 @@ impl Workload {
         validity.chain(work).fold(self.next_step, Micros::min)
     }
 
-    pub(crate) fn step(&mut self, cx: &mut Context, session: &mut Session) {
+    pub(crate) fn step(&mut self, cx: &mut Context, session: &mut CheckedSession) {
         let now = Timestamp(self.clock.read(cx.now));
         if std::mem::take(&mut self.must_close) {
             self.is_closed = true;
-            let call = session.submit(Command::Close, now);
+            let call = session.input(|s| s.submit(Command::Close, now));
             self.calls.insert(call, Call::Other);
         }
         if let Some(key) = self.free_key.take() {
@@ -204,11 +205,12 @@ impl Workload {
             };
             let call = Call::FreeKey(key.clone(), options.clone());
             let command = Command::Acquire { key, options };
-            self.calls.insert(session.submit(command, now), call);
+            self.calls
+                .insert(session.input(|s| s.submit(command, now)), call);
         }
         let mut done = Vec::new();
         for (id, lock) in &mut self.locks {
-            let status = session.lock_status(*id, now);
+            let status = session.input(|s| s.lock_status(*id, now));
             // This leaves the last eighth as the margin for clock drift (Leases 5).
             let valid_until = self.clock.time_of(session.valid_until(*id, now).0);
             if status.held && valid_until != lock.valid_until {
@@ -236,11 +238,11 @@ impl Workload {
             // Every leader resigns or expires, so all other observers must be notified.
             for (id, call) in &self.calls {
                 if matches!(call, Call::Observe(Some(None))) {
-                    session.cancel(*id, now);
+                    session.input(|s| s.cancel(*id, now));
                 }
             }
             if self.calls.is_empty() && cx.checker.unsent_release(Some(self.client)).is_none() {
-                session.drain(now);
+                session.input(|s| s.drain(now));
             }
         } else if self.idle && cx.now < self.next_lookup {
             self.next_step = self.next_lookup;
@@ -248,7 +250,8 @@ impl Workload {
             self.next_step = NEVER;
             if !self.is_observing() && !self.is_closed {
                 let (command, call) = self.observe(cx);
-                self.calls.insert(session.submit(command, now), call);
+                self.calls
+                    .insert(session.input(|s| s.submit(command, now)), call);
             }
         } else if self.next_step <= cx.now {
             self.next_step = cx.now + cx.rng.u64(cx.plan.think_time.clone());
@@ -264,7 +267,7 @@ impl Workload {
         }
     }
 
-    fn act(&mut self, cx: &mut Context, session: &mut Session) {
+    fn act(&mut self, cx: &mut Context, session: &mut CheckedSession) {
         let (rng, plan, now) = (&mut cx.rng, &cx.plan, Timestamp(self.clock.read(cx.now)));
         let long = one_in(rng, 3);
         let mode = match rng.u8(..8) {
@@ -289,7 +292,7 @@ impl Workload {
         let (command, call) = match (rng.u8(..12), rng.choice(self.locks.keys())) {
             (0, _) => {
                 if let Some(call) = rng.choice(self.calls.keys()) {
-                    session.cancel(*call, now);
+                    session.input(|s| s.cancel(*call, now));
                 }
                 return;
             }
@@ -342,7 +345,8 @@ impl Workload {
                 (command, call)
             }
         };
-        self.calls.insert(session.submit(command, now), call);
+        self.calls
+            .insert(session.input(|s| s.submit(command, now)), call);
     }
 
     fn is_observing(&self) -> bool {
@@ -365,7 +369,7 @@ impl Workload {
     fn acquired(
         &mut self,
         cx: &mut Context,
-        session: &mut Session,
+        session: &mut CheckedSession,
         options: &AcquireRequest,
         result: &Result<CallOutcome, Error>,
     ) {
@@ -381,7 +385,7 @@ impl Workload {
         self.is_connected |= cx.checker.has_ever_settled();
         if one_in(&mut cx.rng, 32) {
             cx.coverage.hit(Case::LockDiscarded);
-            return session.discard_lock(lock, Timestamp(self.clock.read(cx.now)));
+            return session.input(|s| s.discard_lock(lock, Timestamp(self.clock.read(cx.now))));
         }
         let long = is_long(&key);
         let max_hold = match long {
@@ -416,7 +420,7 @@ impl Workload {
         self.locks.insert(lock, held);
     }
 
-    fn release(&mut self, cx: &mut Context, session: &mut Session, lock: LockId) {
+    fn release(&mut self, cx: &mut Context, session: &mut CheckedSession, lock: LockId) {
         let now = Timestamp(self.clock.read(cx.now));
         let held = self.locks.remove(&lock).or(self.lost.remove(&lock));
         let mut held = held.expect("a lock in use");
@@ -425,13 +429,13 @@ impl Workload {
             let key = &held.holds[0].key;
             if !is_long(key) && key.bytes() != ELECTION && cx.rng.bool() {
                 cx.coverage.hit(Case::LockCollected);
-                session.handle_collected(lock, now);
+                session.input(|s| s.handle_collected(lock, now));
                 held.terms.is_renewed = false;
                 self.collected.insert(lock, held);
                 return;
             }
             cx.detached.extend(held.holds);
-            return session.detach_lock(lock, now);
+            return session.input(|s| s.detach_lock(lock, now));
         }
         cx.coverage.add(Case::ReleasedAfterClose, self.is_closed);
         for hold in &held.holds {
@@ -439,18 +443,20 @@ impl Workload {
             cx.checker.expect_release(hold);
         }
         let command = match cx.rng.u8(..3) {
-            0 => return session.drop_lock(lock, now),
+            0 => return session.input(|s| s.drop_lock(lock, now)),
             1 => Command::FinishLock { lock },
             _ => Command::ReleaseLock { lock },
         };
-        self.calls
-            .insert(session.submit(command, now), Call::Release(lock));
+        self.calls.insert(
+            session.input(|s| s.submit(command, now)),
+            Call::Release(lock),
+        );
     }
 
     pub(crate) fn completed(
         &mut self,
         cx: &mut Context,
-        session: &mut Session,
+        session: &mut CheckedSession,
         call: CallId,
         result: Result<CallOutcome, Error>,
     ) {
@@ -521,7 +527,7 @@ impl Workload {
                 let is_overdue = kind == Some(&ErrorKind::ReleaseUnconfirmed);
                 cx.coverage.add(Case::ReleaseOverdue, is_overdue);
                 may_fail |= matches!(kind, Some(ErrorKind::LockLost { .. }));
-                session.drop_lock(lock, Timestamp(self.clock.read(cx.now)));
+                session.input(|s| s.drop_lock(lock, Timestamp(self.clock.read(cx.now))));
             }
             Call::Observe(known) => {
                 // An observer outlasts any outage (Elections 2).

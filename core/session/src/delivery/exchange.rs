@@ -377,4 +377,27 @@ impl Exchange {
         self.superseded.push(sent);
         Some(Trigger::Superseded)
     }
+
+    /// Returns the tag numbers that the router must map to this operation.
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn tag_numbers(&self) -> impl Iterator<Item = u64> {
+        let sent = self.unanswered().map(|sent| sent.tag);
+        sent.chain(self.reserved_tag).map(|tag| tag.number)
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self, pool: &Pool) {
+        for sent in self.unanswered() {
+            let connection = &pool[sent.connection.slot];
+            let is_open = connection.id == sent.connection && connection.is_up();
+            assert!(is_open, "{sent:?} can never be answered");
+        }
+        match self.state {
+            RouteState::AwaitingActive(slot) => {
+                assert!(pool[slot].is_connecting(), "{:?} awaits no dial", self.id);
+            }
+            RouteState::AwaitingAny | RouteState::Sent | RouteState::Backoff { .. } => {}
+            RouteState::Finished => panic!("{:?} has finished, but is still stored", self.id),
+        }
+    }
 }

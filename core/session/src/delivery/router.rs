@@ -152,4 +152,36 @@ impl Router {
     pub(crate) fn is_empty(&self) -> bool {
         self.tags.is_empty() && self.pins.is_empty()
     }
+
+    /// Checks that the tags, pins and request counts describe exactly the `exchanges`.
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self, exchanges: &[&super::exchange::Exchange]) {
+        self.pool.check_invariants();
+        let mut tags = FxHashMap::default();
+        let mut in_flight = vec![0; self.pool.iter().len()];
+        let mut pins = 0;
+        for exchange in exchanges {
+            exchange.check_invariants(&self.pool);
+            for number in exchange.tag_numbers() {
+                let owner = tags.entry(number).or_insert(exchange.id);
+                assert_eq!(*owner, exchange.id, "two operations share tag {number}");
+            }
+            for sent in exchange.unanswered() {
+                in_flight[sent.connection.slot] += 1;
+            }
+            let key = exchange.key().map(KeyHash::of);
+            if let Some(&slot) = key.and_then(|key| self.pins.get(&(key, exchange.id))) {
+                assert_eq!(
+                    exchange.current().map(|sent| sent.connection.slot),
+                    Some(slot)
+                );
+                pins += 1;
+            }
+        }
+        assert_eq!(self.tags, tags);
+        assert_eq!(self.pins.len(), pins, "a pin has outlived its operation");
+        for (connection, count) in self.pool.iter().zip(in_flight) {
+            assert_eq!(connection.stream.liveness.in_flight(), count);
+        }
+    }
 }

@@ -461,4 +461,38 @@ impl TrackedLocks {
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<LockId> {
         self.timers.pop_expired(now)
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self) {
+        let timers: BTreeMap<_, _> = self.timers.iter().map(|(at, id)| (id, at)).collect();
+        assert!(timers.keys().all(|id| self.locks.contains_key(id)));
+        assert_eq!(self.tokens.len(), self.len());
+        assert_eq!(self.keys.len(), self.len());
+        let mut waits = BTreeMap::new();
+        for (&id, lock) in &self.locks {
+            assert!(self.tokens.contains(&(lock.token, id)));
+            assert!(self.keys.contains(&(KeyHash::of(&lock.key), id)));
+            waits.extend(lock.waits.iter().map(|&call| (call, id)));
+            assert!(self.members(id).any(|member| member == id));
+            if lock.state == LockState::Held {
+                assert_eq!(
+                    timers.get(&id).copied(),
+                    lock.deadline(),
+                    "{id:?} could expire unreported"
+                );
+                assert!(lock.loss.is_none() || lock.is_campaign);
+            } else {
+                assert!(lock.waits.is_empty(), "{id:?} has ended unnoticed");
+                assert!(lock.renewals.is_empty() && lock.verification.is_none());
+                assert!(
+                    lock.has_handle || lock.state == LockState::Releasing,
+                    "{id:?} has leaked"
+                );
+            }
+            if matches!(lock.state, LockState::Lost { .. }) {
+                assert!(lock.loss.is_some(), "the loss of {id:?} was not reported");
+            }
+        }
+        assert_eq!(self.waits, waits);
+    }
 }

@@ -111,4 +111,25 @@ impl<T: ?Sized> Scheduler<T> {
         });
         ids
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self) {
+        let timed: BTreeSet<_> = self.timers.iter().map(|(_, id)| id).collect();
+        for id in timed.iter().chain(&self.awaiting_connection) {
+            assert!(self.tasks.contains_key(id), "{id:?} has finished");
+        }
+        for (id, task) in &self.tasks {
+            let exchange = &task.exchange;
+            assert_eq!(exchange.id, *id);
+            let awaits_connection = matches!(
+                exchange.state,
+                RouteState::AwaitingAny | RouteState::AwaitingActive(_)
+            );
+            assert_eq!(self.awaiting_connection.contains(id), awaits_connection);
+            assert!(
+                awaits_connection || timed.contains(id) || exchange.current().is_some(),
+                "no input would wake {id:?}"
+            );
+        }
+    }
 }

@@ -398,6 +398,22 @@ impl ActiveNode {
         }
         self.last_used.clone()
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self, connections: &[Connection]) {
+        for connection in connections {
+            if connection.evidence.suspect || is_reporter(connection) {
+                assert!(connection.is_up(), "a report has outlived its socket");
+            }
+            if is_reporter(connection) {
+                assert!(connection.is_priority_node(), "a Raft leader has no rival");
+            }
+        }
+        if self.named.is_some() || connections.iter().any(|c| c.evidence.claims_active) {
+            assert!(self.last_used.is_some());
+        }
+        assert!(!self.has_moved, "a change of node was not logged");
+    }
 }
 
 /// Returns the connection to establish first, of those that have a hello (rule 3).

@@ -384,4 +384,29 @@ impl Connection {
         request.encode(&mut self.stream.send_buffer);
         self.stream.liveness.on_send(now);
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self) {
+        let stream = &self.stream;
+        match self.state {
+            ConnectionState::Unused
+            | ConnectionState::Backoff { .. }
+            | ConnectionState::Connecting => {
+                assert!(stream.send_buffer.is_empty() && stream.receive_buffer.is_empty());
+            }
+            ConnectionState::Handshaking => {}
+            ConnectionState::Answered => assert!(self.greeting.is_some()),
+            ConnectionState::Established => {
+                assert!(self.greeting.is_some() && self.failure.is_none());
+                assert!(stream.served_sequence <= stream.last_sequence);
+            }
+        }
+        if !self.is_up() {
+            assert_eq!(
+                stream.last_sequence, 0,
+                "a request precedes the verdict on the hello"
+            );
+            assert!(!self.is_stalled());
+        }
+    }
 }

@@ -160,4 +160,9 @@ impl Liveness {
             Verdict::Failed
         }
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
 }

@@ -894,6 +894,32 @@ impl Pool {
             self[slot].state = ConnectionState::Unused;
         }
     }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.connections.len() <= self.seed_count + MAX_DISCOVERED);
+        for (slot, connection) in self.iter().enumerate() {
+            connection.check_invariants();
+            assert_eq!(connection.id.slot, slot);
+            assert_eq!(connection.is_seed, slot < self.seed_count);
+            assert!(connection.id.generation <= self.last_generation);
+            if connection.is_seed || self.closed {
+                let is_unused = connection.state == ConnectionState::Unused;
+                assert_eq!(is_unused, self.closed, "seed {slot} is never dialed again");
+            }
+            if !self.discovery {
+                let is_listed = |seed: &Connection| seed.address == connection.address;
+                assert!(self.seeds().iter().any(is_listed), "an unlisted address");
+            }
+            if connection.state == ConnectionState::Answered {
+                let is_dialing = |c: &Connection| c.is_connecting() && c.deadline(0).is_some();
+                let is_decided_later =
+                    self.selector.deadline().is_some() || self.iter().any(is_dialing);
+                assert!(is_decided_later, "hello {slot} never gets a verdict");
+            }
+        }
+        self.active.check_invariants(&self.connections);
+    }
 }
 
 fn max_jitter(interval: Micros) -> Micros {

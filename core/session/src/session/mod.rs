@@ -628,6 +628,54 @@ impl Session {
             cx.events.push_back(ClientEvent::Log(record));
         }
     }
+
+    /// Panics if the session is internally inconsistent. Call it between inputs. Takes linear time.
+    #[cfg(any(test, feature = "test-util"))]
+    pub fn check_invariants(&self) {
+        let OpContext {
+            router,
+            locks,
+            scheduler,
+            ..
+        } = &self.cx;
+        let operations = scheduler.ids();
+        let exchanges = Vec::from_iter(operations.iter().filter_map(|&id| scheduler.exchange(id)));
+        router.check_invariants(&exchanges);
+        scheduler.check_invariants();
+        locks.check_invariants();
+
+        let releases = exchanges
+            .iter()
+            .filter(|exchange| exchange.opcode() == Opcode::Release);
+        let releasing = Vec::from_iter(releases.filter_map(|release| self.cx.lock_of(release.id)));
+        for id in locks.ids() {
+            let lock = locks.get(id).expect("a listed lock");
+            for &renewal in lock.renewals.iter().chain(&lock.verification) {
+                assert_eq!(
+                    self.cx.lock_of(renewal),
+                    Some(id),
+                    "{id:?} awaits no renewal"
+                );
+            }
+            if lock.state == LockState::Releasing {
+                assert!(releasing.contains(&id), "{id:?} is never released");
+            }
+            if let crate::locks::SetMembership::Partial(acquire) = lock.membership
+                && lock.state == LockState::Held
+            {
+                assert!(
+                    operations.contains(&acquire),
+                    "{id:?} is renewed for nobody"
+                );
+            }
+        }
+
+        let is_closed = matches!(self.lifecycle, ClientLifecycle::Closed);
+        assert_eq!(router.pool.is_closed(), is_closed);
+        if is_closed {
+            assert!(operations.is_empty() && self.poll_timeout().is_none());
+        }
+    }
 }
 
 impl fmt::Debug for Session {

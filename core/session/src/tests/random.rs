@@ -134,6 +134,7 @@ impl Simulation {
 
     fn submit(&mut self, client: usize, command: Command) -> CallId {
         let call = self.sessions[client].submit(command, self.now);
+        self.sessions[client].check_invariants();
         self.calls[client].insert(call);
         call
     }
@@ -209,11 +210,13 @@ impl Simulation {
                 let position = self.rng.below(self.acquires[client].len() as u64) as usize;
                 let call = self.acquires[client][position];
                 self.sessions[client].cancel(call, self.now);
+                self.sessions[client].check_invariants();
             }
             if self.rng.once_in(15) && !self.locks[client].is_empty() {
                 // A collected lock blocks its key for long, so that is rare.
                 let way = self.rng.below(40);
                 self.end_lock(client, way);
+                self.sessions[client].check_invariants();
             }
             self.pump(client);
         }
@@ -303,6 +306,7 @@ impl Simulation {
     }
 
     fn pump(&mut self, client: usize) {
+        self.sessions[client].check_invariants();
         while let Some(event) = self.sessions[client].poll_event() {
             match event {
                 ClientEvent::Connect { connection, .. } => {
@@ -521,9 +525,11 @@ impl Simulation {
         for client in 0..self.sessions.len() {
             for call in self.acquires[client].clone() {
                 self.sessions[client].cancel(call, self.now);
+                self.sessions[client].check_invariants();
             }
             while !self.locks[client].is_empty() {
                 self.end_lock(client, 3);
+                self.sessions[client].check_invariants();
             }
             self.pump(client);
         }
