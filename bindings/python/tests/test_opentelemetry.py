@@ -365,6 +365,39 @@ else:
     assert output_of(ignore_fork_warning + SETUP + script, address) == ["True"]
 
 
+def test_blocked_histogram_stops_neither_a_fork_nor_the_exit(address: str) -> None:
+    script = """
+from unittest import mock
+entered = threading.Event()
+def record(*_):
+    entered.set()
+    threading.Event().wait()
+meters = mock.Mock()
+meters.get_meter().create_histogram().record = record
+fairlock.opentelemetry.instrument(meter_provider=meters)
+lock = client.acquire("parent")
+entered.wait()
+if os.fork() == 0:
+    os._exit(0)
+print(os.wait()[1])
+lock.release()
+"""
+    ignore_fork_warning = "import warnings; warnings.simplefilter('ignore', DeprecationWarning)"
+    assert output_of(ignore_fork_warning + SETUP + script, address) == ["0"]
+
+
+def test_acquire_by_an_exporter_is_not_traced(sdk: Sdk, client: fairlock.Client) -> None:
+    class LockingExporter(InMemorySpanExporter):
+        def export(self, spans: Any) -> Any:
+            with client.lock("exporter", blocking=False):
+                return super().export(spans)
+
+    sdk.tracers.add_span_processor(SimpleSpanProcessor(LockingExporter()))
+    with client.lock("job"):
+        pass
+    assert sdk.attributes("key") == ["job"]
+
+
 def test_package_does_not_import_opentelemetry() -> None:
     script = "import sys, fairlock; fairlock.AsyncClient; print('opentelemetry' in sys.modules)"
     assert output_of(script, "") == ["False"]

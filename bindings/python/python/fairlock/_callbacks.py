@@ -76,7 +76,7 @@ class _Runner:
         # Monkey-patching replaces the runner, and the records wait for the new one.
         if self is _runner() and self._logging.acquire(blocking=False):
             try:
-                _forward_log()
+                _forward_log(_tracing.current)
             finally:
                 self._logging.release()
                 self._watch_log()
@@ -84,12 +84,13 @@ class _Runner:
     def stop_logging(self) -> None:
         # Never released: a daemon thread that writes to stderr during shutdown aborts the process.
         self._logging.acquire(timeout=_FLUSH_TIMEOUT)
-        _forward_log()
+        # Measuring could block the exit, if the log thread is stuck in the same place.
+        _forward_log(None)
 
 
-def _forward_log() -> None:
+def _forward_log(instrumentation: _tracing.Instrumentation | None) -> None:
     for level, message, event, key, server, (token, duration, outcome) in _native.drain_log():
-        if outcome is not None and (instrumentation := _tracing.current) is not None:
+        if outcome is not None and instrumentation is not None:
             instrumentation.measure(event, duration, outcome)
         extra = {
             "fairlock_event": event,

@@ -14,9 +14,9 @@ import logging
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
-from opentelemetry import metrics, trace
+from opentelemetry import context, metrics, trace
 
 from . import _convert, _native, _tracing
 from ._errors import ClientClosed, Error, WaitTimeout
@@ -26,13 +26,31 @@ __all__ = ["instrument", "uninstrument"]
 
 _BUCKETS = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 
-# A fork waits for the log thread to leave the SDK, whose mutexes the child would inherit locked.
+_FORK_TIMEOUT = 1.0
+
 _measuring = threading.RLock()
+
+
+def _before_fork() -> None:
+    """Wait for the log thread to leave the SDK, whose mutexes the child would inherit locked."""
+    _measuring.acquire(timeout=_FORK_TIMEOUT)
+
+
+def _after_fork_in_parent() -> None:
+    with suppress(RuntimeError):  # The wait has timed out.
+        _measuring.release()
+
+
+def _after_fork_in_child() -> None:
+    global _measuring
+    _measuring = threading.RLock()
+
+
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(
-        before=_measuring.acquire,
-        after_in_parent=_measuring.release,
-        after_in_child=_measuring.release,
+        before=_before_fork,
+        after_in_parent=_after_fork_in_parent,
+        after_in_child=_after_fork_in_child,
     )
 
 
@@ -48,7 +66,8 @@ def instrument(
     updated shortly afterwards, by the thread that forwards log records.
 
     An exception from a provider does not affect the lock. It is reported to the logger
-    `opentelemetry.instrumentation.fairlock`. A second call replaces the first.
+    `opentelemetry.instrumentation.fairlock`. So is an `Exception` that a signal handler raises
+    while a provider is running. A second call replaces the first.
 
     Args:
         tracer_provider: Default: the global provider, even if that is set later.
@@ -88,6 +107,9 @@ class _Instrumentation:
         }
 
     def start_span(self, keys: _convert.Keys, options: Options) -> _Span:
+        # The SDK sets this during an export. A span for the exporter's own lock would start another.
+        if context.get_value(context._SUPPRESS_INSTRUMENTATION_KEY):
+            return _Span(None, waits=False)
         key = min(keys, default=b"") if isinstance(keys, list) else keys
         mode = "permit" if options.limit else "shared" if options.shared else "exclusive"
         attributes = {"fairlock.key": _convert.decode(key), "fairlock.mode": mode}
