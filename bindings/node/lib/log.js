@@ -9,11 +9,11 @@ const channel = diagnostics.channel('fairlock')
 const locksChannel = diagnostics.channel('fairlock:locks')
 const logsLocks = () => locksChannel.hasSubscribers
 
-/** The events that name no key, but block or endanger locks. */
-const LOCK_EVENTS = new Set(['connect_failed', 'locks_held', 'outage'])
+/** The events that name no key, but block or endanger locks, or hide their records. */
+const LOCK_EVENTS = new Set(['connect_failed', 'locks_held', 'log_dropped', 'outage'])
 
 /** The number of acquire and release records that the addon buffers. */
-const MAX_LOCK_RECORDS = 512
+const MAX_LOCK_RECORDS = 5000
 
 let scheduled = false
 

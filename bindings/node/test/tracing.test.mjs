@@ -178,3 +178,24 @@ test('the records of locks keep up with a busy client', async (t) => {
   await client.close()
   assert.equal(records.length, 2 * 50 * 50)
 })
+
+test('a burst of records is kept, and a larger one causes a warning', async () => {
+  const source = `
+    const { subscribe } = await import('node:diagnostics_channel')
+    const { Client } = await import(${JSON.stringify(new URL('../index.mjs', import.meta.url))})
+    let records = 0
+    subscribe('fairlock:locks', () => records++)
+    process.removeAllListeners('warning').on('warning', ({ code }) => console.log(code))
+    for (const sets of [1, 6]) {
+      const client = new Client()
+      const keys = (set) => Array.from({ length: 1000 }, (_, key) => [sets, set, key].join())
+      const locks = []
+      for (let set = 0; set < sets; set++) locks.push(await client.acquireAll(keys(set)))
+      // These records all arise before the event loop can publish one.
+      for (const lock of locks) lock.detach()
+      await client.close()
+      if (sets === 1) console.log(records)
+    }`
+  const { output } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
+  assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')
+})

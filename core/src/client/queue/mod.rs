@@ -21,6 +21,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+/// An event loop takes records only between its tasks, so a burst of calls must fit.
+const MAX_QUEUED_LOGS: usize = 10_000;
+
 /// Chosen by the binding, and never reused.
 pub type CompletionId = u64;
 
@@ -67,7 +70,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             state: Mutex::new(Contents {
                 pending: FxHashMap::default(),
                 completed: Vec::new(),
-                logs: LogBuffer::new(crate::worker::MAX_QUEUED_LOGS),
+                logs: LogBuffer::new(MAX_QUEUED_LOGS),
                 log_holds: 0,
                 locks: FxHashMap::default(),
                 last_lock: 0,
