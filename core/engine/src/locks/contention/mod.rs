@@ -21,12 +21,14 @@ use fairlock_protocol::{Key, Millis, Token};
 use recent::RecentWaits;
 use std::cmp::Reverse;
 use std::sync::Arc;
-use streak::FailureStreak;
+use streak::{FailedWait, FailureStreak};
 
 const ENTRIES_PER_SET: usize = 8;
 /// In the choice of an entry to replace, one failed wait ranks like this many granted ones.
 const FAILURE_RANK: u64 = 8;
-/// The rank of a key whose holder has caused a failure and still holds it.
+/// While a set has at most this many keys that may be stuck, none of them is replaced.
+const RESERVED_FOR_STUCK: usize = ENTRIES_PER_SET / 2;
+/// The least rank of a key that may be stuck, once a set has more of them.
 const STUCK_RANK: u64 = 2 * FAILURE_RANK;
 /// The maximum number of a key's present waiters whose time is added to its total.
 const COUNTED_WAITERS: usize = 1000;
@@ -88,17 +90,22 @@ struct Entry {
 }
 
 impl Entry {
-    /// The entry with the lowest rank in a set is replaced. A holder that may be stuck has a rank of
-    /// its own, because the failures behind it can be minutes apart. The oldest of those wins a tie.
-    fn eviction_rank(&self, now: Time, table: &LockTable) -> (u64, Option<Reverse<Time>>) {
+    fn stuck_since(&self, now: Time, table: &LockTable) -> Option<Time> {
+        self.streak.as_ref()?.stuck_since(now, table)
+    }
+
+    /// The entry with the lowest rank in a set is replaced. A key that may be stuck has at least
+    /// `stuck_rank`, because its failures can be minutes apart. The oldest of those wins a tie.
+    fn eviction_rank(
+        &self,
+        now: Time,
+        table: &LockTable,
+        stuck_rank: u64,
+    ) -> (u64, Option<Reverse<Time>>) {
         let totals = self.recent.totals(now);
         let rank = totals.granted + totals.failed * FAILURE_RANK;
-        match self
-            .streak
-            .as_ref()
-            .and_then(|streak| streak.stuck_since(now, table))
-        {
-            Some(since) => (rank.max(STUCK_RANK), Some(Reverse(since))),
+        match self.stuck_since(now, table) {
+            Some(since) => (rank.max(stuck_rank), Some(Reverse(since))),
             None => (rank, None),
         }
     }
@@ -134,8 +141,14 @@ impl Contention {
             set.push(entry);
             return set.last_mut().expect("the set is not empty");
         }
+        let stuck = set.iter().filter_map(|entry| entry.stuck_since(now, table));
+        let stuck_rank = if stuck.count() <= RESERVED_FOR_STUCK {
+            u64::MAX
+        } else {
+            STUCK_RANK
+        };
         let entries = set.iter_mut();
-        let least = entries.min_by_key(|entry| entry.eviction_rank(now, table));
+        let least = entries.min_by_key(|entry| entry.eviction_rank(now, table, stuck_rank));
         let least = least.expect("the set is full");
         *least = entry;
         least
@@ -177,12 +190,16 @@ impl Engine {
         self.counters.failed_waits[how as usize] += 1;
         let entry = self.contention.entry(now, table, waiter);
         entry.recent.record_failure(now, table.since(waiter));
-        let blocker = table.blocking_grant(request.lock);
+        let wait = FailedWait {
+            how,
+            waited: now.since(table.since(waiter)),
+            blockers: table.blockers(request.lock),
+        };
         let Some(streak) = &mut entry.streak else {
-            entry.streak = Some(FailureStreak::new(now, blocker));
+            entry.streak = Some(FailureStreak::new(now, wait));
             return;
         };
-        if let Some(cause) = streak.record_failure(now, blocker) {
+        if let Some(cause) = streak.record_failure(now, wait) {
             let holder = table.inspect(now, key.as_ref());
             self.failing_keys.push_back(FailingKey {
                 key: key.clone(),

@@ -1,23 +1,36 @@
-//! Decides whether the waits for one key keep failing, and why.
+//! Decides whether the waits for one key keep failing, and why. Two detectors see every failure:
 //!
-//! While one holder blocks the key, every failure counts. If the holder changes, the key may merely
-//! be busy, so failures count only while they are both frequent and a noticeable share of the waits.
+//! - [`Stuck`] follows the failures behind one holder. No wait succeeds there, so few are enough.
+//! - [`Overload`] follows them across holders. The key may then merely be busy, so the failures must
+//!   be a noticeable share of both the waits and the time.
 
-use crate::locks::{GrantId, LockTable};
+use super::WaitFailure;
+use crate::locks::LockTable;
+use crate::locks::table::Blockers;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
 /// A streak becomes an incident when it is this long.
 const REPORT_AFTER: Millis = Millis(60_000);
+
 /// The longest time between two failures behind one holder. A scheduled job fails only once per run.
 const MAX_STUCK_GAP: Millis = Millis(15 * 60_000);
-/// The longest time between two failures behind different holders.
-const MAX_OVERLOAD_GAP: Millis = Millis(30_000);
-/// The share of failures is measured over samples of this length, so that one burst of failures
-/// cannot make later ones look frequent.
+/// The evidence for a stuck holder: two timeouts, or other failures in six different seconds. A
+/// waiter that leaves says less than one that times out, because its process may just be restarting.
+const STUCK_EVIDENCE: u32 = 6;
+const TIMEOUT_EVIDENCE: u32 = 3;
+
+/// The longest time between two failures in an overload. It covers a stampede once a minute.
+const MAX_OVERLOAD_GAP: Millis = Millis(90_000);
 const MIN_SAMPLE_TIME: Millis = Millis(20_000);
-/// A key is overloaded if at least one wait in this many fails.
+/// One burst of failures fills only one sample, so it is no overload.
+const MIN_SAMPLES: u32 = 2;
+/// In an overload, at least one wait in this many fails.
 const MAX_WAITS_PER_FAILURE: u64 = 20;
+/// In an overload, the failed waits add up to at least the elapsed time divided by this.
+const MAX_ELAPSED_PER_FAILED_TIME: u64 = 4;
+/// A shorter failed wait counts as this long, so that a short limit cannot hide frequent failures.
+const MIN_FAILED_TIME: Millis = Millis(1000);
 
 /// Why the waits for a key keep failing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,135 +51,187 @@ impl FailureCause {
     }
 }
 
-/// The time from one failure to a later one.
+/// A wait that has just failed.
 #[derive(Clone, Copy)]
-struct Interval {
-    first: Time,
-    last: Time,
+pub(super) struct FailedWait {
+    pub(super) how: WaitFailure,
+    pub(super) waited: Millis,
+    pub(super) blockers: Blockers,
 }
 
-impl Interval {
-    fn at(now: Time) -> Self {
+/// The failures behind one holder.
+struct Stuck {
+    blockers: Blockers,
+    first: Time,
+    last: Time,
+    evidence: u32,
+}
+
+impl Stuck {
+    fn new(now: Time, wait: FailedWait) -> Self {
         Self {
+            blockers: wait.blockers,
             first: now,
             last: now,
+            evidence: match wait.how {
+                WaitFailure::TimedOut => TIMEOUT_EVIDENCE,
+                WaitFailure::Cancelled | WaitFailure::Disconnected => 1,
+            },
         }
     }
 
-    fn length(self) -> Millis {
-        self.last.since(self.first)
-    }
-
-    fn is_reportable(self) -> bool {
-        self.length() >= REPORT_AFTER
-    }
-
-    /// Returns whether the interval has just become reportable.
-    fn extend(&mut self, now: Time) -> bool {
-        let was_reportable = self.is_reportable();
+    /// Adds a failure, and returns whether the holder has just become reportable.
+    fn extend(&mut self, now: Time, wait: FailedWait) -> bool {
+        let was_reportable = self.length() >= REPORT_AFTER;
+        let second = |time: Time| time.0 / 1_000_000;
+        if wait.how == WaitFailure::TimedOut || second(now) != second(self.last) {
+            self.evidence = STUCK_EVIDENCE.min(self.evidence + Self::new(now, wait).evidence);
+        }
+        self.blockers = wait.blockers;
         self.last = now;
-        self.is_reportable() && !was_reportable
+        !was_reportable && self.length() >= REPORT_AFTER
+    }
+
+    fn length(&self) -> Millis {
+        if self.evidence < STUCK_EVIDENCE {
+            return Millis(0);
+        }
+        self.last.since(self.first)
     }
 }
 
-/// Consecutive samples of a key's waits, each with a noticeable share of failures.
-struct Overload {
-    /// Covers the complete samples.
-    interval: Interval,
-    /// The waits that have ended in the incomplete sample.
+/// The waits that have ended during part of a streak.
+#[derive(Default)]
+struct Sample {
     waits: u64,
-    /// Those of them that failed.
     failures: u64,
+    failed_millis: u64,
+}
+
+impl Sample {
+    fn add_failure(&mut self, waited: Millis) {
+        self.waits += 1;
+        self.failures += 1;
+        self.failed_millis = self
+            .failed_millis
+            .saturating_add(waited.max(MIN_FAILED_TIME).0);
+    }
+
+    fn shows_overload(&self, elapsed: Millis) -> bool {
+        self.failures * MAX_WAITS_PER_FAILURE >= self.waits
+            && self.failed_millis >= elapsed.0 / MAX_ELAPSED_PER_FAILED_TIME
+    }
+}
+
+/// Consecutive samples that each show an overload.
+struct Overload {
+    first: Time,
+    complete_samples: u32,
+    /// The end of the complete samples, and the start of `sample`.
+    sampled_until: Time,
+    sample: Sample,
+    /// Whether these failures have caused an incident, for either reason.
+    is_reported: bool,
 }
 
 impl Overload {
-    fn new(interval: Interval) -> Self {
+    fn new(now: Time) -> Self {
         Self {
-            interval,
-            waits: 0,
-            failures: 0,
+            first: now,
+            complete_samples: 0,
+            sampled_until: now,
+            sample: Sample::default(),
+            is_reported: false,
         }
     }
 
-    /// Ends the sample if it is long enough. Returns whether the overload has become reportable.
+    /// Ends the sample if it is long enough. Returns whether the key has just become reportable.
     fn end_sample(&mut self, now: Time) -> bool {
-        if now < self.interval.last.after(MIN_SAMPLE_TIME) {
+        // After a report, longer samples keep a short lull from ending the alert.
+        let min_time = if self.is_reported {
+            REPORT_AFTER
+        } else {
+            MIN_SAMPLE_TIME
+        };
+        let elapsed = now.since(self.sampled_until);
+        if elapsed < min_time {
             return false;
         }
-        if self.failures * MAX_WAITS_PER_FAILURE < self.waits {
-            self.interval = Interval::at(now);
+        if !std::mem::take(&mut self.sample).shows_overload(elapsed) {
+            *self = Self::new(now);
+            return false;
         }
-        *self = Self::new(self.interval);
-        self.interval.extend(now)
+        self.complete_samples = self.complete_samples.saturating_add(1);
+        self.sampled_until = now;
+        let is_new = !self.is_reported && self.length() >= REPORT_AFTER;
+        self.is_reported |= is_new;
+        is_new
+    }
+
+    fn length(&self) -> Millis {
+        if self.complete_samples < MIN_SAMPLES && !self.is_reported {
+            return Millis(0);
+        }
+        self.sampled_until.since(self.first)
     }
 }
 
 /// The consecutive failures of the waits for one key.
 pub(super) struct FailureStreak {
-    /// The grant that blocked the latest failed wait.
-    holder: Option<GrantId>,
-    /// The failures behind `holder`, so it ends with the key's latest failure.
-    behind_holder: Interval,
+    stuck: Stuck,
     overload: Overload,
 }
 
 impl FailureStreak {
     /// Starts a streak with its first failure.
-    pub(super) fn new(now: Time, holder: Option<GrantId>) -> Self {
+    pub(super) fn new(now: Time, wait: FailedWait) -> Self {
         Self {
-            holder,
-            behind_holder: Interval::at(now),
-            overload: Overload::new(Interval::at(now)),
+            stuck: Stuck::new(now, wait),
+            overload: Overload::new(now),
         }
     }
 
     pub(super) fn record_grant(&mut self) {
-        self.overload.waits += 1;
+        self.overload.sample.waits += 1;
     }
 
     /// Returns a cause once for each stuck holder, and once for each overload.
-    pub(super) fn record_failure(
-        &mut self,
-        now: Time,
-        holder: Option<GrantId>,
-    ) -> Option<FailureCause> {
-        // The failures behind a stuck holder do not show an overload.
-        if self.failed_within(now, MAX_OVERLOAD_GAP) && !self.behind_holder.is_reportable() {
-            self.overload.waits += 1;
-            self.overload.failures += 1;
+    pub(super) fn record_failure(&mut self, now: Time, wait: FailedWait) -> Option<FailureCause> {
+        if self.failed_within(now, MAX_OVERLOAD_GAP) {
+            self.overload.sample.add_failure(wait.waited);
         } else {
-            self.overload = Overload::new(Interval::at(now));
+            self.overload = Overload::new(now);
         }
-        if holder.is_some() && holder == self.holder && self.failed_within(now, MAX_STUCK_GAP) {
-            let is_stuck = self.behind_holder.extend(now);
+        if self.failed_within(now, MAX_STUCK_GAP) && self.stuck.blockers.overlaps(wait.blockers) {
+            let is_stuck = self.stuck.extend(now, wait);
+            self.overload.is_reported |= is_stuck;
             return is_stuck.then_some(FailureCause::StuckHolder);
         }
-        self.holder = holder;
-        self.behind_holder = Interval::at(now);
+        self.stuck = Stuck::new(now, wait);
         let is_overloaded = self.overload.end_sample(now);
         is_overloaded.then_some(FailureCause::Overloaded)
     }
 
     /// Returns the time of the first failure behind the present holder, unless it has had none.
     pub(super) fn stuck_since(&self, now: Time, table: &LockTable) -> Option<Time> {
-        let is_blocked = self.failed_within(now, MAX_STUCK_GAP)
-            && self.holder.is_some_and(|holder| table.is_blocking(holder));
-        is_blocked.then_some(self.behind_holder.first)
+        let is_blocked =
+            self.failed_within(now, MAX_STUCK_GAP) && table.is_still_blocked(self.stuck.blockers);
+        is_blocked.then_some(self.stuck.first)
     }
 
     /// Returns the time for which waits have kept failing, or zero if they have stopped.
     pub(super) fn length(&self, now: Time, table: &LockTable) -> Millis {
         if self.failed_within(now, MAX_OVERLOAD_GAP) {
-            let overload = self.overload.interval.length();
-            self.behind_holder.length().max(overload)
+            self.stuck.length().max(self.overload.length())
         } else if self.stuck_since(now, table).is_some() {
-            self.behind_holder.length()
+            self.stuck.length()
         } else {
             Millis(0)
         }
     }
 
     fn failed_within(&self, now: Time, gap: Millis) -> bool {
-        now <= self.behind_holder.last.after(gap)
+        // Every failure either extends or replaces `stuck`.
+        now <= self.stuck.last.after(gap)
     }
 }

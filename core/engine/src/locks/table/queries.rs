@@ -2,7 +2,9 @@
 //!
 //! A retained grant counts as holding its key.
 
-use super::{GrantId, LockRequest, LockRow, LockTable, QueueCursor, RequestState, WaiterRow};
+use super::{
+    Blockers, GrantId, LockRequest, LockRow, LockTable, QueueCursor, RequestState, WaiterRow,
+};
 use crate::locks::collections::LockSlot;
 use crate::locks::tokens::term_of;
 #[cfg(any(test, feature = "test-util"))]
@@ -90,19 +92,22 @@ impl LockTable {
         Some(self.row(now, grant))
     }
 
-    /// Returns the grant that stays the same for as long as a key is stuck. One reader is enough to
-    /// block every writer, but a semaphore is stuck only if it grants no new permit.
-    pub(in crate::locks) fn blocking_grant(&self, lock: LockSlot) -> Option<GrantId> {
-        let mut grants = self.grants_of(lock, None);
-        match self.latest_mode(lock) {
-            Mode::Permit(_) => grants.next_back(),
-            _ => grants.next(),
+    pub(in crate::locks) fn blockers(&self, lock: LockSlot) -> Blockers {
+        let is_semaphore = self.latest_mode(lock).limit().is_some();
+        Blockers {
+            oldest: self.grants_of(lock, None).next().filter(|_| !is_semaphore),
+            newest: self.grants_of(lock, None).next_back(),
         }
     }
 
-    /// Returns whether a grant is still the [blocking grant](Self::blocking_grant) of its key.
-    pub(in crate::locks) fn is_blocking(&self, grant: GrantId) -> bool {
-        self.holds(grant) && self.blocking_grant(self.requests[grant.slot].lock) == Some(grant)
+    /// Returns whether one of a key's earlier blockers is unchanged.
+    pub(in crate::locks) fn is_still_blocked(&self, earlier: Blockers) -> bool {
+        let mut grants = [earlier.oldest, earlier.newest].into_iter().flatten();
+        let held = grants.find(|&grant| self.holds(grant));
+        held.is_some_and(|grant| {
+            self.blockers(self.requests[grant.slot].lock)
+                .overlaps(earlier)
+        })
     }
 
     /// Lists the holders of a key in token order, from the start or after a token.

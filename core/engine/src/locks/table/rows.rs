@@ -12,6 +12,22 @@ pub struct GrantId {
     pub(in crate::locks) slot: RequestSlot,
 }
 
+/// The grants of which at least one stays the same for as long as their key is stuck.
+#[derive(Clone, Copy)]
+pub(in crate::locks) struct Blockers {
+    /// One reader is enough to block every writer. One permit blocks nobody, so it is left out.
+    pub(super) oldest: Option<GrantId>,
+    /// This stays the same while the key grants nothing.
+    pub(super) newest: Option<GrantId>,
+}
+
+impl Blockers {
+    pub(in crate::locks) fn overlaps(self, other: Self) -> bool {
+        (self.oldest.is_some() && self.oldest == other.oldest)
+            || (self.newest.is_some() && self.newest == other.newest)
+    }
+}
+
 /// A held key and one of its holders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRow<'a> {

@@ -158,7 +158,7 @@ fn stuck_holder_is_reported_once_however_its_waits_fail() {
         assert_eq!(scene.streak_seconds(), 119);
         assert_eq!(scene.failed_waits(), counts);
         scene.grant();
-        scene.server.advance(31 * SECOND);
+        scene.server.advance(91 * SECOND);
         assert_eq!(scene.streak_seconds(), 0);
     }
 }
@@ -174,7 +174,7 @@ fn overloaded_key_is_reported_once_however_its_waits_fail() {
         }
         assert_eq!(scene.incidents(), [OVERLOADED]);
         assert_eq!(scene.streak_seconds(), 120);
-        scene.server.advance(31 * SECOND);
+        scene.server.advance(91 * SECOND);
         assert_eq!(scene.streak_seconds(), 0);
     }
 }
@@ -252,9 +252,73 @@ fn one_old_reader_is_stuck_but_one_old_permit_is_not() {
 }
 
 #[test]
+fn writer_is_stuck_while_readers_only_leave() {
+    let mut scene = Scene::new();
+    let Scene { holder, waiter, .. } = scene;
+    for lease in [40, 80, 120, 160] {
+        scene
+            .server
+            .acquire(holder, &format!("A other {lease} - mode=shared"));
+    }
+    for _ in 0..3 {
+        scene.server.request(waiter, "A other 30 1");
+        scene.server.advance(45 * SECOND);
+    }
+    assert_eq!(scene.incidents(), ["other: one holder is stuck"]);
+}
+
+#[test]
+fn streak_continues_from_one_stuck_holder_to_the_next() {
+    let mut scene = Scene::new();
+    for second in 1..200 {
+        if second % 70 == 0 {
+            scene.grant();
+        }
+        scene.time_out();
+        assert_eq!(scene.streak_seconds() >= 60, second > 60, "{second}");
+    }
+    assert_eq!(scene.incidents(), [STUCK, STUCK]);
+}
+
+#[test]
+fn stampede_every_minute_is_an_overload() {
+    let mut scene = Scene::new();
+    for _ in 0..3 {
+        scene.grant();
+        scene
+            .server
+            .request(scene.waiter, &["A k 30 1"; 50].join("\n"));
+        scene.server.advance(MINUTE);
+    }
+    assert_eq!(scene.incidents(), [OVERLOADED]);
+}
+
+#[test]
+fn key_with_long_holds_and_few_failures_can_be_overloaded() {
+    let mut scene = Scene::new();
+    for _ in 0..3 {
+        scene.server.request(scene.waiter, "A k 30 40");
+        scene.server.advance(45 * SECOND);
+        scene.grant();
+    }
+    assert_eq!(scene.incidents(), [OVERLOADED]);
+}
+
+#[test]
+fn few_cancellations_do_not_make_a_long_holder_stuck() {
+    let mut scene = Scene::new();
+    for count in 1..=6 {
+        scene.cancel();
+        assert_eq!(scene.streak_seconds() >= 60, count == 6);
+        scene.server.advance(MINUTE);
+    }
+    assert_eq!(scene.incidents(), [STUCK]);
+}
+
+#[test]
 fn occasional_failures_are_not_reported() {
     // A busy key with few failures among its waits, and a quiet key with time between them.
-    for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 30 * SECOND)] {
+    for (grants, pause) in [(30, 0), (30, 20 * SECOND), (1, 20 * SECOND)] {
         let mut scene = Scene::new();
         for _ in 0..70 {
             (0..grants).for_each(|_| scene.grant());
@@ -276,6 +340,7 @@ fn deployment_does_not_make_later_failures_look_frequent() {
     scene.server.input(Input::Closed(client));
     scene.server.advance(SECOND);
     assert_eq!(scene.failed_waits(), [0, 0, 500]);
+    scene.server.advance(70 * SECOND);
     for _ in 0..20 {
         (0..30).for_each(|_| scene.grant());
         scene.time_out();
@@ -394,6 +459,24 @@ fn keys_with_one_wait_do_not_hide_a_stuck_job() {
     scene.flood(10_000, "0.01");
     scene.server.advance(9 * MINUTE);
     scene.flood(10_000, "3600");
+    scene.time_out();
+    assert_eq!(scene.incidents(), [STUCK]);
+}
+
+#[test]
+fn keys_with_several_failures_do_not_hide_a_stuck_job() {
+    let mut scene = Scene::new();
+    scene.time_out();
+    for batch in 0..100 {
+        let lines = (0..100).map(|number| {
+            let wait = format!("\nA other{batch}:{number} 30 0.001");
+            format!("A other{batch}:{number} 0.004 -{}", wait.repeat(3))
+        });
+        let lines = lines.collect::<Vec<_>>().join("\n");
+        scene.server.request(scene.waiter, &lines);
+        scene.server.advance(10);
+    }
+    scene.server.advance(MINUTE);
     scene.time_out();
     assert_eq!(scene.incidents(), [STUCK]);
 }
