@@ -107,7 +107,7 @@ class _Instrumentation:
         }
 
     def start_span(self, keys: _convert.Keys, options: Options) -> _Span:
-        # The SDK sets this during an export. A span for the exporter's own lock would start another.
+        # The SDK sets this during an export, so that an exporter's lock starts no further export.
         if context.get_value(context._SUPPRESS_INSTRUMENTATION_KEY):
             return _Span(None, waits=False)
         key = min(keys, default=b"") if isinstance(keys, list) else keys
