@@ -589,6 +589,10 @@ impl Session {
             for id in cx.scheduler.ids() {
                 cx.terminate(id, Error::closed());
             }
+            // Otherwise the next use of a lost lock would restart the timer for its release.
+            for id in cx.locks.ids() {
+                cx.locks.update(id, TrackedLock::skip_release);
+            }
             debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
             cx.router.pool.shut_down();
         }

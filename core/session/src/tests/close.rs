@@ -80,6 +80,8 @@ fn lost_lock_keeps_closed_session_for_the_rest_of_its_lease() {
             h.advance(SECOND);
         }
         assert!(h.finished);
+        h.submit(Command::ReleaseLock { lock });
+        assert_eq!(h.session.poll_timeout(), None);
     }
 }
 
