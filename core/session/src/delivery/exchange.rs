@@ -1,19 +1,18 @@
 //! The state that all operations share: where the request is and which replies are outstanding.
 
 use crate::delivery::router::{Route, Router};
+use crate::durations::{BACKOFF_STEP, MAX_BACKOFF};
 use crate::error::Error;
 use crate::io::{CallId, KeyHash, OperationId, PoolConnectionId, PoolSlot};
 use crate::pool::connection::{AttemptError, Transmission};
 use crate::pool::{Pool, Reachability, Transition};
-use crate::time::{MILLISECOND, Micros, Timestamp};
+use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
 
 /// The number of consecutive redirects that a request follows.
 const MAX_REDIRECTS: u32 = 8;
 /// The number of consecutive redirects that are followed without a delay.
 const IMMEDIATE_REDIRECTS: u32 = 2;
-const BACKOFF_STEP: Micros = 20 * MILLISECOND;
-const MAX_BACKOFF: Micros = 200 * MILLISECOND;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RouteState {

@@ -16,12 +16,11 @@
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::delivery::router::{Route, Router};
+use crate::durations::{BUSY_PING_INTERVAL, MIN_RECONNECT_DELAY, SILENT_DIAL, STALL_DELAY};
 use crate::error::{Error, ErrorKind};
 use crate::option_name::option;
 use crate::pool::connection::Connection;
-use crate::pool::liveness::{BUSY_PING_INTERVAL, STALL_DELAY};
-use crate::pool::redial::{self, SILENT_DIAL};
-use crate::pool::{MIN_RECONNECT_DELAY, Pool};
+use crate::pool::{Pool, redial};
 use crate::time::{Micros, Timestamp, seconds};
 
 #[derive(Clone, Copy)]

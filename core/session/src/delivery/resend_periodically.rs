@@ -4,13 +4,11 @@
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::delivery::router::{Route, Router};
+use crate::durations::{RETRANSMIT_INTERVAL, RETRANSMIT_TIMEOUT};
 use crate::error::Error;
 use crate::io::PoolSlot;
 use crate::pool::Pool;
-use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, earliest};
-
-const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
-pub(crate) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
+use crate::time::{Micros, Timestamp, earliest};
 
 pub(crate) struct ResendPeriodically {
     started_at: Timestamp,

@@ -6,14 +6,13 @@
 
 use crate::Address;
 use crate::delivery::router::{Route, Router};
+use crate::durations::REPLAY_WINDOW;
 use crate::io::{OperationId, PoolSlot};
 use crate::pool::connection::Connection;
-use crate::time::{Micros, SECOND, Timestamp};
+use crate::time::Timestamp;
 use fairlock_protocol::{Key, Tag, Token};
 use std::collections::VecDeque;
 
-/// Anything confirmed longer ago is assumed to have been replicated.
-pub(crate) const REPLAY_WINDOW: Micros = 3 * SECOND;
 /// Beyond this limit the oldest entries are dropped, leaving their cleanup to lease expiry.
 const MAX_ENTRIES: usize = 65_536;
 

@@ -5,14 +5,12 @@
 
 use super::query::held_lock;
 use crate::delivery::exchange::{Exchange, Trigger};
+use crate::durations::{HOLDER_CHECK_INTERVAL, HOLDER_CHECK_TIMEOUT};
 use crate::io::{CallOutcome, OperationId, PoolSlot};
 use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::{Micros, SECOND, Timestamp};
 use fairlock_protocol::{GrantState, Key, Opcode, Reply, Request};
 
-/// The least time between two checks of one client, however many requests are waiting.
-const HOLDER_CHECK_INTERVAL: Micros = SECOND;
-const HOLDER_CHECK_TIMEOUT: Micros = 5 * SECOND;
 /// The number of a key's oldest holders that are checked.
 const MAX_HOLDERS: u32 = 100;
 

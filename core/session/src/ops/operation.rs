@@ -2,6 +2,7 @@
 
 use crate::delivery::exchange::{Exchange, RouteState, Trigger};
 use crate::delivery::router::Router;
+use crate::durations::WAIT_WARNING_INTERVAL;
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, ClientEvent, LockId, OperationId};
 use crate::locks::join::Joins;
@@ -13,14 +14,11 @@ use crate::log::{LogLevel, LogRecord};
 use crate::ops::scheduler::{OpTask, Scheduler};
 use crate::pool::connection::Transmission;
 use crate::text::quote_key;
-use crate::time::{Micros, SECOND, Timestamp};
+use crate::time::{Micros, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::Duration;
-
-/// The least time between two warnings that explain a wait.
-const WAIT_WARNING_INTERVAL: Micros = 60 * SECOND;
 
 pub(crate) enum OpInput<'a> {
     Trigger(Trigger),

@@ -4,10 +4,11 @@
 use super::cancel::CancelOp;
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
-use crate::delivery::resend_periodically::{RETRANSMIT_TIMEOUT, ResendPeriodically};
+use crate::delivery::resend_periodically::ResendPeriodically;
+use crate::durations::{REPLAY_WINDOW, RETRANSMIT_TIMEOUT};
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::io::{CallId, CallOutcome, LockId, OperationId, PoolSlot};
-use crate::locks::replay_log::{REPLAY_WINDOW, Replay};
+use crate::locks::replay_log::Replay;
 use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
 use crate::ops::operation::{OpContext, OpInput, Operation};

@@ -9,18 +9,15 @@
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::resend_periodically::ResendPeriodically;
+use crate::durations::{MIN_RENEW_INTERVAL, VERIFY_INTERVAL};
 use crate::error::{Error, ErrorExt, ErrorKind, LostReason};
 use crate::io::{AcquireRequest, CallId, CallOutcome, LockId, OperationId};
 use crate::locks::lease::Lease;
 use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
 use crate::ops::operation::{OpContext, OpInput, Operation};
-use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, micros};
+use crate::time::{Micros, Timestamp, micros};
 use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
-
-/// Keeps a very short lease from flooding an unresponsive server with retransmissions.
-const MIN_INTERVAL: Micros = 25 * MILLISECOND;
-const VERIFY_INTERVAL: Micros = SECOND;
 
 #[derive(Clone, Copy)]
 enum RenewTarget {
@@ -358,7 +355,7 @@ impl Operation for RenewOp {
 
 /// Returns the retransmission interval for renewing `lease`.
 fn interval(lease: Millis) -> Micros {
-    (micros(lease) / 12).max(MIN_INTERVAL)
+    (micros(lease) / 12).max(MIN_RENEW_INTERVAL)
 }
 
 fn not_held(lock: Option<&TrackedLock>) -> Error {

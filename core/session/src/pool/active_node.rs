@@ -23,22 +23,12 @@
 //! After every change of node, and every reconnect, the client verifies its locks.
 
 use crate::Address;
+use crate::durations::{DECLINE_TIMEOUT, MIN_SILENCE, PROMPT_PING_TIMEOUT};
 use crate::io::PoolSlot;
 use crate::pool::connection::{Connection, Greeting, Transmission};
-use crate::time::{MILLISECOND, Micros, SECOND, Timestamp};
+use crate::time::Timestamp;
 use fairlock_protocol::{Opcode, Role};
 use std::cmp::Reverse;
-
-/// How long the own node has at least to answer the ping of rule 2, in addition to two round trips.
-/// This delays the failover from a frozen node.
-const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
-/// How long the client must also have waited for any reply. This allows for two TCP
-/// retransmissions. With the default `failure_timeout`, a frozen node has been silent for longer
-/// when it is replaced.
-const MIN_SILENCE: Micros = 750 * MILLISECOND;
-/// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
-/// leaves a call part of the default `retry_for` to try the other nodes.
-const DECLINE_TIMEOUT: Micros = 2 * SECOND;
 
 /// One connection's evidence of whether its server is active. Only this module changes it.
 #[derive(Default)]

@@ -6,12 +6,10 @@
 //! cluster.
 
 use crate::Address;
-use crate::time::{MILLISECOND, Micros, Timestamp};
+use crate::durations::BRIEF_WAIT;
+use crate::time::Timestamp;
 use fairlock_protocol::ClusterId;
 use std::collections::BTreeSet;
-
-/// How long the first choice waits for the other addresses.
-const BRIEF_WAIT: Micros = 200 * MILLISECOND;
 
 /// A cluster, as one of its nodes describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]

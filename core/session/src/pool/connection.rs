@@ -1,17 +1,16 @@
 //! One connection of the pool: its state, its buffers and what is known about the server.
 
+use crate::durations::STABLE_AFTER;
 use crate::io::{PoolConnectionId, PoolSlot};
 use crate::pool::active_node::RoleEvidence;
 use crate::pool::cluster_selector::{ClusterReport, DialProgress, ServerReport};
 use crate::pool::liveness::Liveness;
-use crate::time::{Micros, SECOND, Timestamp};
+use crate::time::{Micros, Timestamp};
 use crate::{Address, ConnectionError};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Millis, Request, Role, Tag};
 use std::collections::VecDeque;
 
-/// A connection that breaks sooner than this after its handshake is flapping.
-const STABLE_AFTER: Micros = SECOND;
 /// After this many consecutive flaps, reconnects are no longer immediate.
 const MAX_FLAPS: u32 = 8;
 

@@ -11,18 +11,10 @@
 //! retransmissions and the time before the ping, so an idle connection may be replaced after a
 //! shorter gap than a busy one.
 
-use crate::time::{Micros, SECOND, Timestamp};
-
-/// The idle time, in either direction, before a ping.
-const PING_INTERVAL: Micros = 5 * SECOND;
-/// Replaces [`PING_INTERVAL`] while a request is in flight.
-pub(crate) const BUSY_PING_INTERVAL: Micros = SECOND;
-/// The time after a ping at which a connection without a response is stalled.
-pub(crate) const STALL_DELAY: Micros = SECOND;
-/// The silence after which a stalled connection is closed.
-const SILENCE_TIMEOUT: Micros = 10 * SECOND;
-/// The server's idle timeout. Only a process that was paused sees a silence this long.
-const MAX_SILENCE: Micros = 15 * SECOND;
+use crate::durations::{
+    BUSY_PING_INTERVAL, MAX_SILENCE, PING_INTERVAL, SILENCE_TIMEOUT, STALL_DELAY,
+};
+use crate::time::Timestamp;
 
 /// What to do with a connection whose deadline has passed.
 pub(crate) enum Verdict {

@@ -14,26 +14,24 @@ pub(crate) mod liveness;
 pub(crate) mod redial;
 
 use crate::Address;
+use crate::durations::{
+    MAX_RECONNECT_INTERVAL, MIN_RECONNECT_DELAY, RECONNECT_INTERVAL, SILENT_DIAL,
+};
 use crate::error::Error;
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::log::{LogLevel, LogRecord};
 use crate::text::escape_line;
-use crate::time::{MILLISECOND, Micros, SECOND, Timestamp, from_duration, seconds};
+use crate::time::{Micros, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
 use active_node::{ActiveNode, Source};
 use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
 use fairlock_protocol::{HelloReply, Opcode, Tag};
 use liveness::Verdict;
-use redial::{ReopenSchedule, SILENT_DIAL};
+use redial::ReopenSchedule;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
-const RECONNECT_INTERVAL: Micros = 3 * SECOND;
-/// The backoff limit for a discovered connection that no request depends on.
-const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
-/// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
-pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
 /// The limit on discovered connections, which equals the maximum cluster size.
 const MAX_DISCOVERED: usize = 16;
 

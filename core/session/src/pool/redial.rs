@@ -9,13 +9,11 @@
 //!
 //! Reconnecting after a failure and connecting to peers are routine, and belong to the [`Pool`].
 
+use crate::durations::{MIN_RECONNECT_DELAY, SILENT_DIAL};
 use crate::pool::connection::{AttemptError, Connection};
-use crate::pool::{MIN_RECONNECT_DELAY, Pool, Transition};
-use crate::time::{Micros, SECOND, Timestamp};
+use crate::pool::{Pool, Transition};
+use crate::time::Timestamp;
 use fairlock_protocol::Request;
-
-/// How long a call waits for a dial before it starts another one.
-pub(crate) const SILENT_DIAL: Micros = SECOND;
 
 /// Replaces the later of two unanswered dials to a single address, because a load balancer may
 /// then choose another node. The earlier one continues, in case the handshake is only slow.

@@ -10,6 +10,7 @@ use crate::delivery::errors;
 use crate::delivery::exchange::Trigger;
 use crate::delivery::resend_on_failure::RetryConfig;
 use crate::delivery::router::Router;
+use crate::durations::CLOSE_TIMEOUT;
 use crate::error::{Error, ErrorExt, LostReason};
 use crate::fence_sql::{self, FenceRow, FenceSql, SqlDialect};
 use crate::io::{
@@ -28,7 +29,7 @@ use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, ConnectionState};
 use crate::pool::hello::HelloIdentity;
 use crate::pool::redial;
-use crate::time::{Micros, SECOND, Timestamp, earliest, from_duration};
+use crate::time::{Timestamp, earliest, from_duration};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
 use std::fmt;
@@ -36,8 +37,6 @@ use std::time::Duration;
 
 /// With this many operations in flight, only releases and `Close` are accepted.
 pub(crate) const MAX_IN_FLIGHT: usize = if cfg!(test) { 1000 } else { 1_000_000 };
-/// How long closing waits for resignations, and for releases and cancels to be confirmed.
-const CLOSE_TIMEOUT: Micros = SECOND;
 
 #[derive(Debug)]
 enum ClientLifecycle {

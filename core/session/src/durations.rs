@@ -1,0 +1,83 @@
+//! The session's fixed durations, each with its rule in `docs/semantics.md`.
+//!
+//! The other timers follow from an option or a measurement: `connect_timeout` and `retry_for`, the
+//! fractions of a lease in `locks/lease.rs` and `ops/renew.rs`, and the wait after a `stale` release
+//! in `ops/release.rs`.
+
+use crate::time::{MILLISECOND, Micros, SECOND};
+
+// Dialing (Clients 2, 3 and 5).
+
+/// The time between two attempts to connect, give or take a tenth.
+pub(crate) const RECONNECT_INTERVAL: Micros = 3 * SECOND;
+/// The backoff limit for a discovered connection that no request depends on.
+pub(crate) const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
+/// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
+pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
+/// How long a call waits for a dial before it starts another one.
+pub(crate) const SILENT_DIAL: Micros = SECOND;
+/// A connection that breaks sooner than this after its handshake is flapping.
+pub(crate) const STABLE_AFTER: Micros = SECOND;
+
+// Liveness (Clients 4).
+
+/// The idle time, in either direction, before a ping.
+pub(crate) const PING_INTERVAL: Micros = 5 * SECOND;
+/// Replaces [`PING_INTERVAL`] while a request is in flight.
+pub(crate) const BUSY_PING_INTERVAL: Micros = SECOND;
+/// The time after a ping at which a connection without a response is stalled.
+pub(crate) const STALL_DELAY: Micros = SECOND;
+/// The silence after which a stalled connection is closed.
+pub(crate) const SILENCE_TIMEOUT: Micros = 10 * SECOND;
+/// The server's idle timeout (Limits 6). Only a process that was paused sees a silence this long.
+pub(crate) const MAX_SILENCE: Micros = 15 * SECOND;
+
+// Choosing a cluster and a node (One cluster 2, Clients 16).
+
+/// How long a new client's first choice waits for the other addresses.
+pub(crate) const BRIEF_WAIT: Micros = 200 * MILLISECOND;
+/// How long an own node with a rival has at least to answer a ping, in addition to two round trips.
+/// This delays the failover from a frozen node.
+pub(crate) const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
+/// How long the client must also have waited for any reply from that node. This allows for two TCP
+/// retransmissions. With the default `failure_timeout`, a frozen node has been silent for longer
+/// when it is replaced.
+pub(crate) const MIN_SILENCE: Micros = 750 * MILLISECOND;
+/// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
+/// leaves a call part of the default `retry_for` to try the other nodes.
+pub(crate) const DECLINE_TIMEOUT: Micros = 2 * SECOND;
+
+// Resending and giving up.
+
+/// How much longer a declined or redirected request waits each time (Clients 5).
+pub(crate) const BACKOFF_STEP: Micros = 20 * MILLISECOND;
+/// The limit of that backoff.
+pub(crate) const MAX_BACKOFF: Micros = 200 * MILLISECOND;
+/// How long after the end of its wait an acquire still tries to get a reply (Clients 6).
+pub(crate) const REPLY_GRACE: Micros = SECOND;
+/// How often a release, a cancellation or a renewal by token is resent (Clients 8).
+pub(crate) const RETRANSMIT_INTERVAL: Micros = 200 * MILLISECOND;
+/// When such a request fails or becomes overdue (Clients 8 and 10).
+pub(crate) const RETRANSMIT_TIMEOUT: Micros = 5 * SECOND;
+/// A request that was confirmed longer ago is assumed to have been replicated (Clients 10).
+pub(crate) const REPLAY_WINDOW: Micros = 3 * SECOND;
+/// Keeps a very short lease from flooding an unresponsive server with renewals (Leases 7).
+pub(crate) const MIN_RENEW_INTERVAL: Micros = 25 * MILLISECOND;
+/// The longest time before a verification is resent (Clients 15).
+pub(crate) const VERIFY_INTERVAL: Micros = SECOND;
+/// How long closing waits for resignations, releases and cancellations (Clients 12).
+pub(crate) const CLOSE_TIMEOUT: Micros = SECOND;
+
+// Explaining a wait (Locks 7, Disconnected holders 5).
+
+/// The wait after which the client looks for its reason, and again whenever the wait has doubled.
+pub(crate) const WAIT_WARNING: Micros = 5 * SECOND;
+/// The length of an unlimited wait that causes a warning. It exceeds the default lease, and is one
+/// of the times at which the client checks the holders.
+pub(crate) const LONG_WAIT: Micros = 8 * WAIT_WARNING;
+/// The least time between two warnings that explain a wait.
+pub(crate) const WAIT_WARNING_INTERVAL: Micros = 60 * SECOND;
+/// The least time between two checks of the holders, however many requests are waiting.
+pub(crate) const HOLDER_CHECK_INTERVAL: Micros = SECOND;
+/// When such a check is given up.
+pub(crate) const HOLDER_CHECK_TIMEOUT: Micros = 5 * SECOND;
