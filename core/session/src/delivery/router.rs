@@ -27,7 +27,7 @@ pub(crate) struct Router {
     /// collide share a connection in the same way.
     pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
     /// The operation that each tag number belongs to.
-    tags: FxHashMap<u64, OperationId>,
+    owners: FxHashMap<u64, OperationId>,
 }
 
 impl Router {
@@ -36,7 +36,7 @@ impl Router {
             pool,
             last_slot: 0,
             pins: BTreeMap::new(),
-            tags: FxHashMap::default(),
+            owners: FxHashMap::default(),
         }
     }
 
@@ -138,19 +138,19 @@ impl Router {
     }
 
     pub(crate) fn tag_owner(&self, tag: Tag) -> Option<OperationId> {
-        self.tags.get(&tag.number).copied()
+        self.owners.get(&tag.number).copied()
     }
 
     pub(crate) fn register_tag(&mut self, tag: Tag, owner: OperationId) {
-        self.tags.insert(tag.number, owner);
+        self.owners.insert(tag.number, owner);
     }
 
     pub(crate) fn unregister_tag(&mut self, tag: Tag) {
-        maps::remove(&mut self.tags, &tag.number);
+        maps::remove(&mut self.owners, &tag.number);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.tags.is_empty() && self.pins.is_empty()
+        self.owners.is_empty() && self.pins.is_empty()
     }
 
     /// Checks that the tags, pins and request counts describe exactly the `exchanges`.
@@ -178,7 +178,7 @@ impl Router {
                 pins += 1;
             }
         }
-        assert_eq!(self.tags, tags);
+        assert_eq!(self.owners, tags);
         assert_eq!(self.pins.len(), pins, "a pin has outlived its operation");
         for (connection, count) in self.pool.iter().zip(in_flight) {
             assert_eq!(connection.stream.liveness.in_flight(), count);

@@ -34,7 +34,7 @@ impl AttachOp {
         cx: &mut OpContext,
     ) {
         cx.lose_own_grant(&key, token);
-        let tag = cx.router.pool.next_tag();
+        let tag = cx.tags.allocate();
         let mut exchange = cx.new_exchange(Some(call), Opcode::Attach, Some(&key));
         exchange.logged_since = options.log.then_some(cx.now);
         exchange.reserve_tag(tag, &mut cx.router);

@@ -62,7 +62,7 @@ impl HolderCheckOp {
     }
 
     fn send(&self, slot: PoolSlot, exchange: &mut Exchange, cx: &mut OpContext) {
-        let tag = cx.router.pool.next_tag();
+        let tag = cx.tags.allocate();
         let request = Request::Holders {
             key: self.key.as_ref(),
             limit: MAX_HOLDERS,

@@ -13,6 +13,7 @@ use crate::locks::{LockState, SetMembership, TrackedLock, TrackedLocks};
 use crate::log::{LogLevel, LogRecord};
 use crate::ops::scheduler::{OpTask, Scheduler};
 use crate::pool::connection::Transmission;
+use crate::tags::Tags;
 use crate::text::quote_key;
 use crate::time::{Micros, Timestamp};
 use fairlock_protocol::{Key, Opcode, Reply, Token};
@@ -59,6 +60,7 @@ pub(crate) struct OpContext {
     /// The time of the input that the session is handling.
     pub(crate) now: Timestamp,
     pub(crate) router: Router,
+    pub(crate) tags: Tags,
     pub(crate) locks: TrackedLocks,
     pub(crate) joins: Joins,
     pub(crate) replay: ReplayLog,
@@ -76,6 +78,7 @@ impl OpContext {
         OpContext {
             now,
             router,
+            tags: Tags::default(),
             locks: TrackedLocks::default(),
             joins: Joins::default(),
             replay: ReplayLog::default(),

@@ -206,7 +206,7 @@ impl ReleaseOp {
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
             Delivery::Send(slot) => {
-                let tag = cx.router.pool.next_tag();
+                let tag = cx.tags.allocate();
                 let request = Request::Release {
                     key: self.key.as_ref(),
                     token: self.token,

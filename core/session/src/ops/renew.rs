@@ -186,7 +186,7 @@ impl RenewOp {
             .handle(trigger, exchange, &mut cx.router, cx.now)
         {
             Delivery::Send(slot) => {
-                let tag = cx.router.pool.next_tag();
+                let tag = cx.tags.allocate();
                 let request = Request::Renew {
                     key: self.key.as_ref(),
                     token: self.token,
@@ -322,7 +322,7 @@ impl Operation for RenewOp {
             OpInput::Reply { request, .. }
                 if matches!(self.target, RenewTarget::Acquire(_))
                     && self.release_after_disconnect.is_some()
-                    && cx.router.pool.predates_disconnect(request.tag) =>
+                    && cx.tags.predates_disconnect(request.tag) =>
             {
                 self.deliver(Trigger::Ready, exchange, cx)
             }

@@ -20,6 +20,7 @@ use crate::durations::{
 use crate::error::Error;
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::log::{LogLevel, LogRecord};
+use crate::tags::Tags;
 use crate::text::escape_line;
 use crate::time::{Micros, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
@@ -67,14 +68,11 @@ pub(crate) struct Pool {
     multiple_seeds: bool,
     discovery: bool,
     pub(crate) connect_timeout: Micros,
-    active: ActiveNode,
-    /// The last tag that was allocated before a node may have started a disconnect timer.
-    last_tag_before_disconnect: u64,
+    pub(crate) active: ActiveNode,
     pub(crate) reopening: Option<ReopenSchedule>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
     last_generation: u64,
-    last_tag: u64,
     rng: fastrand::Rng,
     events: VecDeque<ClientEvent>,
     closed: bool,
@@ -101,11 +99,9 @@ impl Pool {
             discovery: config.follow_redirects != FollowRedirects::Listed,
             connect_timeout: from_duration(config.connect_timeout),
             active: ActiveNode::default(),
-            last_tag_before_disconnect: 0,
             reopening: None,
             peers: Vec::new(),
             last_generation: 0,
-            last_tag: 0,
             rng: fastrand::Rng::with_seed(config.seed),
             events: VecDeque::new(),
             closed: false,
@@ -225,24 +221,6 @@ impl Pool {
         self.active.is_announced() && self.is_active(slot)
     }
 
-    /// Allocates a tag that is unique across all connections.
-    pub(crate) fn next_tag(&mut self) -> Tag {
-        self.last_tag += 1;
-        Tag::first(self.last_tag)
-    }
-
-    /// Continues the tags at a random number, from which they cannot overflow. No acquire may be
-    /// pending, because [`Self::predates_disconnect`] compares tags.
-    pub(crate) fn reseed_tags(&mut self, entropy: u64) {
-        self.last_tag = entropy >> 2;
-        self.last_tag_before_disconnect = 0;
-    }
-
-    /// Returns whether a node may have started a disconnect timer since `tag` was allocated.
-    pub(crate) fn predates_disconnect(&self, tag: Tag) -> bool {
-        tag.number <= self.last_tag_before_disconnect
-    }
-
     pub(crate) fn poll_event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
@@ -255,7 +233,12 @@ impl Pool {
     }
 
     /// Handles the expired deadline of `slot`.
-    pub(crate) fn handle_timeout(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
+    pub(crate) fn handle_timeout(
+        &mut self,
+        slot: PoolSlot,
+        tags: &mut Tags,
+        now: Timestamp,
+    ) -> Option<Transition> {
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
             ConnectionState::Connecting => format!("connect timed out after {timeout}s"),
@@ -263,7 +246,7 @@ impl Pool {
                 format!("handshake timed out after {timeout}s")
             }
             ConnectionState::Established => match self[slot].stream.liveness.handle_timeout(now) {
-                Verdict::Ping => return self.ping_or_close(slot, now),
+                Verdict::Ping => return self.ping_or_close(slot, tags, now),
                 Verdict::Stalled => return None,
                 Verdict::Failed => {
                     let silence = seconds(now - self[slot].stream.liveness.last_received());
@@ -282,7 +265,12 @@ impl Pool {
         Some(self.fail(slot, AttemptError::Other(message), now))
     }
 
-    fn ping_or_close(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
+    fn ping_or_close(
+        &mut self,
+        slot: PoolSlot,
+        tags: &mut Tags,
+        now: Timestamp,
+    ) -> Option<Transition> {
         // After a close, a lock with `release_after_disconnect` is lost unless it is verified
         // in time, which a slow path may not allow.
         let stream = &self[slot].stream;
@@ -290,8 +278,7 @@ impl Pool {
         if is_unused && self.is_seed_healthy() && !self.is_needed(slot) {
             return Some(self.close(slot, false));
         }
-        let tag = self.next_tag();
-        self[slot].send_ping(tag, now);
+        self[slot].send_ping(tags.allocate(), now);
         None
     }
 
@@ -609,10 +596,6 @@ impl Pool {
     /// Handles a failover notification (`N`).
     pub(crate) fn handle_failover(&mut self, address: &str, now: Timestamp) -> Reachability {
         let reachability = self.set_active(address, Source::Announcement, now);
-        // Even a node that succeeds itself has forgotten `release_after_disconnect`.
-        if self.iter().any(|c| c.stream.uses_disconnect_timer) {
-            self.active.require_verification();
-        }
         // The node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
@@ -867,9 +850,6 @@ impl Pool {
             uses_disconnect_timer,
             ..
         } = std::mem::take(&mut self[slot].stream);
-        if uses_disconnect_timer {
-            self.last_tag_before_disconnect = self.last_tag;
-        }
         match std::mem::replace(&mut self[slot].state, ConnectionState::Unused) {
             ConnectionState::Established => Transition::Lost {
                 connection,

@@ -12,6 +12,7 @@
 use crate::durations::{MIN_RECONNECT_DELAY, SILENT_DIAL};
 use crate::pool::connection::{AttemptError, Connection};
 use crate::pool::{Pool, Transition};
+use crate::tags::Tags;
 use crate::time::Timestamp;
 use fairlock_protocol::Request;
 
@@ -34,7 +35,7 @@ pub(crate) fn replace_silent_dial(pool: &mut Pool, now: Timestamp) {
 
 /// Looks for another way to the servers while a stalled connection has requests in flight. It
 /// pings the other connections, and dials a spare one if none of them leads to the same node.
-pub(crate) fn probe(pool: &mut Pool, now: Timestamp) {
+pub(crate) fn probe(pool: &mut Pool, tags: &mut Tags, now: Timestamp) {
     let Some(since) = pool.iter().filter_map(Connection::blocking_since).max() else {
         return;
     };
@@ -42,11 +43,9 @@ pub(crate) fn probe(pool: &mut Pool, now: Timestamp) {
         if pool[slot].is_responsive() && pool[slot].stream.liveness.last_ping() < since {
             // After a split brain, another node can be active without having announced it.
             if !pool.is_active(slot) {
-                let tag = pool.next_tag();
-                pool[slot].send(&Request::Status, tag, now);
+                pool[slot].send(&Request::Status, tags.allocate(), now);
             }
-            let tag = pool.next_tag();
-            pool[slot].send_ping(tag, now);
+            pool[slot].send_ping(tags.allocate(), now);
         }
         let is_attempt = |c: &Connection| !c.is_seed || c.is_connecting();
         if pool.needs_spare(slot)

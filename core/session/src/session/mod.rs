@@ -101,7 +101,7 @@ impl Session {
     /// Processes that are restored from one memory snapshot have the same client ID. If they also
     /// used the same tags, a server would take their requests for retries and repeat one grant.
     pub fn reseed_tags(&mut self, entropy: u64) {
-        self.cx.router.pool.reseed_tags(entropy);
+        self.cx.tags.reseed(entropy);
     }
 
     /// Fails a call with `Cancelled`, unless it has completed.
@@ -302,7 +302,7 @@ impl Session {
         while let Some((deadline, slot)) = cx.router.pool.next_deadline()
             && deadline <= now
         {
-            if let Some(transition) = cx.router.pool.handle_timeout(slot, now) {
+            if let Some(transition) = cx.router.pool.handle_timeout(slot, &mut cx.tags, now) {
                 transitions::handle_transition(transition, cx);
             }
         }
@@ -565,7 +565,7 @@ impl Session {
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
         transitions::resend_overdue(is_needed, &mut self.cx);
-        redial::probe(&mut self.cx.router.pool, self.cx.now);
+        redial::probe(&mut self.cx.router.pool, &mut self.cx.tags, self.cx.now);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);

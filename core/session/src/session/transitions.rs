@@ -76,7 +76,12 @@ pub(crate) fn handle_announcement(from: PoolSlot, address: &str, cx: &mut OpCont
 /// The previous active node may be paused with its connections still open, so requests move to the
 /// new one as soon as it is connected.
 fn fail_over(address: &str, cx: &mut OpContext) {
-    let reachability = cx.router.pool.handle_failover(address, cx.now);
+    let pool = &mut cx.router.pool;
+    let reachability = pool.handle_failover(address, cx.now);
+    // Even a node that succeeds itself has forgotten `release_after_disconnect`.
+    if pool.iter().any(|c| c.stream.uses_disconnect_timer) {
+        pool.active.require_verification();
+    }
     if reachability != Reachability::Forbidden
         && let Some(active) = cx.router.pool.active()
     {
@@ -129,6 +134,7 @@ pub(crate) fn review_active_node(cx: &mut OpContext) {
 ///
 /// It does not matter whether other connections are open. They may be dead, or lead to other nodes.
 fn verify_after_disconnect(cx: &mut OpContext) {
+    cx.tags.record_disconnect();
     let now = cx.now;
     for id in cx.locks.ids() {
         let lock = cx.locks.get(id);
