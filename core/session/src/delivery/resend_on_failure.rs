@@ -18,9 +18,10 @@ use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
 use crate::delivery::router::{Route, Router};
 use crate::durations::{BUSY_PING_INTERVAL, MIN_RECONNECT_DELAY, SILENT_DIAL, STALL_DELAY};
 use crate::error::{Error, ErrorKind};
+use crate::log::{LogLevel, LogRecord};
 use crate::option_name::option;
+use crate::pool::Pool;
 use crate::pool::connection::Connection;
-use crate::pool::{Pool, redial};
 use crate::time::{Micros, Timestamp, seconds};
 
 #[derive(Clone, Copy)]
@@ -286,7 +287,7 @@ impl ResendOnFailure {
         // The pool's regular reconnect interval could outlast the call.
         pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
         if now >= since + SILENT_DIAL {
-            redial::replace_silent_dial(pool, now);
+            pool.replace_silent_dial(now);
         }
         Delivery::Wait
     }
@@ -298,7 +299,8 @@ impl ResendOnFailure {
             return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
         if !std::mem::replace(&mut self.outage(now).logged, true) {
-            pool.log_outage(&error);
+            let message = format!("{error}; still retrying");
+            pool.log(LogRecord::new(LogLevel::Warn, "outage", &message));
         }
         None
     }

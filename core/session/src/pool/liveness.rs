@@ -3,7 +3,7 @@
 //! A late pong only makes a connection *stalled*. The path or the server may just be slow, and
 //! closing the connection would cost its waiters their positions.
 //!
-//! While a stalled connection has requests in flight, [`super::redial::probe`] looks for another
+//! While a stalled connection has requests in flight, [`super::stall`] looks for another
 //! way to the servers. If one answers first, the requests are resent there, unless that would take
 //! them away from the active node.
 //!

@@ -3,33 +3,31 @@
 //! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
 //! connections go to addresses learned from servers and are closed when no longer needed.
 //! A *spare* connection goes to the address of a stalled one, and is closed in the same way.
-//! [`redial`] decides when to dial again in search of a node that answers.
+//! [`dialing`] decides which connections are open.
 //! [`active_node`] decides which node the requests go to.
 
 pub(crate) mod active_node;
 pub(crate) mod cluster_selector;
 pub(crate) mod connection;
+mod dialing;
 pub(crate) mod hello;
 pub(crate) mod liveness;
-pub(crate) mod redial;
+mod log;
+mod stall;
 
 use crate::Address;
-use crate::durations::{
-    MAX_RECONNECT_INTERVAL, MIN_RECONNECT_DELAY, RECONNECT_INTERVAL, SILENT_DIAL,
-};
-use crate::error::Error;
+use crate::durations::{MIN_RECONNECT_DELAY, RECONNECT_INTERVAL, SILENT_DIAL};
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
-use crate::log::{LogLevel, LogRecord};
+use crate::log::LogRecord;
 use crate::tags::Tags;
-use crate::text::escape_line;
 use crate::time::{Micros, Timestamp, from_duration, seconds};
 use crate::types::FollowRedirects;
 use active_node::{ActiveNode, Source};
 use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
+use dialing::ReopenSchedule;
 use fairlock_protocol::{HelloReply, Opcode, Tag};
 use liveness::Verdict;
-use redial::ReopenSchedule;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
@@ -69,7 +67,7 @@ pub(crate) struct Pool {
     discovery: bool,
     pub(crate) connect_timeout: Micros,
     pub(crate) active: ActiveNode,
-    pub(crate) reopening: Option<ReopenSchedule>,
+    reopening: Option<ReopenSchedule>,
     /// The cluster members according to the last hello.
     peers: Vec<Address>,
     last_generation: u64,
@@ -144,11 +142,6 @@ impl Pool {
     pub(crate) fn connection_count(&self) -> u32 {
         let established = self.iter().filter(|c| c.is_up()).count();
         self.seed_count.max(established) as u32
-    }
-
-    pub(crate) fn is_seed_healthy(&self) -> bool {
-        let is_usable = |c: &Connection| c.is_healthy() && c.is_responsive();
-        self.seeds().iter().any(is_usable)
     }
 
     pub(crate) fn is_connected_to(&self, address: &Address) -> bool {
@@ -327,8 +320,7 @@ impl Pool {
         if let Some((old, new)) = previous.zip(self.selector.current())
             && old != new
         {
-            let message = format!("cluster ID changed from {old} to {new}; locks may be lost");
-            self.warn("cluster_changed", message);
+            self.log(log::cluster_changed(old, new));
             self.active.require_verification();
         }
         // Refuse first, so that two clusters are never connected at once. An established connection
@@ -367,8 +359,7 @@ impl Pool {
         let last = self[slot].failure();
         let is_repeated = matches!(last, Some(AttemptError::WrongCluster(last)) if *last == reason);
         if !is_repeated && verdict != ClusterVerdict::Wait {
-            let address = self[slot].address.clone();
-            self.log(LogLevel::Warn, "cluster_mismatch", &address, &reason);
+            self.log(log::cluster_mismatch(&self[slot].address, &reason));
         }
         let transition = self.fail(slot, AttemptError::WrongCluster(reason), now);
         self[slot].greeting = greeting;
@@ -380,22 +371,9 @@ impl Pool {
             .greeting
             .clone()
             .expect("the server has answered");
-        let address = self[slot].address.clone();
+        self.log(log::connected(&self[slot]));
         if self[slot].failure().is_some() {
-            self.log(
-                LogLevel::Info,
-                "reconnected",
-                &address,
-                "connection restored",
-            );
             self.active.require_verification();
-        } else {
-            self.log(
-                LogLevel::Debug,
-                "connected",
-                &address,
-                "connection established",
-            );
         }
         self[slot].finish_handshake(&hello, now);
         if !hello.peers.is_empty() {
@@ -449,7 +427,7 @@ impl Pool {
 
     fn log_failover(&mut self) {
         if let Some(node) = self.active.take_move() {
-            self.log(LogLevel::Info, "failover", &node, "active node changed");
+            self.log(log::failover(&node));
         }
     }
 
@@ -484,7 +462,7 @@ impl Pool {
         if self.can_fail_over() {
             active_node::set_suspect(&mut self.connections, slot, true);
             self.connect_to_peers(now);
-            redial::start_reopening(self, now);
+            self.start_reopening(now);
         }
     }
 
@@ -503,54 +481,6 @@ impl Pool {
         self.active
             .handle_pong(&self.connections[slot], ping.sent_at);
         Some(ping)
-    }
-
-    /// Returns whether `slot` and all other connections to its node are stalled, while requests
-    /// wait for such a node.
-    pub(crate) fn needs_spare(&self, slot: PoolSlot) -> bool {
-        let is_cut_off = |stalled: &Connection| {
-            let is_alternative = |c: &Connection| c.is_responsive() && c.node == stalled.node;
-            stalled.is_stalled() && !self.iter().any(is_alternative)
-        };
-        let is_blocked = |c: &Connection| c.blocking_since().is_some() && is_cut_off(c);
-        is_cut_off(&self[slot]) && self.iter().any(is_blocked)
-    }
-
-    /// Returns whether `connection` was not configured, and is not the only one to its address.
-    pub(crate) fn is_spare(&self, connection: &Connection) -> bool {
-        !connection.is_seed && self.siblings(connection.id.slot).next().is_some()
-    }
-
-    /// Returns the other connections to the address of `slot`, including planned ones.
-    pub(crate) fn siblings(&self, slot: PoolSlot) -> impl Iterator<Item = &Connection> {
-        self.iter().filter(move |c| {
-            c.id.slot != slot
-                && c.address == self[slot].address
-                && c.state != ConnectionState::Unused
-        })
-    }
-
-    /// Returns the stalled connections whose requests should move, now that `ping` was answered.
-    ///
-    /// Only a ping that was sent after the stall shows that its connection is faster. Otherwise the
-    /// requests on a slow path would move back and forth, and never stay for their replies.
-    pub(crate) fn overtaken_by(&self, ping: Transmission) -> Vec<PoolConnectionId> {
-        let faster = &self[ping.connection.slot];
-        let is_overtaken = |c: &&Connection| {
-            c.stream
-                .liveness
-                .stalled_at()
-                .is_some_and(|at| at <= ping.sent_at)
-                && self.can_stand_in(faster, c)
-                && (faster.is_healthy() || !c.is_healthy())
-        };
-        self.iter().filter(is_overtaken).map(|c| c.id).collect()
-    }
-
-    /// Returns whether `other` is responsive, and leads to the active node if `connection` does.
-    fn can_stand_in(&self, other: &Connection, connection: &Connection) -> bool {
-        other.is_responsive()
-            && (self.is_active(other.id.slot) || !self.is_active(connection.id.slot))
     }
 
     /// Returns whether the active node has answered a request that was sent after `request`.
@@ -613,7 +543,7 @@ impl Pool {
             return Reachability::Forbidden;
         };
         if !self.is_connected_to(&address) {
-            redial::start_reopening(self, now);
+            self.start_reopening(now);
         }
         if !self.discovery && !self.seeds().iter().any(|c| c.leads_to(&address)) {
             return Reachability::Forbidden;
@@ -622,120 +552,6 @@ impl Pool {
         self.active.follow(&mut self.connections, &address, source);
         self.log_failover();
         reachability
-    }
-
-    /// Connects to `address` unless a connection exists or has just failed.
-    fn ensure_connection(&mut self, address: &Address, now: Timestamp) -> Reachability {
-        if self.is_connected_to(address) {
-            return Reachability::Connected;
-        }
-        if let Some(slot) = self
-            .iter()
-            .position(|c| c.is_connecting() && c.leads_to(address))
-        {
-            return Reachability::Connecting(slot);
-        }
-        let known = self.iter().position(|c| c.leads_to(address));
-        match known.or_else(|| self.add_discovered(address)) {
-            Some(slot) if !self[slot].failed_within(MIN_RECONNECT_DELAY, now) => {
-                self.connect(slot, now);
-                Reachability::Connecting(slot)
-            }
-            _ => Reachability::Unreachable,
-        }
-    }
-
-    pub(crate) fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
-        let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
-            self.connections
-                .get(*slot)
-                .is_none_or(|c| c.state == ConnectionState::Unused)
-        })?;
-        let connection = Connection::new(slot, address.clone(), false);
-        match self.connections.get_mut(slot) {
-            Some(unused) => *unused = connection,
-            None => self.connections.push(connection),
-        }
-        Some(slot)
-    }
-
-    /// Connects to all peers while no seed is healthy, or to one if there is no standby connection.
-    pub(crate) fn connect_to_peers(&mut self, now: Timestamp) {
-        let seed_healthy = self.is_seed_healthy();
-        if !self.discovery || (seed_healthy && self.has_standby_connection(None)) {
-            return;
-        }
-        // An extended backoff is only acceptable while a seed is healthy.
-        let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
-        let is_maintained = |c: &Connection| match c.state {
-            ConnectionState::Unused => false,
-            ConnectionState::Backoff { until } => {
-                seed_healthy || c.failed_at().is_none_or(|at| until <= at + normal_backoff)
-            }
-            _ => true,
-        };
-        for peer in self.peers.clone() {
-            if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
-                continue;
-            }
-            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_healthy {
-                return;
-            }
-        }
-    }
-
-    /// Returns whether a connection other than `except` leads, or may soon lead, to a standby.
-    ///
-    /// A standby announces a failover immediately. Without one, the client would only notice a
-    /// paused active node through a ping timeout.
-    fn has_standby_connection(&self, except: Option<PoolSlot>) -> bool {
-        self.iter()
-            .filter(|c| Some(c.id.slot) != except)
-            .any(|c| match c.state {
-                ConnectionState::Unused | ConnectionState::Backoff { .. } => false,
-                ConnectionState::Connecting
-                | ConnectionState::Handshaking
-                | ConnectionState::Answered => {
-                    !self.is_spare(c) && (!c.is_seed || c.finished_attempts == 0)
-                }
-                ConnectionState::Established => !self.is_active(c.id.slot),
-            })
-    }
-
-    /// Returns whether `slot` should be kept open, or reconnected if it is down.
-    fn is_needed(&self, slot: PoolSlot) -> bool {
-        let connection = &self[slot];
-        if connection.is_seed {
-            return true;
-        }
-        if self.is_spare(connection) {
-            let is_redundant = self
-                .siblings(slot)
-                .any(|c| self.can_stand_in(c, connection));
-            return (connection.is_up() && !is_redundant)
-                || self.siblings(slot).any(|c| self.needs_spare(c.id.slot));
-        }
-        if self
-            .active()
-            .is_some_and(|active| connection.leads_to(active))
-        {
-            return true;
-        }
-        let redundant = self.is_seed_healthy() && self.has_standby_connection(Some(slot));
-        self.discovery && !redundant && self.peers.iter().any(|peer| connection.leads_to(peer))
-    }
-
-    /// Ends the backoff of seeds that failed at least `delay` ago, unless they rejected the client.
-    pub(crate) fn reconnect_seeds(&mut self, delay: Micros, now: Timestamp) {
-        for slot in 0..self.seed_count {
-            let seed = &self[slot];
-            if matches!(seed.state, ConnectionState::Backoff { .. })
-                && !seed.failed_within(delay, now)
-                && !seed.is_rejected()
-            {
-                self.connect(slot, now);
-            }
-        }
     }
 
     pub(crate) fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
@@ -749,20 +565,7 @@ impl Pool {
         });
     }
 
-    fn log(&mut self, level: LogLevel, event: &'static str, server: &Address, message: &str) {
-        self.events.push_back(ClientEvent::Log(LogRecord {
-            server: Some(escape_line(server.as_str())),
-            ..LogRecord::new(level, event, &format!("{message} (server {server})"))
-        }));
-    }
-
-    /// Logs why a call that never gives up is not making progress.
-    pub(crate) fn log_outage(&mut self, error: &Error) {
-        self.warn("outage", format!("{error}; still retrying"));
-    }
-
-    fn warn(&mut self, event: &'static str, message: String) {
-        let record = LogRecord::new(LogLevel::Warn, event, &message);
+    pub(crate) fn log(&mut self, record: LogRecord) {
         self.events.push_back(ClientEvent::Log(record));
     }
 
@@ -778,24 +581,10 @@ impl Pool {
         let may_have_rival = self[slot].is_priority_node();
         let address = self[slot].address.clone();
         let reconnect_at = if was_up {
-            let message = format!("connection lost: {error}");
-            let level = match self[slot].stream.liveness.has_slept(now) {
-                true => LogLevel::Debug,
-                false => LogLevel::Warn,
-            };
-            self.log(level, "disconnected", &address, &message);
+            self.log(log::disconnected(&self[slot], &error, now));
             now + self.with_jitter(RECONNECT_INTERVAL)
         } else {
-            let message = format!("cannot connect: {error}");
-            // While another node serves, no call reports this before the failover that it breaks.
-            let is_known = self.iter().any(|c| {
-                c.address == address && c.failure().is_some_and(AttemptError::is_misconfiguration)
-            });
-            let level = match error.is_misconfiguration() && !is_known {
-                true => LogLevel::Warn,
-                false => LogLevel::Debug,
-            };
-            self.log(level, "connect_failed", &address, &message);
+            self.log(log::connect_failed(&address, &error, &self.connections));
             let backoff = self.with_jitter(self.backoff(slot));
             now.max(self[slot].attempt_started_at + backoff)
         };
@@ -822,19 +611,6 @@ impl Pool {
             };
         }
         transition
-    }
-
-    fn backoff(&self, slot: PoolSlot) -> Micros {
-        if self[slot].is_seed || !self.is_seed_healthy() || self.is_active(slot) {
-            return RECONNECT_INTERVAL;
-        }
-        (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
-    }
-
-    /// Randomizes an interval so that clients do not all reconnect at once.
-    fn with_jitter(&mut self, interval: Micros) -> Micros {
-        let jitter = max_jitter(interval);
-        self.rng.u64(interval - jitter..=interval + jitter)
     }
 
     /// Closes the socket in `slot` and discards its buffers.
@@ -898,10 +674,6 @@ impl Pool {
         }
         self.active.check_invariants(&self.connections);
     }
-}
-
-fn max_jitter(interval: Micros) -> Micros {
-    interval / 10
 }
 
 impl Index<PoolSlot> for Pool {

@@ -28,7 +28,6 @@ use crate::ops::renew::RenewOp;
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, ConnectionState};
 use crate::pool::hello::HelloIdentity;
-use crate::pool::redial;
 use crate::time::{Timestamp, earliest, from_duration};
 use bytes::BytesMut;
 use fairlock_protocol::{ErrorCode, Opcode, Wait};
@@ -315,7 +314,7 @@ impl Session {
         {
             transitions::select_cluster(cx);
         }
-        if let Some(transition) = redial::reopen_seed(&mut cx.router.pool, now) {
+        if let Some(transition) = cx.router.pool.reopen_seed(now) {
             transitions::handle_transition(transition, cx);
         }
         while let Some(id) = cx.scheduler.pop_due(now) {
@@ -339,7 +338,7 @@ impl Session {
         earliest([
             self.cx.router.pool.next_deadline().map(|(at, _)| at),
             self.cx.router.pool.successor_deadline(),
-            redial::deadline(&self.cx.router.pool),
+            self.cx.router.pool.reopen_deadline(),
             self.cx.router.pool.selector.deadline(),
             self.cx.scheduler.next_deadline(),
             self.cx.locks.next_deadline(),
@@ -565,7 +564,7 @@ impl Session {
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
         transitions::resend_overdue(is_needed, &mut self.cx);
-        redial::probe(&mut self.cx.router.pool, &mut self.cx.tags, self.cx.now);
+        self.cx.router.pool.probe(&mut self.cx.tags, self.cx.now);
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);

@@ -1,0 +1,72 @@
+//! The log records about connections and nodes ("Configuration and logging" 4).
+
+use crate::Address;
+use crate::log::{LogLevel, LogRecord};
+use crate::pool::connection::{AttemptError, Connection};
+use crate::text::escape_line;
+use crate::time::Timestamp;
+use fairlock_protocol::ClusterId;
+
+pub(super) fn connected(connection: &Connection) -> LogRecord {
+    let (level, event, message) = match connection.failure() {
+        Some(_) => (LogLevel::Info, "reconnected", "connection restored"),
+        None => (LogLevel::Debug, "connected", "connection established"),
+    };
+    about(&connection.address, level, event, message)
+}
+
+pub(super) fn disconnected(
+    connection: &Connection,
+    error: &AttemptError,
+    now: Timestamp,
+) -> LogRecord {
+    let level = match connection.stream.liveness.has_slept(now) {
+        true => LogLevel::Debug,
+        false => LogLevel::Warn,
+    };
+    let message = format!("connection lost: {error}");
+    about(&connection.address, level, "disconnected", &message)
+}
+
+/// Warns of the first misconfiguration at an address. While another node serves, no call reports
+/// it before the failover that it breaks.
+pub(super) fn connect_failed(
+    address: &Address,
+    error: &AttemptError,
+    connections: &[Connection],
+) -> LogRecord {
+    let earlier = connections.iter().filter(|c| c.address == *address);
+    let is_known = earlier
+        .filter_map(Connection::failure)
+        .any(AttemptError::is_misconfiguration);
+    let level = match error.is_misconfiguration() && !is_known {
+        true => LogLevel::Warn,
+        false => LogLevel::Debug,
+    };
+    about(
+        address,
+        level,
+        "connect_failed",
+        &format!("cannot connect: {error}"),
+    )
+}
+
+pub(super) fn failover(node: &Address) -> LogRecord {
+    about(node, LogLevel::Info, "failover", "active node changed")
+}
+
+pub(super) fn cluster_mismatch(address: &Address, reason: &str) -> LogRecord {
+    about(address, LogLevel::Warn, "cluster_mismatch", reason)
+}
+
+pub(super) fn cluster_changed(old: ClusterId, new: ClusterId) -> LogRecord {
+    let message = format!("cluster ID changed from {old} to {new}; locks may be lost");
+    LogRecord::new(LogLevel::Warn, "cluster_changed", &message)
+}
+
+fn about(server: &Address, level: LogLevel, event: &'static str, message: &str) -> LogRecord {
+    LogRecord {
+        server: Some(escape_line(server.as_str())),
+        ..LogRecord::new(level, event, &format!("{message} (server {server})"))
+    }
+}
