@@ -84,7 +84,7 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
         // An open socket does not show that its host is still reachable.
-        None if connection.is_responsive() && !pool.is_active(connection.id.slot) => {
+        None if connection.is_responsive() && !pool.is_own(connection.id.slot) => {
             Some("not the active node".to_owned())
         }
         None if connection.is_up() => Some("no reply".to_owned()),

@@ -1,10 +1,12 @@
 //! The state that all operations share: where the request is and which replies are outstanding.
 
+use crate::Address;
 use crate::delivery::router::{Route, Router};
 use crate::durations::{BACKOFF_STEP, MAX_BACKOFF};
 use crate::error::Error;
 use crate::io::{CallId, KeyHash, OperationId, PoolConnectionId, PoolSlot};
 use crate::pool::connection::{AttemptError, Transmission};
+use crate::pool::nodes::Event;
 use crate::pool::{Pool, Reachability, Transition};
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
@@ -218,7 +220,7 @@ impl Exchange {
         let matches = |sent: &Transmission| sent.tag == tag && sent.connection.slot == slot;
         let sent = match self.superseded.iter().position(matches) {
             Some(index) => {
-                self.answered_late |= router.pool.is_active(slot);
+                self.answered_late |= router.pool.is_own(slot);
                 self.superseded.remove(index)
             }
             None => self.take_current(router, |sent| matches(sent))?,
@@ -269,7 +271,7 @@ impl Exchange {
             Transition::Established(slot) => match self.state {
                 RouteState::AwaitingAny => Some(Trigger::Ready),
                 RouteState::AwaitingActive(target)
-                    if target == slot || router.pool.is_active(slot) =>
+                    if target == slot || router.pool.is_own(slot) =>
                 {
                     Some(Trigger::Ready)
                 }
@@ -313,7 +315,11 @@ impl Exchange {
         pool: &mut Pool,
         now: Timestamp,
     ) -> Option<Trigger> {
-        let reachability = pool.handle_redirect(slot, address, now);
+        let event = Address::parse(address).map_or(Event::DeadEnd, Event::Redirect);
+        // If the target is only a rival, the request returns to the own node.
+        let reachability = pool
+            .handle_event(event, slot, now)
+            .unwrap_or(Reachability::Connected);
         if reachability != Reachability::Unreachable {
             self.redirects += 1;
         }
@@ -343,7 +349,7 @@ impl Exchange {
         if self.state == RouteState::Sent
             && self
                 .current
-                .is_none_or(|sent| router.pool.is_active(sent.connection.slot))
+                .is_none_or(|sent| router.pool.is_own(sent.connection.slot))
         {
             return None;
         }

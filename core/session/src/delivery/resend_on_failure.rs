@@ -2,10 +2,12 @@
 //!
 //! A call retries on the next connection, at once and later with a backoff. It fails once it has
 //! made one attempt per connection, *and* `retry_for` has passed, without reaching an active node
-//! (Clients 5). While no connection is established, the failed dials are the attempts. Both counts
-//! restart after a failover, and when the active node answers a ping that follows a retry. The
-//! backoff continues if that node then declines the request, because it also answers pings while it
-//! defers requests. For a call that may not wait, both counts then continue too.
+//! (Clients 5). An attempt fails if its connection breaks, if the node replies `unavailable`, or if
+//! its redirects loop or lead to an unreachable node. Without a connection, the failed dials count.
+//!
+//! Both counts restart after a failover, and when the active node answers a ping that follows a
+//! retry. The backoff continues if that node then declines the request, because it also answers pings
+//! while it defers requests. For a call that may not wait, both counts then continue too.
 //!
 //! A call that may wait is more patient in two ways:
 //!
@@ -75,7 +77,7 @@ impl ResendOnFailure {
             stall_check_at: None,
             outage: None,
             failures: 0,
-            failovers: pool.failovers(),
+            failovers: pool.nodes.failovers,
         }
     }
 
@@ -125,7 +127,7 @@ impl ResendOnFailure {
         router: &mut Router,
         now: Timestamp,
     ) -> Delivery {
-        let failovers = std::mem::replace(&mut self.failovers, router.pool.failovers());
+        let failovers = std::mem::replace(&mut self.failovers, router.pool.nodes.failovers);
         if std::mem::take(&mut exchange.accepted) {
             match trigger {
                 // The node cannot have queued it, so it has only deferred it.

@@ -8,6 +8,7 @@ use crate::durations::{RETRANSMIT_INTERVAL, RETRANSMIT_TIMEOUT};
 use crate::error::Error;
 use crate::io::PoolSlot;
 use crate::pool::Pool;
+use crate::pool::nodes::Event;
 use crate::time::{Micros, Timestamp, earliest};
 
 pub(crate) struct ResendPeriodically {
@@ -123,9 +124,8 @@ impl ResendPeriodically {
         if let Some(sent) = exchange.current()
             && now >= sent.sent_at + self.interval / 2
         {
-            router
-                .pool
-                .handle_late_reply(sent.connection.slot, exchange.opcode(), now);
+            let event = Event::LateReply(exchange.opcode());
+            router.pool.handle_event(event, sent.connection.slot, now);
         }
         if exchange.state == RouteState::AwaitingAny {
             router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);

@@ -3,7 +3,7 @@
 use crate::io::{KeyHash, OperationId, PoolSlot};
 use crate::maps;
 use crate::pool::Pool;
-use crate::pool::connection::Connection;
+use crate::pool::nodes::Rank;
 use fairlock_protocol::Tag;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
@@ -20,8 +20,6 @@ pub(crate) enum Route {
 
 pub(crate) struct Router {
     pub(crate) pool: Pool,
-    /// The round-robin position.
-    last_slot: PoolSlot,
     /// The connection of each unanswered request, by key and then in call order. Later requests
     /// for the key use the same connection, so that they cannot overtake it. Keys whose hashes
     /// collide share a connection in the same way.
@@ -34,7 +32,6 @@ impl Router {
     pub(crate) fn new(pool: Pool) -> Router {
         Router {
             pool,
-            last_slot: 0,
             pins: BTreeMap::new(),
             owners: FxHashMap::default(),
         }
@@ -47,63 +44,16 @@ impl Router {
         id: OperationId,
         previous: Option<PoolSlot>,
     ) -> Route {
-        match key.and_then(|key| self.pinned_slot(key, id)) {
-            // A new request follows even to a standby, which redirects requests in order.
-            Some(slot) if previous.is_none() && self.pool[slot].is_healthy() => Route::Ready(slot),
-            pinned => self.choose(pinned, previous),
+        let pinned = key.and_then(|key| self.pinned_slot(key, id));
+        // A new request follows even to a standby, which redirects requests in order.
+        let is_usable =
+            |slot: &PoolSlot| self.pool[*slot].is_up() && self.pool.rank(*slot) < Rank::Suspect;
+        let followed = pinned.filter(|slot| previous.is_none() && is_usable(slot));
+        match followed.or_else(|| self.pool.choose(pinned, previous)) {
+            Some(slot) if self.pool[slot].is_up() => Route::Ready(slot),
+            Some(slot) => Route::Connecting(slot),
+            None => Route::Unavailable,
         }
-    }
-
-    pub(crate) fn round_robin(&mut self) -> Route {
-        self.choose(None, None)
-    }
-
-    /// Chooses among the connections that most likely lead to the active node: `prefer` if it is
-    /// one of them, or else the next in turn. Returns a stalled one, or else `avoid`, only if
-    /// there is no other candidate.
-    fn choose(&mut self, prefer: Option<PoolSlot>, avoid: Option<PoolSlot>) -> Route {
-        let pool = &self.pool;
-        let next = |eligible: &dyn Fn(&Connection) -> bool| {
-            pool.iter()
-                .filter(|c| eligible(c))
-                .map(|c| c.id.slot)
-                .min_by_key(|&slot| {
-                    (
-                        pool[slot].is_stalled(),
-                        Some(slot) == avoid,
-                        Some(slot) != prefer,
-                        // A spare connection closes only once it is idle.
-                        pool.is_spare(&pool[slot]),
-                        slot <= self.last_slot,
-                    )
-                })
-        };
-        let mut choice = None;
-        if let Some(active) = pool.active() {
-            choice = next(&|c| c.is_healthy() && c.leads_to(active));
-            if choice.is_none()
-                && !pool.is_connected_to(active)
-                && let Some(slot) = pool
-                    .iter()
-                    .position(|c| c.is_connecting() && c.leads_to(active))
-            {
-                return Route::Connecting(slot);
-            }
-        }
-        let seed_healthy = pool.is_seed_healthy();
-        let usable =
-            |c: &Connection| c.is_healthy() && (c.is_seed || pool.is_spare(c) || !seed_healthy);
-        let choice = choice
-            .or_else(|| next(&|c| usable(c) && c.evidence.claims_active()))
-            .or_else(|| next(&usable))
-            .or_else(|| next(&Connection::is_up));
-        let Some(slot) = choice else {
-            return Route::Unavailable;
-        };
-        if choice != avoid {
-            self.last_slot = slot;
-        }
-        Route::Ready(slot)
     }
 
     /// Returns the connection of the preceding request for `key` or, if there is none, of a later
@@ -115,7 +65,7 @@ impl Router {
         }
         match self.pin_before(key, id) {
             Some((_, slot)) => Some(slot),
-            None => self.pool.is_active(slot).then_some(slot),
+            None => self.pool.is_own(slot).then_some(slot),
         }
     }
 

@@ -5,9 +5,9 @@
 //! the *overdue* ones, which no node confirmed in time, until the outage ends.
 
 use crate::Address;
-use crate::delivery::router::{Route, Router};
 use crate::durations::REPLAY_WINDOW;
 use crate::io::{OperationId, PoolSlot};
+use crate::pool::Pool;
 use crate::pool::connection::Connection;
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Tag, Token};
@@ -33,7 +33,7 @@ struct ReplayEntry {
     request: Replay,
     confirmed_at: Timestamp,
     slot: PoolSlot,
-    node: Option<Address>,
+    node: Address,
 }
 
 impl ReplayEntry {
@@ -112,7 +112,7 @@ impl ReplayLog {
     }
 
     pub(crate) fn on_failover(&mut self, active: &Address, now: Timestamp) {
-        self.mark_pending(now, |entry| entry.node.as_ref() != Some(active));
+        self.mark_pending(now, |entry| entry.node != *active);
     }
 
     fn mark_pending(&mut self, now: Timestamp, affected: impl Fn(&ReplayEntry) -> bool) {
@@ -127,12 +127,13 @@ impl ReplayLog {
     }
 
     /// Returns the next request to replay and its `confirmed_at`, if a connection is available.
-    pub(crate) fn pop_pending(&mut self, router: &mut Router) -> Option<(Replay, Timestamp)> {
+    pub(crate) fn pop_pending(&mut self, pool: &mut Pool) -> Option<(Replay, Timestamp)> {
         while !self.pending.is_empty()
-            && let Route::Ready(slot) = router.round_robin()
+            && let Some(slot) = pool.choose(None, None)
+            && pool[slot].is_up()
         {
             let entry = self.pending.pop_front()?;
-            if entry.node.is_none() || entry.node != router.pool[slot].node {
+            if entry.node != pool[slot].node {
                 return Some((entry.request, entry.confirmed_at));
             }
             // The same node is still connected, but that connection may break next.

@@ -2,7 +2,6 @@
 
 use crate::durations::STABLE_AFTER;
 use crate::io::{PoolConnectionId, PoolSlot};
-use crate::pool::active_node::RoleEvidence;
 use crate::pool::cluster_selector::{ClusterReport, DialProgress, ServerReport};
 use crate::pool::liveness::Liveness;
 use crate::time::{Micros, Timestamp};
@@ -66,7 +65,6 @@ pub(crate) enum ConnectionState {
 }
 
 /// The contents of a server's hello.
-#[derive(Clone)]
 pub(crate) struct Greeting {
     /// When the first hello on the socket arrived.
     pub(crate) received_at: Timestamp,
@@ -124,9 +122,13 @@ pub(crate) struct Connection {
 
     /// The last hello. That of a refused server still counts until the next attempt ends.
     pub(crate) greeting: Option<Greeting>,
-    /// The address that the server advertised in its last hello.
-    pub(crate) node: Option<Address>,
-    pub(crate) evidence: RoleEvidence,
+    /// The address that the server advertised in its last handshake, or else the dialed one. If the
+    /// two differ, the dialed one may be a load balancer.
+    pub(crate) node: Address,
+    /// Whether that node belongs to a priority cluster.
+    pub(crate) is_priority_node: bool,
+    /// Whether that node was active, and had no peers.
+    pub(crate) serves_alone: bool,
     /// The shortest time in which the server has answered, since the last hello.
     pub(crate) round_trip: Micros,
     is_leaving: bool,
@@ -148,13 +150,14 @@ impl Connection {
                 slot,
                 generation: 0,
             },
+            node: address.clone(),
             address,
             is_seed,
             state: ConnectionState::Unused,
             stream: SocketState::default(),
             greeting: None,
-            node: None,
-            evidence: RoleEvidence::default(),
+            is_priority_node: false,
+            serves_alone: false,
             round_trip: 0,
             is_leaving: false,
             failure: None,
@@ -168,10 +171,6 @@ impl Connection {
 
     pub(crate) fn is_up(&self) -> bool {
         self.state == ConnectionState::Established
-    }
-
-    pub(crate) fn is_healthy(&self) -> bool {
-        self.is_up() && !self.evidence.is_suspect()
     }
 
     /// Returns whether a ping is late, and nothing has arrived since it was sent.
@@ -189,11 +188,6 @@ impl Connection {
         liveness.stalled_at().filter(|_| !liveness.is_idle())
     }
 
-    /// Returns whether the address is not the node's own, and so may be a load balancer.
-    pub(crate) fn is_indirect(&self) -> bool {
-        self.node.as_ref() != Some(&self.address)
-    }
-
     pub(crate) fn is_connecting(&self) -> bool {
         matches!(
             self.state,
@@ -208,29 +202,14 @@ impl Connection {
         )
     }
 
-    /// Returns whether the server announced that it is shutting down.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving
-    }
-
-    pub(crate) fn is_flapping(&self) -> bool {
-        self.flaps >= MAX_FLAPS
+    /// A server that is shutting down would accept the connection only to close it again.
+    pub(crate) fn may_redial_at_once(&self) -> bool {
+        !self.is_leaving && self.flaps < MAX_FLAPS
     }
 
     /// Returns whether `address` is the dialed or the advertised address of the server.
     pub(crate) fn leads_to(&self, address: &Address) -> bool {
-        self.address == *address || self.node.as_ref() == Some(address)
-    }
-
-    /// Returns the advertised address of the server, or else the dialed one.
-    pub(crate) fn node_address(&self) -> &Address {
-        self.node.as_ref().unwrap_or(&self.address)
-    }
-
-    pub(crate) fn is_priority_node(&self) -> bool {
-        self.greeting
-            .as_ref()
-            .is_some_and(|hello| hello.is_priority_node)
+        self.address == *address || self.node == *address
     }
 
     /// Describes the connection to the selector.
@@ -273,19 +252,6 @@ impl Connection {
         is_dialing && now >= self.attempt_started_at + period
     }
 
-    /// Returns whether the connection, or a request on its current socket, has failed.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.evidence.is_suspect() || self.last_error(self.stream.established_at).is_some()
-    }
-
-    /// Returns whether closing the connection would interrupt no request that its node can serve.
-    pub(crate) fn is_replaceable(&self) -> bool {
-        let error = self.last_error(self.stream.established_at);
-        let declined =
-            self.evidence.is_suspect() && matches!(error, Some(AttemptError::Unavailable(_)));
-        declined || self.stream.liveness.is_idle()
-    }
-
     /// Returns whether the server has rejected the client for a reason that will not pass by itself.
     pub(crate) fn is_rejected(&self) -> bool {
         self.failure().is_some_and(AttemptError::is_rejection)
@@ -295,6 +261,11 @@ impl Connection {
     pub(crate) fn last_error(&self, since: Timestamp) -> Option<&AttemptError> {
         let recent = self.error.as_ref().filter(|(at, _)| *at >= since);
         self.failure().or(recent.map(|(_, failure)| failure))
+    }
+
+    /// Returns why the connection is down, or else why a request has failed on its current socket.
+    pub(crate) fn current_error(&self) -> Option<&AttemptError> {
+        self.last_error(self.stream.established_at)
     }
 
     pub(crate) fn record_error(&mut self, failure: AttemptError, now: Timestamp) {
@@ -327,10 +298,13 @@ impl Connection {
         self.write(hello, now);
     }
 
-    pub(crate) fn finish_handshake(&mut self, hello: &Greeting, now: Timestamp) {
+    pub(crate) fn finish_handshake(&mut self, now: Timestamp) {
         // Requests may use only a connection whose cluster the selector has judged.
         debug_assert_eq!(self.state, ConnectionState::Answered);
-        self.node.clone_from(&hello.node);
+        let hello = self.greeting.as_ref().expect("the server has answered");
+        self.node = hello.node.as_ref().unwrap_or(&self.address).clone();
+        self.is_priority_node = hello.is_priority_node;
+        self.serves_alone = hello.role == Role::Active && hello.peers.len() <= 1;
         self.is_leaving = hello.role == Role::Leaving;
         self.round_trip = hello.received_at - self.stream.liveness.last_sent();
         self.state = ConnectionState::Established;
@@ -345,7 +319,7 @@ impl Connection {
         self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
             // The address may be a balancer that has failed, while the node behind it still serves.
-            self.node.take_if(|node| *node != self.address);
+            self.node = self.address.clone();
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             self.finished_attempts = self.finished_attempts.saturating_add(1);
             return;
@@ -382,6 +356,23 @@ impl Connection {
     fn write(&mut self, request: &Request<'_>, now: Timestamp) {
         request.encode(&mut self.stream.send_buffer);
         self.stream.liveness.on_send(now);
+    }
+
+    /// Returns the other connections to the same address, including planned ones.
+    pub(crate) fn siblings<'a>(
+        &self,
+        all: &'a [Connection],
+    ) -> impl Iterator<Item = &'a Connection> {
+        all.iter().filter(|c| {
+            c.id.slot != self.id.slot
+                && c.address == self.address
+                && c.state != ConnectionState::Unused
+        })
+    }
+
+    /// Returns whether the connection was not configured, and is not the only one to its address.
+    pub(crate) fn is_spare(&self, all: &[Connection]) -> bool {
+        !self.is_seed && self.siblings(all).next().is_some()
     }
 
     #[cfg(any(test, feature = "test-util"))]

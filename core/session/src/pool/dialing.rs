@@ -1,4 +1,22 @@
-//! Decides which connections are open, and when to dial them.
+//! Decides which connections are open, and when they are dialed (Clients 1 to 3 and 16).
+//!
+//! | Connection | Opened | Kept, according to [`Pool::is_needed`] |
+//! |---|---|---|
+//! | *Seed*, to a configured address | At the start | Always |
+//! | To the own node | When a server names it | While it is the own node |
+//! | To one peer | If no connection leads to a standby | While that is still so |
+//! | To every peer | If no seed is healthy | While that is still so |
+//! | *Spare*, to the address of another connection | If that [stalls](super::stall) | Until the other one can replace it |
+//!
+//! A connection that is not needed closes once it is idle. One that is needed is redialed at once if
+//! it breaks, and then with a backoff, which a redirect or a waiting call can shorten.
+//!
+//! # Load balancers
+//!
+//! A seed whose server advertises another address may be a load balancer, which chooses a node for
+//! each dial. While the client cannot reach a node that was named as active, or suspects one,
+//! [`Pool::reopen_seed`] therefore reopens one such seed after another. It stops after
+//! `connect_timeout`, or once a connection has [`Rank::Own`].
 
 use crate::Address;
 use crate::durations::{
@@ -6,13 +24,14 @@ use crate::durations::{
 };
 use crate::io::PoolSlot;
 use crate::pool::connection::{AttemptError, Connection, ConnectionState};
+use crate::pool::nodes::{Dial, Rank};
 use crate::pool::{MAX_DISCOVERED, Pool, Reachability, Transition};
 use crate::time::{Micros, Timestamp};
 
 /// The schedule for reopening seed connections until one leads to the active node.
 #[derive(Clone, Copy)]
 pub(super) struct ReopenSchedule {
-    next_at: Timestamp,
+    pub(super) next_at: Timestamp,
     until: Timestamp,
 }
 
@@ -20,69 +39,76 @@ impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
     pub(super) fn is_needed(&self, slot: PoolSlot) -> bool {
         let connection = &self[slot];
-        if connection.is_seed {
-            return true;
-        }
-        if self.is_spare(connection) {
-            let is_redundant = self
-                .siblings(slot)
-                .any(|c| self.can_stand_in(c, connection));
+        if connection.is_spare(&self.connections) {
+            let siblings = || connection.siblings(&self.connections);
+            let is_redundant = siblings().any(|c| self.can_replace(c, connection));
             return (connection.is_up() && !is_redundant)
-                || self.siblings(slot).any(|c| self.needs_spare(c.id.slot));
+                || siblings().any(|c| self.needs_spare(c));
         }
-        if self
-            .active()
-            .is_some_and(|active| connection.leads_to(active))
-        {
+        if connection.is_seed || self.is_own(slot) {
             return true;
         }
-        let redundant = self.is_seed_healthy() && self.has_standby_connection(Some(slot));
-        self.discovery && !redundant && self.peers.iter().any(|peer| connection.leads_to(peer))
+        let mut peers = self.nodes.peers.iter();
+        peers.any(|peer| connection.leads_to(peer)) && self.needs_peer(Some(slot))
     }
 
-    /// Returns whether `connection` was not configured, and is not the only one to its address.
-    pub(crate) fn is_spare(&self, connection: &Connection) -> bool {
-        !connection.is_seed && self.siblings(connection.id.slot).next().is_some()
+    /// Returns whether an established connection should close instead of sending a ping.
+    pub(super) fn may_close(&self, slot: PoolSlot) -> bool {
+        // After a close, a lock with `release_after_disconnect` is lost unless it is verified
+        // in time, which a slow path may not allow.
+        let stream = &self[slot].stream;
+        let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
+        is_unused && self.is_seed_healthy() && !self.is_needed(slot)
     }
 
-    /// Returns the other connections to the address of `slot`, including planned ones.
-    pub(crate) fn siblings(&self, slot: PoolSlot) -> impl Iterator<Item = &Connection> {
-        self.iter().filter(move |c| {
-            c.id.slot != slot
-                && c.address == self[slot].address
-                && c.state != ConnectionState::Unused
-        })
-    }
-
-    pub(crate) fn is_seed_healthy(&self) -> bool {
-        let is_usable = |c: &Connection| c.is_healthy() && c.is_responsive();
-        self.seeds().iter().any(is_usable)
-    }
-
-    /// Returns whether a connection other than `except` leads, or may soon lead, to a standby.
+    /// Returns whether the client needs a connection to a peer, if it did not have `except`.
     ///
     /// A standby announces a failover immediately. Without one, the client would only notice a
     /// paused active node through a ping timeout.
-    pub(super) fn has_standby_connection(&self, except: Option<PoolSlot>) -> bool {
-        self.iter()
-            .filter(|c| Some(c.id.slot) != except)
-            .any(|c| match c.state {
-                ConnectionState::Unused | ConnectionState::Backoff { .. } => false,
-                ConnectionState::Connecting
-                | ConnectionState::Handshaking
-                | ConnectionState::Answered => {
-                    !self.is_spare(c) && (!c.is_seed || c.finished_attempts == 0)
-                }
-                ConnectionState::Established => !self.is_active(c.id.slot),
-            })
+    fn needs_peer(&self, except: Option<PoolSlot>) -> bool {
+        let may_reach_standby = |c: &Connection| match c.is_up() {
+            true => !self.nodes.is_own(c),
+            false if c.is_seed => c.is_connecting() && c.finished_attempts == 0,
+            false => c.is_connecting() && !c.is_spare(&self.connections),
+        };
+        let mut others = self.iter().filter(|c| Some(c.id.slot) != except);
+        self.nodes.discovery && !(self.is_seed_healthy() && others.any(may_reach_standby))
+    }
+
+    /// Returns whether any seed is established, and neither stalled nor suspect.
+    pub(super) fn is_seed_healthy(&self) -> bool {
+        (0..self.seed_count).any(|slot| matches!(self.rank(slot), Rank::Own | Rank::Other))
+    }
+
+    /// Executes a decision of [`super::nodes`].
+    pub(super) fn dial(&mut self, dial: Dial, now: Timestamp) -> Reachability {
+        let Dial::Node(node) = dial else {
+            self.connect_to_peers(now);
+            self.start_reopening(now);
+            return Reachability::Forbidden;
+        };
+        let reachability = self.ensure_connection(&node, now);
+        if reachability != Reachability::Connected {
+            self.start_reopening(now);
+        }
+        // An announced node may have come up just after the last attempt, so shorten the backoff.
+        if reachability == Reachability::Unreachable
+            && self.nodes.announced().is_some()
+            && let Some(own) = self.connections.iter_mut().find(|c| c.leads_to(&node))
+            && let Some(failed_at) = own.failed_at()
+        {
+            let until = failed_at + MIN_RECONNECT_DELAY;
+            own.state = ConnectionState::Backoff { until };
+        }
+        reachability
     }
 
     /// Connects to all peers while no seed is healthy, or to one if there is no standby connection.
     pub(crate) fn connect_to_peers(&mut self, now: Timestamp) {
-        let seed_healthy = self.is_seed_healthy();
-        if !self.discovery || (seed_healthy && self.has_standby_connection(None)) {
+        if !self.needs_peer(None) {
             return;
         }
+        let seed_healthy = self.is_seed_healthy();
         // An extended backoff is only acceptable while a seed is healthy.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
         let is_maintained = |c: &Connection| match c.state {
@@ -92,7 +118,7 @@ impl Pool {
             }
             _ => true,
         };
-        for peer in self.peers.clone() {
+        for peer in self.nodes.peers.clone() {
             if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
                 continue;
             }
@@ -103,18 +129,16 @@ impl Pool {
     }
 
     /// Connects to `address` unless a connection exists or has just failed.
-    pub(super) fn ensure_connection(&mut self, address: &Address, now: Timestamp) -> Reachability {
-        if self.is_connected_to(address) {
+    fn ensure_connection(&mut self, address: &Address, now: Timestamp) -> Reachability {
+        let known = || self.iter().filter(|c| c.leads_to(address));
+        if known().any(Connection::is_up) {
             return Reachability::Connected;
         }
-        if let Some(slot) = self
-            .iter()
-            .position(|c| c.is_connecting() && c.leads_to(address))
-        {
-            return Reachability::Connecting(slot);
+        if let Some(dialing) = known().find(|c| c.is_connecting()) {
+            return Reachability::Connecting(dialing.id.slot);
         }
-        let known = self.iter().position(|c| c.leads_to(address));
-        match known.or_else(|| self.add_discovered(address)) {
+        let slot = known().next().map(|c| c.id.slot);
+        match slot.or_else(|| self.add_discovered(address)) {
             Some(slot) if !self[slot].failed_within(MIN_RECONNECT_DELAY, now) => {
                 self.connect(slot, now);
                 Reachability::Connecting(slot)
@@ -123,7 +147,7 @@ impl Pool {
         }
     }
 
-    pub(crate) fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
+    pub(super) fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
         let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
             self.connections
                 .get(*slot)
@@ -151,7 +175,7 @@ impl Pool {
     }
 
     pub(super) fn backoff(&self, slot: PoolSlot) -> Micros {
-        if self[slot].is_seed || !self.is_seed_healthy() || self.is_active(slot) {
+        if self[slot].is_seed || !self.is_seed_healthy() || self.is_own(slot) {
             return RECONNECT_INTERVAL;
         }
         (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
@@ -181,41 +205,40 @@ impl Pool {
     }
 
     /// Starts or extends the schedule of [`Self::reopen_seed`].
-    pub(crate) fn start_reopening(&mut self, now: Timestamp) {
-        self.reopening = Some(ReopenSchedule {
-            next_at: self.reopen_deadline().unwrap_or(now + MIN_RECONNECT_DELAY),
-            until: now + self.connect_timeout,
-        });
+    pub(super) fn start_reopening(&mut self, now: Timestamp) {
+        let until = now + self.connect_timeout;
+        let next_at = now + MIN_RECONNECT_DELAY;
+        self.reopening
+            .get_or_insert(ReopenSchedule { next_at, until })
+            .until = until;
     }
 
-    /// Returns when to call [`Self::reopen_seed`].
-    pub(crate) fn reopen_deadline(&self) -> Option<Timestamp> {
-        self.reopening.map(|schedule| schedule.next_at)
-    }
-
-    /// Reopens one seed connection, if that is due and the active node is still out of reach. A load
-    /// balancer may then choose another node.
-    pub(crate) fn reopen_seed(&mut self, now: Timestamp) -> Option<Transition> {
+    /// Reopens the oldest seed that may be a load balancer, if that is due. A busy one is drained
+    /// first, unless its node has declined a request.
+    pub(super) fn reopen_seed(&mut self, now: Timestamp) -> Option<Transition> {
         let ReopenSchedule { until, .. } =
             self.reopening.take_if(|schedule| schedule.next_at <= now)?;
-        if now > until || self.iter().any(|c| self.is_serving(c.id.slot)) {
+        if now > until || self.iter().any(|c| self.nodes.rank(c) == Rank::Own) {
+            self.nodes.draining = None;
             return None;
         }
         let next_at = now + MIN_RECONNECT_DELAY;
         self.reopening = Some(ReopenSchedule { next_at, until });
-        let seeds = self
-            .seeds()
-            .iter()
-            .filter(|c| c.is_responsive() && c.is_indirect());
-        let (busy, _, slot) = seeds
-            .map(|c| (!c.is_replaceable(), c.id.generation, c.id.slot))
-            .min()?;
-        if busy {
-            self[slot].evidence.drain();
+        let is_busy = |c: &Connection| {
+            let has_declined = self.nodes.rank(c) == Rank::Suspect
+                && matches!(c.current_error(), Some(AttemptError::Unavailable(_)));
+            !has_declined && !c.stream.liveness.is_idle()
+        };
+        let seeds = self.seeds().iter();
+        let balanced = seeds.filter(|c| c.is_responsive() && c.node != c.address);
+        let seed = balanced.min_by_key(|c| (is_busy(c), c.id.generation))?;
+        let id = seed.id;
+        if is_busy(seed) {
+            self.nodes.draining = Some(id);
             return None;
         }
-        let transition = self.close(slot, false);
-        self.connect(slot, now);
+        let transition = self.close(id.slot, false, now);
+        self.connect(id.slot, now);
         Some(transition)
     }
 }

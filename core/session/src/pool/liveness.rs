@@ -1,11 +1,7 @@
 //! Failure detection for one socket: when to ping, when to suspect it and when to give up.
 //!
 //! A late pong only makes a connection *stalled*. The path or the server may just be slow, and
-//! closing the connection would cost its waiters their positions.
-//!
-//! While a stalled connection has requests in flight, [`super::stall`] looks for another
-//! way to the servers. If one answers first, the requests are resent there, unless that would take
-//! them away from the active node.
+//! closing the connection would cost its waiters their positions. See [`super::stall`].
 //!
 //! [`SILENCE_TIMEOUT`] sets the limit of the slow paths in Clients 4. The silence includes TCP's
 //! retransmissions and the time before the ping, so an idle connection may be replaced after a

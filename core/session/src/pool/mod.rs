@@ -1,18 +1,20 @@
-//! The connection pool: which servers to connect to, and when to reconnect.
+//! The connection pool. It owns the sockets' states, and leaves the decisions to its modules:
 //!
-//! *Seed* connections go to the configured addresses and are always maintained. *Discovered*
-//! connections go to addresses learned from servers and are closed when no longer needed.
-//! A *spare* connection goes to the address of a stalled one, and is closed in the same way.
-//! [`dialing`] decides which connections are open.
-//! [`active_node`] decides which node the requests go to.
+//! | Question | Module |
+//! |---|---|
+//! | Which node is active, and which connection does a request take? | [`nodes`] |
+//! | Which connections are open, and when are they dialed? | [`dialing`] |
+//! | Is a socket alive? | [`liveness`] |
+//! | What happens to the requests on a stalled connection? | [`stall`] |
+//! | Does a server belong to the client's cluster? | [`cluster_selector`] |
 
-pub(crate) mod active_node;
 pub(crate) mod cluster_selector;
 pub(crate) mod connection;
 mod dialing;
 pub(crate) mod hello;
 pub(crate) mod liveness;
 mod log;
+pub(crate) mod nodes;
 mod stall;
 
 use crate::Address;
@@ -20,14 +22,14 @@ use crate::durations::{MIN_RECONNECT_DELAY, RECONNECT_INTERVAL, SILENT_DIAL};
 use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::log::LogRecord;
 use crate::tags::Tags;
-use crate::time::{Micros, Timestamp, from_duration, seconds};
-use crate::types::FollowRedirects;
-use active_node::{ActiveNode, Source};
+use crate::time::{Micros, Timestamp, earliest, from_duration, seconds};
 use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
 use dialing::ReopenSchedule;
-use fairlock_protocol::{HelloReply, Opcode, Tag};
+use fairlock_protocol::{HelloReply, Tag};
 use liveness::Verdict;
+use nodes::{Event, Nodes, Rank};
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
@@ -53,7 +55,8 @@ pub(crate) enum Reachability {
     Connected,
     Connecting(PoolSlot),
     Unreachable,
-    /// The address is invalid or excluded by [`FollowRedirects::Listed`].
+    /// The node is suspect, or its address is invalid or excluded by
+    /// [`crate::FollowRedirects::Listed`].
     Forbidden,
 }
 
@@ -63,13 +66,9 @@ pub(crate) struct Pool {
     seed_count: usize,
     pub(crate) selector: Selector,
     pub(crate) supports_tls: bool,
-    multiple_seeds: bool,
-    discovery: bool,
     pub(crate) connect_timeout: Micros,
-    pub(crate) active: ActiveNode,
+    pub(crate) nodes: Nodes,
     reopening: Option<ReopenSchedule>,
-    /// The cluster members according to the last hello.
-    peers: Vec<Address>,
     last_generation: u64,
     rng: fastrand::Rng,
     events: VecDeque<ClientEvent>,
@@ -93,12 +92,9 @@ impl Pool {
             connections,
             selector: Selector::default(),
             supports_tls: config.supports_tls,
-            multiple_seeds: config.servers.len() > 1,
-            discovery: config.follow_redirects != FollowRedirects::Listed,
             connect_timeout: from_duration(config.connect_timeout),
-            active: ActiveNode::default(),
+            nodes: Nodes::new(config),
             reopening: None,
-            peers: Vec::new(),
             last_generation: 0,
             rng: fastrand::Rng::with_seed(config.seed),
             events: VecDeque::new(),
@@ -118,19 +114,48 @@ impl Pool {
         &self.connections[..self.seed_count]
     }
 
-    pub(crate) fn peers(&self) -> &[Address] {
-        &self.peers
-    }
-
-    pub(crate) fn is_open(&self, id: PoolConnectionId) -> bool {
-        self.connections
-            .get(id.slot)
-            .is_some_and(|c| c.id == id && !c.is_down())
-    }
-
     /// Returns the connection unless the socket `id` has been closed.
     pub(crate) fn get_mut(&mut self, id: PoolConnectionId) -> Option<&mut Connection> {
-        self.is_open(id).then(|| &mut self[id.slot])
+        let connection = self.connections.get_mut(id.slot)?;
+        (connection.id == id && !connection.is_down()).then_some(connection)
+    }
+
+    pub(crate) fn is_own(&self, slot: PoolSlot) -> bool {
+        self.nodes.is_own(&self[slot])
+    }
+
+    pub(crate) fn rank(&self, slot: PoolSlot) -> Rank {
+        self.nodes.rank(&self[slot])
+    }
+
+    /// See [`Nodes::choose`].
+    pub(crate) fn choose(
+        &mut self,
+        pinned: Option<PoolSlot>,
+        previous: Option<PoolSlot>,
+    ) -> Option<PoolSlot> {
+        self.nodes.choose(&self.connections, pinned, previous)
+    }
+
+    /// Passes an event of `slot` to [`Nodes::handle`], and dials accordingly. If the event names a
+    /// node that the client wants to use, returns whether it can.
+    pub(crate) fn handle_event(
+        &mut self,
+        event: Event,
+        slot: PoolSlot,
+        now: Timestamp,
+    ) -> Option<Reachability> {
+        let dial = self.nodes.handle(event, slot, &mut self.connections, now);
+        let reachability = dial.map(|dial| self.dial(dial, now));
+        if let Some(node) = self.nodes.moved_to.take() {
+            self.log(log::failover(&node));
+        }
+        reachability
+    }
+
+    /// See [`Nodes::poll_takeover`].
+    pub(crate) fn poll_takeover(&mut self, now: Timestamp) -> Option<(PoolSlot, Address)> {
+        self.nodes.poll_takeover(&mut self.connections, now)
     }
 
     pub(crate) fn is_any_up(&self) -> bool {
@@ -144,28 +169,13 @@ impl Pool {
         self.seed_count.max(established) as u32
     }
 
-    pub(crate) fn is_connected_to(&self, address: &Address) -> bool {
-        self.iter().any(|c| c.is_up() && c.leads_to(address))
-    }
-
-    /// Returns a counter that increases when a node takes over. Redirects, which can loop, do not
-    /// count.
-    pub(crate) fn failovers(&self) -> u64 {
-        self.active.failovers()
-    }
-
     /// Returns true once after a reconnect, or after the active node has changed or was lost.
     pub(crate) fn take_needs_verification(&mut self) -> bool {
-        self.active.take_needs_verification(&self.connections)
+        self.nodes.take_needs_verification(&self.connections)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
-    }
-
-    /// Returns whether the client knows of more than one node.
-    pub(crate) fn can_fail_over(&self) -> bool {
-        self.multiple_seeds || self.peers.len() > 1
     }
 
     /// Returns whether every seed connection is down, and has failed at or after `since`.
@@ -178,60 +188,60 @@ impl Pool {
         })
     }
 
-    /// Returns the active node, if a redirect or a notification has named one.
-    pub(crate) fn active(&self) -> Option<&Address> {
-        self.active.address()
-    }
-
-    /// Returns whether `slot` leads to the active node, falling back on the role in its hello.
-    pub(crate) fn is_active(&self, slot: PoolSlot) -> bool {
-        self.active.is_reached_by(&self[slot])
-    }
-
-    /// Returns whether `slot` is a healthy and responsive connection to the active node.
-    pub(crate) fn is_serving(&self, slot: PoolSlot) -> bool {
-        self.active.is_serving(&self[slot])
-    }
-
     /// Returns whether something has failed and no active node is known to answer. A dial that has
     /// only just started may yet find one.
     pub(crate) fn has_outage(&self, now: Timestamp) -> bool {
         let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL, now);
-        let active = self.iter().filter(|c| self.is_active(c.id.slot));
-        let stalled_at = active.filter_map(Connection::blocking_since).max();
+        let own = self.iter().filter(|c| self.nodes.is_own(c));
+        let stalled_at = own.filter_map(Connection::blocking_since).max();
         let gives_hope = |c: &Connection| {
             if c.is_connecting() {
                 return stalled_at.is_none() && c.failure().is_none() && !is_silent(c);
             }
-            self.is_serving(c.id.slot) && Some(c.stream.liveness.last_received()) >= stalled_at
+            self.nodes.rank(c) == Rank::Own && Some(c.stream.liveness.last_received()) >= stalled_at
         };
-        let is_failing = |c: &Connection| c.has_failed() || c.is_stalled() || is_silent(c);
+        let is_failing = |c: &Connection| {
+            self.nodes.rank(c) == Rank::Suspect
+                || c.current_error().is_some()
+                || c.is_stalled()
+                || is_silent(c)
+        };
         !self.iter().any(gives_hope) && self.iter().any(is_failing)
-    }
-
-    /// Returns whether `slot` leads to the node announced by the last failover notification.
-    pub(crate) fn is_failover_target(&self, slot: PoolSlot) -> bool {
-        self.active.is_announced() && self.is_active(slot)
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
-    /// Returns the earliest connection deadline and its slot.
-    pub(crate) fn next_deadline(&self) -> Option<(Timestamp, PoolSlot)> {
+    /// Returns the earliest of all the pool's deadlines.
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        earliest([
+            self.connection_deadline().map(|(at, _)| at),
+            self.nodes.deadline(&self.connections),
+            self.reopening.map(|schedule| schedule.next_at),
+            self.selector.deadline(),
+        ])
+    }
+
+    fn connection_deadline(&self) -> Option<(Timestamp, PoolSlot)> {
         self.iter()
             .filter_map(|c| Some((c.deadline(self.connect_timeout)?, c.id.slot)))
             .min()
     }
 
-    /// Handles the expired deadline of `slot`.
-    pub(crate) fn handle_timeout(
-        &mut self,
-        slot: PoolSlot,
-        tags: &mut Tags,
-        now: Timestamp,
-    ) -> Option<Transition> {
+    /// Handles expired deadlines until one causes a transition. Call it until it returns `None`.
+    pub(crate) fn handle_timeout(&mut self, tags: &mut Tags, now: Timestamp) -> Option<Transition> {
+        while let Some((_, slot)) = self.connection_deadline().filter(|(at, _)| *at <= now) {
+            if let Some(transition) = self.expire(slot, tags, now) {
+                return Some(transition);
+            }
+        }
+        let is_choice_due = self.selector.deadline().is_some_and(|at| at <= now);
+        let verdict = is_choice_due.then(|| self.apply_verdict(now)).flatten();
+        verdict.or_else(|| self.reopen_seed(now))
+    }
+
+    fn expire(&mut self, slot: PoolSlot, tags: &mut Tags, now: Timestamp) -> Option<Transition> {
         let timeout = seconds(self.connect_timeout);
         let message = match self[slot].state {
             ConnectionState::Connecting => format!("connect timed out after {timeout}s"),
@@ -239,7 +249,11 @@ impl Pool {
                 format!("handshake timed out after {timeout}s")
             }
             ConnectionState::Established => match self[slot].stream.liveness.handle_timeout(now) {
-                Verdict::Ping => return self.ping_or_close(slot, tags, now),
+                Verdict::Ping if self.may_close(slot) => return Some(self.close(slot, false, now)),
+                Verdict::Ping => {
+                    self[slot].send_ping(tags.allocate(), now);
+                    return None;
+                }
                 Verdict::Stalled => return None,
                 Verdict::Failed => {
                     let silence = seconds(now - self[slot].stream.liveness.last_received());
@@ -256,23 +270,6 @@ impl Pool {
             }
         };
         Some(self.fail(slot, AttemptError::Other(message), now))
-    }
-
-    fn ping_or_close(
-        &mut self,
-        slot: PoolSlot,
-        tags: &mut Tags,
-        now: Timestamp,
-    ) -> Option<Transition> {
-        // After a close, a lock with `release_after_disconnect` is lost unless it is verified
-        // in time, which a slow path may not allow.
-        let stream = &self[slot].stream;
-        let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
-        if is_unused && self.is_seed_healthy() && !self.is_needed(slot) {
-            return Some(self.close(slot, false));
-        }
-        self[slot].send_ping(tags.allocate(), now);
-        None
     }
 
     /// Records a hello, which a server repeats if its cluster ID changes. The caller must then
@@ -321,7 +318,7 @@ impl Pool {
             && old != new
         {
             self.log(log::cluster_changed(old, new));
-            self.active.require_verification();
+            self.nodes.require_verification();
         }
         // Refuse first, so that two clusters are never connected at once. An established connection
         // cannot wait for a verdict, because a grant may follow the hello.
@@ -341,8 +338,17 @@ impl Pool {
         let accepted = self.iter().filter(|c| {
             c.state == ConnectionState::Answered && verdicts[c.id.slot] == ClusterVerdict::Use
         });
-        let slot = active_node::first_to_establish(accepted)?;
-        Some(self.establish(slot, now))
+        // The running clients have normally stayed with the node that has been active longest.
+        let active_for =
+            |c: &&Connection| Reverse(c.greeting.as_ref().map(|hello| hello.active_for));
+        let slot = accepted.min_by_key(active_for)?.id.slot;
+        self.log(log::connected(&self[slot]));
+        if self[slot].failure().is_some() {
+            self.nodes.require_verification();
+        }
+        self[slot].finish_handshake(now);
+        self.handle_event(Event::Hello, slot, now);
+        Some(Transition::Established(slot))
     }
 
     fn refuse(&mut self, slot: PoolSlot, verdict: ClusterVerdict, now: Timestamp) -> Transition {
@@ -366,120 +372,18 @@ impl Pool {
         transition
     }
 
-    fn establish(&mut self, slot: PoolSlot, now: Timestamp) -> Transition {
-        let hello = self[slot]
-            .greeting
-            .clone()
-            .expect("the server has answered");
-        self.log(log::connected(&self[slot]));
-        if self[slot].failure().is_some() {
-            self.active.require_verification();
-        }
-        self[slot].finish_handshake(&hello, now);
-        if !hello.peers.is_empty() {
-            self.peers.clone_from(&hello.peers);
-        }
-        self.active
-            .handle_hello(&mut self.connections, slot, &hello, now);
-        self.log_failover();
-        if let Some(active) = &hello.active {
-            self.handle_report(slot, active, now);
-        }
-        Transition::Established(slot)
-    }
-
-    /// Handles a hello or a status that names the `active` node. It stands for the redirect that a
-    /// stalled node cannot send.
-    pub(crate) fn handle_report(&mut self, from: PoolSlot, active: &Address, now: Timestamp) {
-        if self.record_if_rival(from, active.as_str(), now) {
-            return;
-        }
-        let is_outdated =
-            |c: &Connection| c.is_stalled() && self.is_active(c.id.slot) && !c.leads_to(active);
-        if let Some(slot) = self.iter().position(is_outdated) {
-            self.handle_redirect(slot, active.as_str(), now);
-        }
-    }
-
-    /// Handles the report of the server at `from` that `address` is active. Returns true if the
-    /// client stays with its own node for now.
-    pub(crate) fn record_if_rival(
-        &mut self,
-        from: PoolSlot,
-        address: &str,
-        now: Timestamp,
-    ) -> bool {
-        Address::parse(address).is_ok_and(|node| {
-            self.active
-                .record_if_rival(&mut self.connections, from, &node, now)
-        })
-    }
-
-    /// Returns a node that was named earlier, once the client must move there after all.
-    pub(crate) fn poll_successor(&mut self, now: Timestamp) -> Option<Address> {
-        self.active.poll_successor(&mut self.connections, now)
-    }
-
-    /// Returns when to call [`Self::poll_successor`], even without another input.
-    pub(crate) fn successor_deadline(&self) -> Option<Timestamp> {
-        self.active.deadline(&self.connections)
-    }
-
-    fn log_failover(&mut self) {
-        if let Some(node) = self.active.take_move() {
-            self.log(log::failover(&node));
-        }
-    }
-
-    /// Handles a request on `slot` that is still unanswered at its retransmission.
-    pub(crate) fn handle_late_reply(&mut self, slot: PoolSlot, opcode: Opcode, now: Timestamp) {
-        if !self.active.is_patient_with(&self.connections, slot) {
-            self.suspect(slot, now);
-        } else if opcode == Opcode::Renew {
-            // A short lease would end before the connection counts as stalled.
-            self.active.start_check(&mut self.connections, now);
-        }
-    }
-
-    /// Handles the reply `unavailable` to `request`.
-    pub(crate) fn handle_unavailable(
-        &mut self,
-        opcode: Opcode,
-        request: Transmission,
-        now: Timestamp,
-    ) {
-        if !self
-            .active
-            .tolerate_decline(&self.connections, opcode, request, now)
-        {
-            self.suspect(request.connection.slot, now);
-        }
-    }
-
-    /// Prefers other nodes to the one at `slot`, which may be cut off from its cluster. This lasts
-    /// until it serves a request or is reported to be active.
-    fn suspect(&mut self, slot: PoolSlot, now: Timestamp) {
-        if self.can_fail_over() {
-            active_node::set_suspect(&mut self.connections, slot, true);
-            self.connect_to_peers(now);
-            self.start_reopening(now);
-        }
-    }
-
-    /// Records that the node at `slot` has served a request.
-    pub(crate) fn handle_result(&mut self, slot: PoolSlot, opcode: Opcode) {
-        self.active
-            .handle_result(&mut self.connections, slot, opcode);
-    }
-
     /// Returns the ping that a pong answers, unless a later one has been sent.
-    pub(crate) fn handle_pong(&mut self, slot: PoolSlot, tag: Option<Tag>) -> Option<Transmission> {
+    pub(crate) fn handle_pong(
+        &mut self,
+        slot: PoolSlot,
+        tag: Option<Tag>,
+        now: Timestamp,
+    ) -> Option<Transmission> {
         let stream = &mut self[slot].stream;
         let ping = stream.ping.take_if(|ping| Some(ping.tag) == tag)?;
         stream.liveness.on_pong();
         self.record_reply(ping, true);
-        self.active
-            .handle_pong(&self.connections[slot], ping.sent_at);
+        self.handle_event(Event::Pong(ping.sent_at), slot, now);
         Some(ping)
     }
 
@@ -492,7 +396,7 @@ impl Pool {
     pub(crate) fn record_reply(&mut self, request: Transmission, served: bool) {
         let slot = request.connection.slot;
         // A node that has lost its role still answers pings, while it defers requests.
-        let served = served && self.is_serving(slot);
+        let served = served && self.rank(slot) == Rank::Own;
         let Connection {
             stream, round_trip, ..
         } = &mut self[slot];
@@ -504,54 +408,6 @@ impl Pool {
         if served {
             stream.served_sequence = stream.served_sequence.max(request.sequence);
         }
-    }
-
-    /// Handles a redirect (`M`) received on `from`.
-    pub(crate) fn handle_redirect(
-        &mut self,
-        from: PoolSlot,
-        address: &str,
-        now: Timestamp,
-    ) -> Reachability {
-        if self.record_if_rival(from, address, now) {
-            return Reachability::Connected;
-        }
-        let reachability = self.set_active(address, Source::Redirect, now);
-        if reachability == Reachability::Forbidden {
-            self.active.disown(&mut self.connections[from]);
-        }
-        reachability
-    }
-
-    /// Handles a failover notification (`N`).
-    pub(crate) fn handle_failover(&mut self, address: &str, now: Timestamp) -> Reachability {
-        let reachability = self.set_active(address, Source::Announcement, now);
-        // The node may have come up just after the last attempt, so shorten the backoff.
-        if reachability == Reachability::Unreachable
-            && let Some(slot) = (0..self.connections.len()).find(|slot| self.is_active(*slot))
-            && let Some(failed_at) = self[slot].failed_at()
-        {
-            self[slot].state = ConnectionState::Backoff {
-                until: failed_at + MIN_RECONNECT_DELAY,
-            };
-        }
-        reachability
-    }
-
-    fn set_active(&mut self, address: &str, source: Source, now: Timestamp) -> Reachability {
-        let Ok(address) = Address::parse(address) else {
-            return Reachability::Forbidden;
-        };
-        if !self.is_connected_to(&address) {
-            self.start_reopening(now);
-        }
-        if !self.discovery && !self.seeds().iter().any(|c| c.leads_to(&address)) {
-            return Reachability::Forbidden;
-        }
-        let reachability = self.ensure_connection(&address, now);
-        self.active.follow(&mut self.connections, &address, source);
-        self.log_failover();
-        reachability
     }
 
     pub(crate) fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
@@ -577,33 +433,34 @@ impl Pool {
         now: Timestamp,
     ) -> Transition {
         let was_up = self[slot].is_up();
-        let was_active = self.is_active(slot);
-        let may_have_rival = self[slot].is_priority_node();
-        let address = self[slot].address.clone();
+        let was_own = self.is_own(slot);
         let reconnect_at = if was_up {
             self.log(log::disconnected(&self[slot], &error, now));
             now + self.with_jitter(RECONNECT_INTERVAL)
         } else {
-            self.log(log::connect_failed(&address, &error, &self.connections));
+            self.log(log::connect_failed(
+                &self[slot].address,
+                &error,
+                &self.connections,
+            ));
             let backoff = self.with_jitter(self.backoff(slot));
             now.max(self[slot].attempt_started_at + backoff)
         };
         self[slot].record_failure(error, now);
-        let transition = self.close(slot, true);
+        let transition = self.close(slot, true, now);
         let needed = self.is_needed(slot);
-
-        // A server that is shutting down would accept the connection only to close it again.
-        let redials = needed && was_up && !self[slot].is_leaving() && !self[slot].is_flapping();
-        // Requests wait for the redial of a named node, instead of trying the other side of a split.
-        if was_active && !(redials && may_have_rival) {
-            self.active.forget_if_unreachable(&self.connections);
+        let is_redialed = needed && was_up && self[slot].may_redial_at_once();
+        if was_own {
+            self.handle_event(
+                Event::OwnFailed {
+                    was_up,
+                    is_redialed,
+                },
+                slot,
+                now,
+            );
         }
-        // If one side of a split brain crashes, the other serves without announcing anything.
-        if was_up && was_active && !self.iter().any(|c| c.is_up() && c.address == address) {
-            self.active.require_verification();
-        }
-
-        if redials {
+        if is_redialed {
             self.connect(slot, now);
         } else if needed {
             self[slot].state = ConnectionState::Backoff {
@@ -614,19 +471,20 @@ impl Pool {
     }
 
     /// Closes the socket in `slot` and discards its buffers.
-    pub(crate) fn close(&mut self, slot: PoolSlot, reset: bool) -> Transition {
+    pub(crate) fn close(&mut self, slot: PoolSlot, reset: bool, now: Timestamp) -> Transition {
         debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
         let connection = self[slot].id;
         self.events
             .push_back(ClientEvent::Close { connection, reset });
         self[slot].greeting = None;
-        self[slot].evidence.on_close();
         let SocketState {
             served_sequence,
             uses_disconnect_timer,
             ..
         } = std::mem::take(&mut self[slot].stream);
-        match std::mem::replace(&mut self[slot].state, ConnectionState::Unused) {
+        let state = std::mem::replace(&mut self[slot].state, ConnectionState::Unused);
+        self.handle_event(Event::Closed, slot, now);
+        match state {
             ConnectionState::Established => Transition::Lost {
                 connection,
                 served_sequence,
@@ -637,13 +495,13 @@ impl Pool {
     }
 
     /// Closes all connections permanently.
-    pub(crate) fn shut_down(&mut self) {
+    pub(crate) fn shut_down(&mut self, now: Timestamp) {
         self.closed = true;
         self.selector = Selector::default();
         self.reopening = None;
         for slot in 0..self.connections.len() {
             if !self[slot].is_down() {
-                self.close(slot, false);
+                self.close(slot, false, now);
             }
             self[slot].state = ConnectionState::Unused;
         }
@@ -661,7 +519,7 @@ impl Pool {
                 let is_unused = connection.state == ConnectionState::Unused;
                 assert_eq!(is_unused, self.closed, "seed {slot} is never dialed again");
             }
-            if !self.discovery {
+            if !self.nodes.discovery {
                 let is_listed = |seed: &Connection| seed.address == connection.address;
                 assert!(self.seeds().iter().any(is_listed), "an unlisted address");
             }
@@ -672,7 +530,7 @@ impl Pool {
                 assert!(is_decided_later, "hello {slot} never gets a verdict");
             }
         }
-        self.active.check_invariants(&self.connections);
+        self.nodes.check_invariants(&self.connections);
     }
 }
 

@@ -1,6 +1,12 @@
-//! Finds a way around a stalled connection (Clients 4).
+//! Finds a way around a stalled connection that has requests in flight (Clients 4).
+//!
+//! 1. New requests already avoid it, unless it is the only way to the own node.
+//! 2. The client pings its responsive connections, and asks the other nodes for their status.
+//! 3. If no responsive connection leads to the same node, it dials a *spare* to the same address.
+//! 4. Once a connection that [can replace](Pool::can_replace) the stalled one has answered its ping,
+//!    the requests are resent. The stalled connection stays open, and may still answer first.
 
-use crate::io::{PoolConnectionId, PoolSlot};
+use crate::io::PoolConnectionId;
 use crate::pool::Pool;
 use crate::pool::connection::{Connection, Transmission};
 use crate::tags::Tags;
@@ -8,44 +14,46 @@ use crate::time::Timestamp;
 use fairlock_protocol::Request;
 
 impl Pool {
-    /// Looks for another way to the servers while a stalled connection has requests in flight. It
-    /// pings the other connections, and dials a spare one if none of them leads to the same node.
+    /// Takes steps 2 and 3, once for each stall.
     pub(crate) fn probe(&mut self, tags: &mut Tags, now: Timestamp) {
         let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
             return;
         };
-        for slot in 0..self.iter().len() {
+        for slot in 0..self.connections.len() {
             if self[slot].is_responsive() && self[slot].stream.liveness.last_ping() < since {
                 // After a split brain, another node can be active without having announced it.
-                if !self.is_active(slot) {
+                if !self.is_own(slot) {
                     self[slot].send(&Request::Status, tags.allocate(), now);
                 }
                 self[slot].send_ping(tags.allocate(), now);
             }
             let is_attempt = |c: &Connection| !c.is_seed || c.is_connecting();
-            if self.needs_spare(slot)
-                && !self.siblings(slot).any(is_attempt)
+            if self.needs_spare(&self[slot])
+                && !self[slot].siblings(&self.connections).any(is_attempt)
                 && let Some(spare) = self.add_discovered(&self[slot].address.clone())
             {
                 self.connect(spare, now);
                 self.connect_to_peers(now);
                 // The address is a load balancer, which may choose yet another node for the spare.
-                if self.siblings(slot).any(Connection::is_responsive) {
+                if self[slot]
+                    .siblings(&self.connections)
+                    .any(Connection::is_responsive)
+                {
                     self.start_reopening(now);
                 }
             }
         }
     }
 
-    /// Returns whether `slot` and all other connections to its node are stalled, while requests
-    /// wait for such a node.
-    pub(crate) fn needs_spare(&self, slot: PoolSlot) -> bool {
+    /// Returns whether all connections to the node of `connection` are stalled, while requests wait
+    /// for such a node.
+    pub(super) fn needs_spare(&self, connection: &Connection) -> bool {
         let is_cut_off = |stalled: &Connection| {
             let is_alternative = |c: &Connection| c.is_responsive() && c.node == stalled.node;
             stalled.is_stalled() && !self.iter().any(is_alternative)
         };
         let is_blocked = |c: &Connection| c.blocking_since().is_some() && is_cut_off(c);
-        is_cut_off(&self[slot]) && self.iter().any(is_blocked)
+        is_cut_off(connection) && self.iter().any(is_blocked)
     }
 
     /// Returns the stalled connections whose requests should move, now that `ping` was answered.
@@ -55,19 +63,17 @@ impl Pool {
     pub(crate) fn overtaken_by(&self, ping: Transmission) -> Vec<PoolConnectionId> {
         let faster = &self[ping.connection.slot];
         let is_overtaken = |c: &&Connection| {
-            c.stream
-                .liveness
-                .stalled_at()
-                .is_some_and(|at| at <= ping.sent_at)
-                && self.can_stand_in(faster, c)
-                && (faster.is_healthy() || !c.is_healthy())
+            let stalled_at = c.stream.liveness.stalled_at();
+            stalled_at.is_some_and(|at| at <= ping.sent_at) && self.can_replace(faster, c)
         };
         self.iter().filter(is_overtaken).map(|c| c.id).collect()
     }
 
-    /// Returns whether `other` is responsive, and leads to the active node if `connection` does.
-    pub(super) fn can_stand_in(&self, other: &Connection, connection: &Connection) -> bool {
+    /// Returns whether `other` is responsive and ranks at least as high as `connection`. It must not
+    /// take requests away from the own node, even if that is suspect.
+    pub(super) fn can_replace(&self, other: &Connection, connection: &Connection) -> bool {
         other.is_responsive()
-            && (self.is_active(other.id.slot) || !self.is_active(connection.id.slot))
+            && self.nodes.rank(other) <= self.nodes.rank(connection)
+            && (self.nodes.is_own(other) || !self.nodes.is_own(connection))
     }
 }

@@ -9,8 +9,9 @@ use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
 use crate::option_name::option;
 use crate::pool::Pool;
-use crate::pool::connection::{AttemptError, ConnectionState, Transmission};
+use crate::pool::connection::{AttemptError, Transmission};
 use crate::pool::hello::HelloIdentity;
+use crate::pool::nodes::Event;
 use crate::session::transitions;
 use crate::text::quote;
 use crate::time::Timestamp;
@@ -70,11 +71,7 @@ impl InboundReply<'_> {
     fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match &self.reply {
             // The sender may turn out to be in another cluster. If not, it will redirect.
-            Reply::ActiveChanged { .. }
-                if cx.router.pool[self.slot].state == ConnectionState::Answered => {}
-            Reply::ActiveChanged { address } => {
-                transitions::handle_announcement(self.slot, address, cx)
-            }
+            Reply::ActiveChanged { .. } => {}
             // The hello is well formed, so the server expected a TLS handshake instead.
             Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
                 return Err(rejected(
@@ -134,7 +131,9 @@ impl InboundReply<'_> {
         match self.reply {
             Reply::Pong { tag } => transitions::handle_pong(self.slot, tag, cx),
             Reply::ActiveChanged { address } => {
-                transitions::handle_announcement(self.slot, address, cx)
+                if let Ok(node) = Address::parse(address) {
+                    transitions::fail_over(Event::Announcement(node), self.slot, cx);
+                }
             }
             Reply::WaiterRow { tag, .. } => self.deliver_row(Opcode::Waiters, tag, cx),
             Reply::HolderRow { tag, .. } => self.deliver_row(Opcode::Holders, tag, cx),
@@ -156,7 +155,8 @@ impl InboundReply<'_> {
                 if let Reply::Status(status) = &self.reply
                     && let Some(Ok(active)) = status.active.map(Address::parse)
                 {
-                    cx.router.pool.handle_report(self.slot, &active, cx.now);
+                    let event = Event::Status(active);
+                    cx.router.pool.handle_event(event, self.slot, cx.now);
                 }
             }
             // All other requests are tagged, so this error concerns the connection. A new one may
@@ -216,7 +216,8 @@ impl InboundReply<'_> {
         let now = cx.now;
         // The node serves, even if another one has answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
-            cx.router.pool.handle_result(self.slot, opcode);
+            let event = Event::Served(opcode);
+            cx.router.pool.handle_event(event, self.slot, now);
         }
         let mut delivered = false;
         if let Some(tag) = tag
@@ -258,7 +259,11 @@ impl InboundReply<'_> {
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
             {
-                pool.handle_unavailable(exchange.opcode(), request, now);
+                pool.handle_event(
+                    Event::Declined(exchange.opcode(), request.sent_at),
+                    slot,
+                    now,
+                );
                 pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
                 current.then_some(OpInput::Trigger(Trigger::Declined))
             }

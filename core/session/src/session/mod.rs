@@ -298,23 +298,7 @@ impl Session {
     /// Handles all deadlines up to `now`. Calling this early is harmless.
     pub fn handle_timeout(&mut self, now: Timestamp) {
         let cx = self.context(now);
-        while let Some((deadline, slot)) = cx.router.pool.next_deadline()
-            && deadline <= now
-        {
-            if let Some(transition) = cx.router.pool.handle_timeout(slot, &mut cx.tags, now) {
-                transitions::handle_transition(transition, cx);
-            }
-        }
-        if cx
-            .router
-            .pool
-            .selector
-            .deadline()
-            .is_some_and(|at| at <= now)
-        {
-            transitions::select_cluster(cx);
-        }
-        if let Some(transition) = cx.router.pool.reopen_seed(now) {
+        while let Some(transition) = cx.router.pool.handle_timeout(&mut cx.tags, now) {
             transitions::handle_transition(transition, cx);
         }
         while let Some(id) = cx.scheduler.pop_due(now) {
@@ -336,10 +320,7 @@ impl Session {
             _ => None,
         };
         earliest([
-            self.cx.router.pool.next_deadline().map(|(at, _)| at),
-            self.cx.router.pool.successor_deadline(),
-            self.cx.router.pool.reopen_deadline(),
-            self.cx.router.pool.selector.deadline(),
+            self.cx.router.pool.deadline(),
             self.cx.scheduler.next_deadline(),
             self.cx.locks.next_deadline(),
             close_deadline,
@@ -513,7 +494,7 @@ impl Session {
         now: Timestamp,
     ) {
         let cx = self.context(now);
-        if cx.router.pool.is_open(connection) {
+        if cx.router.pool.get_mut(connection).is_some() {
             let transition = cx.router.pool.fail(connection.slot, failure, now);
             transitions::handle_transition(transition, cx);
         }
@@ -592,7 +573,7 @@ impl Session {
                 cx.locks.update(id, TrackedLock::skip_release);
             }
             debug_assert!(cx.router.is_empty(), "a tag or pin outlived its operation");
-            cx.router.pool.shut_down();
+            cx.router.pool.shut_down(cx.now);
         }
         for call in calls {
             cx.complete(call, Ok(CallOutcome::Done));

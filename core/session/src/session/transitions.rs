@@ -7,6 +7,7 @@ use crate::ops::cancel::CancelOp;
 use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
+use crate::pool::nodes::{Event, Rank};
 use crate::pool::{Reachability, Transition};
 use crate::time::Timestamp;
 use fairlock_protocol::Tag;
@@ -34,9 +35,10 @@ fn notify(transition: Transition, cx: &mut OpContext) {
         verify_after_disconnect(cx);
     }
     if let Transition::Established(slot) = transition {
-        if cx.router.pool.is_failover_target(slot) {
+        let pool = &cx.router.pool;
+        if pool.nodes.announced().is_some() && pool.is_own(slot) {
             resend(cx.scheduler.ids(), cx);
-        } else if cx.router.pool[slot].is_healthy() {
+        } else if pool.rank(slot) < Rank::Suspect {
             resend(sent_to_suspect_nodes(cx), cx);
         }
     }
@@ -64,26 +66,21 @@ fn notify(transition: Transition, cx: &mut OpContext) {
     cx.router.pool.connect_to_peers(cx.now);
 }
 
-/// Handles the notification from the server at `from` that the node at `address` has become active.
-pub(crate) fn handle_announcement(from: PoolSlot, address: &str, cx: &mut OpContext) {
-    if !cx.router.pool.record_if_rival(from, address, cx.now) {
-        fail_over(address, cx);
-    }
-}
-
-/// Makes the node at `address` the client's own.
+/// Handles an announcement or a takeover.
 ///
 /// The previous active node may be paused with its connections still open, so requests move to the
 /// new one as soon as it is connected.
-fn fail_over(address: &str, cx: &mut OpContext) {
+pub(crate) fn fail_over(event: Event, from: PoolSlot, cx: &mut OpContext) {
     let pool = &mut cx.router.pool;
-    let reachability = pool.handle_failover(address, cx.now);
+    let Some(reachability) = pool.handle_event(event, from, cx.now) else {
+        return;
+    };
     // Even a node that succeeds itself has forgotten `release_after_disconnect`.
     if pool.iter().any(|c| c.stream.uses_disconnect_timer) {
-        pool.active.require_verification();
+        pool.nodes.require_verification();
     }
     if reachability != Reachability::Forbidden
-        && let Some(active) = cx.router.pool.active()
+        && let Some(active) = pool.nodes.announced()
     {
         cx.replay.on_failover(active, cx.now);
     }
@@ -98,7 +95,7 @@ fn fail_over(address: &str, cx: &mut OpContext) {
 /// Those connections stay open. Closing one would start the `reconnect_grace` of its waiters, and
 /// their retries may take longer than that to arrive.
 pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) {
-    let Some(ping) = cx.router.pool.handle_pong(slot, tag) else {
+    let Some(ping) = cx.router.pool.handle_pong(slot, tag, cx.now) else {
         return;
     };
     for stalled in cx.router.pool.overtaken_by(ping) {
@@ -115,8 +112,8 @@ pub(crate) fn handle_pong(slot: PoolSlot, tag: Option<Tag>, cx: &mut OpContext) 
 /// Moves to a rival if the own node has failed. Then verifies the held locks if the client has
 /// reconnected, or the active node has changed or is lost.
 pub(crate) fn review_active_node(cx: &mut OpContext) {
-    if let Some(successor) = cx.router.pool.poll_successor(cx.now) {
-        fail_over(successor.as_str(), cx);
+    if let Some((reporter, rival)) = cx.router.pool.poll_takeover(cx.now) {
+        fail_over(Event::Takeover(rival), reporter, cx);
     }
     if cx.router.pool.take_needs_verification() {
         for id in cx.locks.ids() {
@@ -151,7 +148,7 @@ fn sent_to_suspect_nodes(cx: &OpContext) -> Vec<OperationId> {
     let mut ids = cx.scheduler.ids();
     ids.retain(|id| {
         let sent = cx.scheduler.exchange(*id).and_then(Exchange::current);
-        sent.is_some_and(|sent| !cx.router.pool[sent.connection.slot].is_healthy())
+        sent.is_some_and(|sent| cx.router.pool.rank(sent.connection.slot) >= Rank::Suspect)
     });
     ids
 }
@@ -182,7 +179,7 @@ pub(crate) fn resend_overdue(may_probe: bool, cx: &mut OpContext) {
 }
 
 fn replay(cx: &mut OpContext) {
-    while let Some((request, confirmed_at)) = cx.replay.pop_pending(&mut cx.router) {
+    while let Some((request, confirmed_at)) = cx.replay.pop_pending(&mut cx.router.pool) {
         start_replay(request, Some(confirmed_at), cx);
     }
 }
