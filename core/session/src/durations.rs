@@ -1,8 +1,8 @@
 //! The session's fixed durations, each with its rule in `docs/semantics.md`.
 //!
 //! The other timers follow from an option or a measurement: `connect_timeout` and `retry_for`, the
-//! fractions of a lease in `locks/lease.rs` and `ops/renew.rs`, and the wait after a `stale` release
-//! in `ops/release.rs`.
+//! fractions of a lease in `locks/lease.rs` and `ops/renew.rs`, and the wait after a `stale`
+//! release in `ops/release.rs`.
 
 use crate::time::{MILLISECOND, Micros, SECOND};
 
@@ -13,6 +13,7 @@ pub(crate) const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 /// The backoff limit for a discovered connection that no request depends on.
 pub(crate) const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
 /// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
+/// Load balancers are redialed at this interval too.
 pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
 /// How long a call waits for a dial before it starts another one.
 pub(crate) const SILENT_DIAL: Micros = SECOND;
@@ -42,7 +43,7 @@ pub(crate) const PROMPT_PING_TIMEOUT: Micros = 250 * MILLISECOND;
 /// How long the client must also have waited for any reply from that node. This allows for two TCP
 /// retransmissions. With the default `failure_timeout`, a frozen node has been silent for longer
 /// when it is replaced.
-pub(crate) const MIN_SILENCE: Micros = 750 * MILLISECOND;
+pub(crate) const TAKEOVER_SILENCE: Micros = 750 * MILLISECOND;
 /// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
 /// leaves a call part of the default `retry_for` to try the other nodes.
 pub(crate) const DECLINE_TIMEOUT: Micros = 2 * SECOND;

@@ -2,7 +2,7 @@
 
 use fairlock_protocol::Tag;
 
-/// Tags are unique across all connections, and rise in the order of their allocation.
+/// Tags are unique across all connections, and rise until they are reseeded.
 #[derive(Default)]
 pub(crate) struct Tags {
     last: u64,
@@ -17,8 +17,8 @@ impl Tags {
         Tag::first(self.last)
     }
 
-    /// Continues at a random number, from which the tags cannot overflow. No acquire may be pending,
-    /// because [`Self::predates_disconnect`] compares tags.
+    /// Continues at a random number, from which the tags cannot overflow. No acquire may be
+    /// pending, because [`Self::predates_disconnect`] compares tags.
     pub(crate) fn reseed(&mut self, entropy: u64) {
         self.last = entropy >> 2;
         self.last_before_disconnect = 0;

@@ -6,7 +6,7 @@ use crate::durations::{BACKOFF_STEP, MAX_BACKOFF};
 use crate::error::Error;
 use crate::io::{CallId, KeyHash, OperationId, PoolConnectionId, PoolSlot};
 use crate::pool::connection::{AttemptError, Transmission};
-use crate::pool::nodes::Event;
+use crate::pool::node_selector::Event;
 use crate::pool::{Pool, Reachability, Transition};
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
@@ -315,7 +315,7 @@ impl Exchange {
         pool: &mut Pool,
         now: Timestamp,
     ) -> Option<Trigger> {
-        let event = Address::parse(address).map_or(Event::DeadEnd, Event::Redirect);
+        let event = Event::Redirect(Address::parse(address).ok());
         // If the target is only a rival, the request returns to the own node.
         let reachability = pool
             .handle_event(event, slot, now)

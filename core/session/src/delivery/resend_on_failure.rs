@@ -6,8 +6,8 @@
 //! its redirects loop or lead to an unreachable node. Without a connection, the failed dials count.
 //!
 //! Both counts restart after a failover, and when the active node answers a ping that follows a
-//! retry. The backoff continues if that node then declines the request, because it also answers pings
-//! while it defers requests. For a call that may not wait, both counts then continue too.
+//! retry. The backoff continues if that node then declines the request, because it also answers
+//! pings while it defers requests. For a call that may not wait, both counts then continue too.
 //!
 //! A call that may wait is more patient in two ways:
 //!

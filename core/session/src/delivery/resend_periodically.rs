@@ -8,7 +8,7 @@ use crate::durations::{RETRANSMIT_INTERVAL, RETRANSMIT_TIMEOUT};
 use crate::error::Error;
 use crate::io::PoolSlot;
 use crate::pool::Pool;
-use crate::pool::nodes::Event;
+use crate::pool::node_selector::Event;
 use crate::time::{Micros, Timestamp, earliest};
 
 pub(crate) struct ResendPeriodically {

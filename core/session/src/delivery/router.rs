@@ -3,7 +3,7 @@
 use crate::io::{KeyHash, OperationId, PoolSlot};
 use crate::maps;
 use crate::pool::Pool;
-use crate::pool::nodes::Rank;
+use crate::pool::node_selector::Rank;
 use fairlock_protocol::Tag;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;

@@ -95,7 +95,7 @@ impl Operation for CancelOp {
             OpInput::Reply { request, .. } => {
                 cx.finish(exchange, Ok(CallOutcome::Done));
                 let pool = &cx.router.pool;
-                if pool.nodes.can_fail_over() {
+                if pool.can_fail_over() {
                     let replay = Replay::Cancel {
                         key: self.key.clone(),
                         tag: request.tag,

@@ -275,7 +275,7 @@ impl ReleaseOp {
 
     /// Handles the possibility that the answered release, or the grant, was not replicated.
     fn prepare_for_failover(&self, ok: bool, slot: PoolSlot, cx: &mut OpContext) {
-        if !cx.router.pool.nodes.can_fail_over() {
+        if !cx.router.pool.can_fail_over() {
             return;
         }
         let (is_replay, confirmed_at) = match self.cause {

@@ -65,6 +65,7 @@ pub(crate) enum ConnectionState {
 }
 
 /// The contents of a server's hello.
+#[derive(Clone)]
 pub(crate) struct Greeting {
     /// When the first hello on the socket arrived.
     pub(crate) received_at: Timestamp,
@@ -127,15 +128,14 @@ pub(crate) struct Connection {
     pub(crate) node: Address,
     /// Whether that node belongs to a priority cluster.
     pub(crate) is_priority_node: bool,
-    /// Whether that node was active, and had no peers.
-    pub(crate) serves_alone: bool,
-    /// The shortest time in which the server has answered, since the last hello.
+    /// The role that it had.
+    pub(crate) role: Option<Role>,
+    /// The shortest time in which the server has answered, since the last handshake.
     pub(crate) round_trip: Micros,
-    is_leaving: bool,
 
     /// When and why the connection last failed. Cleared by a successful handshake.
     failure: Option<(Timestamp, AttemptError)>,
-    /// When and why a request last failed here. It outlives reconnects, for error messages.
+    /// When and why a request or an established socket last failed. It outlives reconnects.
     error: Option<(Timestamp, AttemptError)>,
     pub(crate) attempt_started_at: Timestamp,
     pub(crate) finished_attempts: usize,
@@ -157,9 +157,8 @@ impl Connection {
             stream: SocketState::default(),
             greeting: None,
             is_priority_node: false,
-            serves_alone: false,
+            role: None,
             round_trip: 0,
-            is_leaving: false,
             failure: None,
             error: None,
             attempt_started_at: Timestamp::ZERO,
@@ -204,7 +203,7 @@ impl Connection {
 
     /// A server that is shutting down would accept the connection only to close it again.
     pub(crate) fn may_redial_at_once(&self) -> bool {
-        !self.is_leaving && self.flaps < MAX_FLAPS
+        self.role != Some(Role::Leaving) && self.flaps < MAX_FLAPS
     }
 
     /// Returns whether `address` is the dialed or the advertised address of the server.
@@ -263,9 +262,10 @@ impl Connection {
         self.failure().or(recent.map(|(_, failure)| failure))
     }
 
-    /// Returns why the connection is down, or else why a request has failed on its current socket.
-    pub(crate) fn current_error(&self) -> Option<&AttemptError> {
-        self.last_error(self.stream.established_at)
+    /// Returns why the connection is down, or else why a request has failed on its current socket
+    /// since `since`.
+    pub(crate) fn socket_error(&self, since: Timestamp) -> Option<&AttemptError> {
+        self.last_error(since.max(self.stream.established_at))
     }
 
     pub(crate) fn record_error(&mut self, failure: AttemptError, now: Timestamp) {
@@ -304,8 +304,7 @@ impl Connection {
         let hello = self.greeting.as_ref().expect("the server has answered");
         self.node = hello.node.as_ref().unwrap_or(&self.address).clone();
         self.is_priority_node = hello.is_priority_node;
-        self.serves_alone = hello.role == Role::Active && hello.peers.len() <= 1;
-        self.is_leaving = hello.role == Role::Leaving;
+        self.role = Some(hello.role);
         self.round_trip = hello.received_at - self.stream.liveness.last_sent();
         self.state = ConnectionState::Established;
         self.stream.established_at = now;
@@ -334,6 +333,7 @@ impl Connection {
     }
 
     pub(crate) fn send(&mut self, request: &Request<'_>, tag: Tag, now: Timestamp) -> Transmission {
+        debug_assert!(self.is_up());
         self.write(request, now);
         if matches!(request, Request::Status) {
             self.stream.status_tags.push_back(tag);

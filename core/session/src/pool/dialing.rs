@@ -1,21 +1,22 @@
 //! Decides which connections are open, and when they are dialed (Clients 1 to 3 and 16).
 //!
-//! | Connection | Opened | Kept, according to [`Pool::is_needed`] |
-//! |---|---|---|
-//! | *Seed*, to a configured address | At the start | Always |
-//! | To the own node | When a server names it | While it is the own node |
-//! | To one peer | If no connection leads to a standby | While that is still so |
-//! | To every peer | If no seed is healthy | While that is still so |
-//! | *Spare*, to the address of another connection | If that [stalls](super::stall) | Until the other one can replace it |
+//! | Connection | Is [needed](Pool::is_needed) |
+//! |---|---|
+//! | *Seed*, to a configured address | Always |
+//! | To the own node | If a server has named that node |
+//! | To one peer | If no other connection leads to a standby |
+//! | To every peer | While no seed is healthy |
+//! | *Spare*, to the address of a [stalled](super::stall) one | Until that one can replace it |
 //!
-//! A connection that is not needed closes once it is idle. One that is needed is redialed at once if
-//! it breaks, and then with a backoff, which a redirect or a waiting call can shorten.
+//! A needed connection that breaks is redialed at once, unless it flaps or its server is shutting
+//! down. Further dials have a backoff, which a redirect or a waiting call can shorten. A connection
+//! that is not needed [may close](Pool::may_close) instead of sending its next ping.
 //!
 //! # Load balancers
 //!
 //! A seed whose server advertises another address may be a load balancer, which chooses a node for
-//! each dial. While the client cannot reach a node that was named as active, or suspects one,
-//! [`Pool::reopen_seed`] therefore reopens one such seed after another. It stops after
+//! each dial. So if a named node is not connected, a request makes its node suspect, or a stall
+//! needs a spare, [`Pool::reopen_seed`] reopens one such seed after another. It stops after
 //! `connect_timeout`, or once a connection has [`Rank::Own`].
 
 use crate::Address;
@@ -24,7 +25,7 @@ use crate::durations::{
 };
 use crate::io::PoolSlot;
 use crate::pool::connection::{AttemptError, Connection, ConnectionState};
-use crate::pool::nodes::{Dial, Rank};
+use crate::pool::node_selector::Rank;
 use crate::pool::{MAX_DISCOVERED, Pool, Reachability, Transition};
 use crate::time::{Micros, Timestamp};
 
@@ -45,7 +46,7 @@ impl Pool {
             return (connection.is_up() && !is_redundant)
                 || siblings().any(|c| self.needs_spare(c));
         }
-        if connection.is_seed || self.is_own(slot) {
+        if connection.is_seed || self.nodes.is_named(connection) {
             return true;
         }
         let mut peers = self.nodes.peers.iter();
@@ -72,7 +73,7 @@ impl Pool {
             false => c.is_connecting() && !c.is_spare(&self.connections),
         };
         let mut others = self.iter().filter(|c| Some(c.id.slot) != except);
-        self.nodes.discovery && !(self.is_seed_healthy() && others.any(may_reach_standby))
+        self.discovery && !(self.is_seed_healthy() && others.any(may_reach_standby))
     }
 
     /// Returns whether any seed is established, and neither stalled nor suspect.
@@ -80,21 +81,16 @@ impl Pool {
         (0..self.seed_count).any(|slot| matches!(self.rank(slot), Rank::Own | Rank::Other))
     }
 
-    /// Executes a decision of [`super::nodes`].
-    pub(super) fn dial(&mut self, dial: Dial, now: Timestamp) -> Reachability {
-        let Dial::Node(node) = dial else {
-            self.connect_to_peers(now);
-            self.start_reopening(now);
-            return Reachability::Forbidden;
-        };
-        let reachability = self.ensure_connection(&node, now);
+    /// Connects to a node that a server has named, directly or through a load balancer.
+    pub(super) fn reach(&mut self, node: &Address, now: Timestamp) -> Reachability {
+        let reachability = self.ensure_connection(node, now);
         if reachability != Reachability::Connected {
             self.start_reopening(now);
         }
         // An announced node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && self.nodes.announced().is_some()
-            && let Some(own) = self.connections.iter_mut().find(|c| c.leads_to(&node))
+            && let Some(own) = self.connections.iter_mut().find(|c| c.leads_to(node))
             && let Some(failed_at) = own.failed_at()
         {
             let until = failed_at + MIN_RECONNECT_DELAY;
@@ -175,10 +171,11 @@ impl Pool {
     }
 
     pub(super) fn backoff(&self, slot: PoolSlot) -> Micros {
-        if self[slot].is_seed || !self.is_seed_healthy() || self.is_own(slot) {
+        let connection = &self[slot];
+        if connection.is_seed || !self.is_seed_healthy() || self.nodes.is_named(connection) {
             return RECONNECT_INTERVAL;
         }
-        (RECONNECT_INTERVAL << self[slot].consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
+        (RECONNECT_INTERVAL << connection.consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
     }
 
     /// Randomizes an interval so that clients do not all reconnect at once.
@@ -214,7 +211,7 @@ impl Pool {
     }
 
     /// Reopens the oldest seed that may be a load balancer, if that is due. A busy one is drained
-    /// first, unless its node has declined a request.
+    /// first, unless its node has just declined a request.
     pub(super) fn reopen_seed(&mut self, now: Timestamp) -> Option<Transition> {
         let ReopenSchedule { until, .. } =
             self.reopening.take_if(|schedule| schedule.next_at <= now)?;
@@ -225,8 +222,9 @@ impl Pool {
         let next_at = now + MIN_RECONNECT_DELAY;
         self.reopening = Some(ReopenSchedule { next_at, until });
         let is_busy = |c: &Connection| {
+            let recent_error = c.socket_error(now - self.connect_timeout);
             let has_declined = self.nodes.rank(c) == Rank::Suspect
-                && matches!(c.current_error(), Some(AttemptError::Unavailable(_)));
+                && matches!(recent_error, Some(AttemptError::Unavailable(_)));
             !has_declined && !c.stream.liveness.is_idle()
         };
         let seeds = self.seeds().iter();

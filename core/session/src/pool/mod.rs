@@ -1,8 +1,8 @@
-//! The connection pool. It owns the sockets' states, and leaves the decisions to its modules:
+//! The connection pool. This file opens and closes sockets, and its modules have the policies:
 //!
 //! | Question | Module |
 //! |---|---|
-//! | Which node is active, and which connection does a request take? | [`nodes`] |
+//! | Which node is active, and which connection does a request take? | [`node_selector`] |
 //! | Which connections are open, and when are they dialed? | [`dialing`] |
 //! | Is a socket alive? | [`liveness`] |
 //! | What happens to the requests on a stalled connection? | [`stall`] |
@@ -14,7 +14,7 @@ mod dialing;
 pub(crate) mod hello;
 pub(crate) mod liveness;
 mod log;
-pub(crate) mod nodes;
+pub(crate) mod node_selector;
 mod stall;
 
 use crate::Address;
@@ -23,17 +23,18 @@ use crate::io::{ClientEvent, PoolConnectionId, PoolSlot, SessionConfig};
 use crate::log::LogRecord;
 use crate::tags::Tags;
 use crate::time::{Micros, Timestamp, earliest, from_duration, seconds};
+use crate::types::FollowRedirects;
 use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
 use dialing::ReopenSchedule;
 use fairlock_protocol::{HelloReply, Tag};
 use liveness::Verdict;
-use nodes::{Event, Nodes, Rank};
+use node_selector::{Event, NodeSelector, Rank};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
-/// The limit on discovered connections, which equals the maximum cluster size.
+/// The limit on connections other than seeds, which equals the maximum cluster size.
 const MAX_DISCOVERED: usize = 16;
 
 /// A change of a connection's state that operations must react to.
@@ -55,8 +56,7 @@ pub(crate) enum Reachability {
     Connected,
     Connecting(PoolSlot),
     Unreachable,
-    /// The node is suspect, or its address is invalid or excluded by
-    /// [`crate::FollowRedirects::Listed`].
+    /// The address is invalid or excluded by [`FollowRedirects::Listed`].
     Forbidden,
 }
 
@@ -67,7 +67,10 @@ pub(crate) struct Pool {
     pub(crate) selector: Selector,
     pub(crate) supports_tls: bool,
     pub(crate) connect_timeout: Micros,
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: NodeSelector,
+    multiple_seeds: bool,
+    /// Whether the client may dial addresses that were not configured.
+    discovery: bool,
     reopening: Option<ReopenSchedule>,
     last_generation: u64,
     rng: fastrand::Rng,
@@ -93,7 +96,9 @@ impl Pool {
             selector: Selector::default(),
             supports_tls: config.supports_tls,
             connect_timeout: from_duration(config.connect_timeout),
-            nodes: Nodes::new(config),
+            nodes: NodeSelector::default(),
+            multiple_seeds: config.servers.len() > 1,
+            discovery: config.follow_redirects != FollowRedirects::Listed,
             reopening: None,
             last_generation: 0,
             rng: fastrand::Rng::with_seed(config.seed),
@@ -128,36 +133,6 @@ impl Pool {
         self.nodes.rank(&self[slot])
     }
 
-    /// See [`Nodes::choose`].
-    pub(crate) fn choose(
-        &mut self,
-        pinned: Option<PoolSlot>,
-        previous: Option<PoolSlot>,
-    ) -> Option<PoolSlot> {
-        self.nodes.choose(&self.connections, pinned, previous)
-    }
-
-    /// Passes an event of `slot` to [`Nodes::handle`], and dials accordingly. If the event names a
-    /// node that the client wants to use, returns whether it can.
-    pub(crate) fn handle_event(
-        &mut self,
-        event: Event,
-        slot: PoolSlot,
-        now: Timestamp,
-    ) -> Option<Reachability> {
-        let dial = self.nodes.handle(event, slot, &mut self.connections, now);
-        let reachability = dial.map(|dial| self.dial(dial, now));
-        if let Some(node) = self.nodes.moved_to.take() {
-            self.log(log::failover(&node));
-        }
-        reachability
-    }
-
-    /// See [`Nodes::poll_takeover`].
-    pub(crate) fn poll_takeover(&mut self, now: Timestamp) -> Option<(PoolSlot, Address)> {
-        self.nodes.poll_takeover(&mut self.connections, now)
-    }
-
     pub(crate) fn is_any_up(&self) -> bool {
         self.iter().any(Connection::is_up)
     }
@@ -169,16 +144,11 @@ impl Pool {
         self.seed_count.max(established) as u32
     }
 
-    /// Returns true once after a reconnect, or after the active node has changed or was lost.
-    pub(crate) fn take_needs_verification(&mut self) -> bool {
-        self.nodes.take_needs_verification(&self.connections)
-    }
-
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Returns whether every seed connection is down, and has failed at or after `since`.
+    /// Returns whether every seed has failed at or after `since`, and has not reconnected.
     pub(crate) fn all_failed_since(&self, since: Timestamp) -> bool {
         self.seeds().iter().all(|seed| {
             // A rejected seed is not redialed early, so a new client's first attempt counts too.
@@ -202,7 +172,7 @@ impl Pool {
         };
         let is_failing = |c: &Connection| {
             self.nodes.rank(c) == Rank::Suspect
-                || c.current_error().is_some()
+                || c.socket_error(Timestamp::ZERO).is_some()
                 || c.is_stalled()
                 || is_silent(c)
         };
@@ -217,7 +187,7 @@ impl Pool {
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         earliest([
             self.connection_deadline().map(|(at, _)| at),
-            self.nodes.deadline(&self.connections),
+            self.takeover_deadline(),
             self.reopening.map(|schedule| schedule.next_at),
             self.selector.deadline(),
         ])
@@ -237,8 +207,8 @@ impl Pool {
             }
         }
         let is_choice_due = self.selector.deadline().is_some_and(|at| at <= now);
-        let verdict = is_choice_due.then(|| self.apply_verdict(now)).flatten();
-        verdict.or_else(|| self.reopen_seed(now))
+        let transition = is_choice_due.then(|| self.apply_verdict(now)).flatten();
+        transition.or_else(|| self.reopen_seed(now))
     }
 
     fn expire(&mut self, slot: PoolSlot, tags: &mut Tags, now: Timestamp) -> Option<Transition> {
@@ -318,7 +288,7 @@ impl Pool {
             && old != new
         {
             self.log(log::cluster_changed(old, new));
-            self.nodes.require_verification();
+            self.nodes.needs_verification = true;
         }
         // Refuse first, so that two clusters are never connected at once. An established connection
         // cannot wait for a verdict, because a grant may follow the hello.
@@ -343,9 +313,7 @@ impl Pool {
             |c: &&Connection| Reverse(c.greeting.as_ref().map(|hello| hello.active_for));
         let slot = accepted.min_by_key(active_for)?.id.slot;
         self.log(log::connected(&self[slot]));
-        if self[slot].failure().is_some() {
-            self.nodes.require_verification();
-        }
+        self.nodes.needs_verification |= self[slot].failure().is_some();
         self[slot].finish_handshake(now);
         self.handle_event(Event::Hello, slot, now);
         Some(Transition::Established(slot))
@@ -410,7 +378,7 @@ impl Pool {
         }
     }
 
-    pub(crate) fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
+    fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
         self.last_generation += 1;
         let connection = &mut self.connections[slot];
         connection.start_attempt(self.last_generation, now);
@@ -471,7 +439,7 @@ impl Pool {
     }
 
     /// Closes the socket in `slot` and discards its buffers.
-    pub(crate) fn close(&mut self, slot: PoolSlot, reset: bool, now: Timestamp) -> Transition {
+    fn close(&mut self, slot: PoolSlot, reset: bool, now: Timestamp) -> Transition {
         debug_assert!(!self[slot].is_down(), "each `Connect` has one `Close`");
         let connection = self[slot].id;
         self.events
@@ -519,7 +487,7 @@ impl Pool {
                 let is_unused = connection.state == ConnectionState::Unused;
                 assert_eq!(is_unused, self.closed, "seed {slot} is never dialed again");
             }
-            if !self.nodes.discovery {
+            if !self.discovery {
                 let is_listed = |seed: &Connection| seed.address == connection.address;
                 assert!(self.seeds().iter().any(is_listed), "an unlisted address");
             }
@@ -530,7 +498,7 @@ impl Pool {
                 assert!(is_decided_later, "hello {slot} never gets a verdict");
             }
         }
-        self.nodes.check_invariants(&self.connections);
+        self.check_node_invariants();
     }
 }
 

@@ -1,10 +1,11 @@
 //! Finds a way around a stalled connection that has requests in flight (Clients 4).
 //!
-//! 1. New requests already avoid it, unless it is the only way to the own node.
+//! 1. Its rank is lower, so new requests avoid it unless it is the only way to the own node, or has
+//!    an earlier request for their key.
 //! 2. The client pings its responsive connections, and asks the other nodes for their status.
 //! 3. If no responsive connection leads to the same node, it dials a *spare* to the same address.
-//! 4. Once a connection that [can replace](Pool::can_replace) the stalled one has answered its ping,
-//!    the requests are resent. The stalled connection stays open, and may still answer first.
+//! 4. Once a connection that [can replace](Pool::can_replace) the stalled one has answered its
+//!    ping, the requests are resent. The stalled connection stays open, and may still answer first.
 
 use crate::io::PoolConnectionId;
 use crate::pool::Pool;
@@ -45,8 +46,8 @@ impl Pool {
         }
     }
 
-    /// Returns whether all connections to the node of `connection` are stalled, while requests wait
-    /// for such a node.
+    /// Returns whether the node of `connection` is cut off, because all its connections are
+    /// stalled. That matters only while a request waits for this or another node that is cut off.
     pub(super) fn needs_spare(&self, connection: &Connection) -> bool {
         let is_cut_off = |stalled: &Connection| {
             let is_alternative = |c: &Connection| c.is_responsive() && c.node == stalled.node;
@@ -69,8 +70,8 @@ impl Pool {
         self.iter().filter(is_overtaken).map(|c| c.id).collect()
     }
 
-    /// Returns whether `other` is responsive and ranks at least as high as `connection`. It must not
-    /// take requests away from the own node, even if that is suspect.
+    /// Returns whether `other` is responsive and ranks at least as high as `connection`. It must
+    /// not take requests away from the own node, even if that is suspect.
     pub(super) fn can_replace(&self, other: &Connection, connection: &Connection) -> bool {
         other.is_responsive()
             && self.nodes.rank(other) <= self.nodes.rank(connection)

@@ -11,7 +11,7 @@ use crate::option_name::option;
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, Transmission};
 use crate::pool::hello::HelloIdentity;
-use crate::pool::nodes::Event;
+use crate::pool::node_selector::Event;
 use crate::session::transitions;
 use crate::text::quote;
 use crate::time::Timestamp;

@@ -7,12 +7,12 @@ use crate::ops::cancel::CancelOp;
 use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
 use crate::ops::renew::RenewOp;
-use crate::pool::nodes::{Event, Rank};
+use crate::pool::node_selector::{Event, Rank};
 use crate::pool::{Reachability, Transition};
 use crate::time::Timestamp;
 use fairlock_protocol::Tag;
 
-/// Handles the loss of a connection or the failure of an attempt.
+/// Handles a connection's change of state, which may change the choice of a cluster too.
 pub(crate) fn handle_transition(transition: Transition, cx: &mut OpContext) {
     notify(transition, cx);
     select_cluster(cx);
@@ -77,7 +77,7 @@ pub(crate) fn fail_over(event: Event, from: PoolSlot, cx: &mut OpContext) {
     };
     // Even a node that succeeds itself has forgotten `release_after_disconnect`.
     if pool.iter().any(|c| c.stream.uses_disconnect_timer) {
-        pool.nodes.require_verification();
+        pool.nodes.needs_verification = true;
     }
     if reachability != Reachability::Forbidden
         && let Some(active) = pool.nodes.announced()

@@ -725,3 +725,95 @@ fn node_behind_dead_balancer_is_dialed() {
     }
     assert!(addresses(&h).contains(&"n0:1"), "{:?}", addresses(&h));
 }
+
+/// Completes a handshake with `node`, which claims to be active.
+fn accept_active(h: &mut Harness, slot: PoolSlot, node: &str, peers: &str) {
+    h.connect(slot);
+    let hello = format!("H 1 role=active node={node} active={node} peers={peers} server=0");
+    h.reply(slot, &hello);
+}
+
+#[test]
+fn unreachable_advertised_address_is_dialed_rarely() {
+    let mut h = Harness::new(&["svc:1"]);
+    for _ in 0..2 {
+        accept_active(&mut h, 0, "n0:1", "n0:1");
+        accept_active(&mut h, 1, "n0:1", "n0:1");
+        refuse_standbys(&mut h, 60 * SECOND);
+        h.dials.clear();
+        refuse_standbys(&mut h, 60 * SECOND);
+        assert!(h.dials.len() <= 3, "{:?}", h.dials);
+        // While its address is down, the client tries the advertised one.
+        for slot in [0, 1] {
+            h.disconnect(slot);
+            h.refuse(slot);
+        }
+        h.advance(3_400 * MS);
+    }
+}
+
+#[test]
+fn single_node_with_new_address_is_no_later_failover() {
+    let mut h = Harness::new(&["svc:1"]);
+    for node in ["n0:1", "n1:1"] {
+        accept_active(&mut h, 0, node, node);
+        accept_active(&mut h, 1, node, node);
+        h.disconnect(0);
+        h.disconnect(1);
+    }
+    h.logs.clear();
+    h.refuse(1);
+    h.refuse(0);
+    h.advance(3_400 * MS);
+    accept_active(&mut h, 0, "n1:1", "n1:1");
+    assert!(h.logs.iter().all(|record| record.event != "failover"));
+}
+
+#[test]
+fn hello_of_deposed_leader_does_not_override_announcement() {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1"]);
+    let peers = "a:1,b:1,c:1";
+    h.accept_as(2, "standby", "a:1", peers);
+    h.reply(2, "N b:1");
+    h.acquire("k", Wait::Forever);
+    h.accept_as(0, "active", "a:1", peers);
+    h.accept_as(1, "active", "b:1", peers);
+    assert_eq!(h.all_lines(), [(1, "A k 30 0 #1".into())]);
+}
+
+#[test]
+fn former_single_node_is_not_mistaken_for_the_leader() {
+    let mut h = Harness::new(&["a:1", "b:1", "c:1"]);
+    let peers = "a:1,b:1,c:1";
+    h.accept_as(0, "active", "a:1", "a:1");
+    h.accept_as(1, "standby", "a:1", peers);
+    h.reply(1, "N b:1");
+    h.disconnect(1);
+    h.accept_as(2, "active", "c:1", peers);
+    for key in ["k", "l"] {
+        h.acquire(key, Wait::Forever);
+        h.line(2);
+    }
+}
+
+#[test]
+fn old_decline_does_not_close_busy_connection() {
+    let mut h = load_balanced();
+    for key in ["a", "b"] {
+        h.acquire(key, Wait::Forever);
+    }
+    for (slot, line) in h.all_lines() {
+        let (key, tag) = (&line[2..3], tag(&line));
+        h.reply(slot, &format!("E A {key} unavailable {tag} election"));
+    }
+    h.reply(0, "N n0:1");
+    h.advance_alive(4 * SECOND);
+    h.all_lines();
+    let lock = h.hold("held", 60_000, false).lock;
+    let sockets = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = sockets(&h);
+    // This release is only slow.
+    h.submit(Command::ReleaseLock { lock });
+    h.advance_alive(500 * MS);
+    assert_eq!(sockets(&h), before);
+}

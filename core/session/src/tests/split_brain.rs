@@ -384,3 +384,15 @@ fn queries_do_not_keep_client_on_node_that_declines_grants() {
         }
     }
 }
+
+#[test]
+fn declines_of_previous_node_do_not_count_against_the_next() {
+    let mut h = split();
+    h.acquire("k", Wait::Forever);
+    let line = h.line(0);
+    h.advance_alive(2 * SECOND);
+    h.reply(0, &format!("E A k unavailable {} failed", tag(&line)));
+    let line = h.line(1);
+    h.reply(1, &format!("E A k unavailable {} merging", tag(&line)));
+    assert!(h.line(1).starts_with("A k "));
+}

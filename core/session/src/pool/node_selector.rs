@@ -1,0 +1,513 @@
+//! Decides which node the client uses, and which connection a request takes (Clients 16).
+//!
+//! The client's *own node* is the one that it takes for the active node. [`Pool::handle_event`]
+//! changes it, and [`NodeSelector::rank`] puts its connections first.
+//!
+//! | Event | Condition | Own node afterwards |
+//! |---|---|---|
+//! | Hello with the role `active` | No own node is responsive or awaited | The sender, `Greeted` |
+//! | Redirect | | The named node, `Named` |
+//! | Status or hello that names a node | The own node is stalled | The named node, `Named` |
+//! | Announcement, or takeover by a rival | | The named node, `Announced` |
+//! | Redirect to a forbidden address | The own node has sent it | `Lost` |
+//! | Hello, or failure of a connection or dial | No other leads to the own node | `Lost` |
+//!
+//! The client follows nothing to a forbidden address. A connection that breaks is normally redialed
+//! at once, and a priority node is only lost if that dial fails too.
+//!
+//! # Rivals
+//!
+//! A Raft leader has a majority, but two priority nodes can be active at once. The second may lack
+//! this client's grants. So in priority mode, a node that is reported by any server but the own
+//! node is only a *rival*, and the table does not apply. The own node becomes at least `Named`, and
+//! the client pings it. The rival takes over once the own node is lost, is suspect or misses such a
+//! ping.
+//!
+//! # Suspects
+//!
+//! A node is *suspect* if its hello names no active node, if it replies `unavailable`, or if it
+//! leaves a request unanswered until the retransmission. It may remain the own node, but its
+//! connections rank last. That ends when it serves a request, when a hello or a redirect names it,
+//! and when the client follows an announcement.
+//!
+//! In priority mode, the client is *patient* with its own node, unless it depends on a load
+//! balancer: a late reply causes no suspicion, and neither do declines for up to
+//! [`DECLINE_TIMEOUT`].
+
+use crate::Address;
+use crate::durations::{DECLINE_TIMEOUT, PROMPT_PING_TIMEOUT, TAKEOVER_SILENCE};
+use crate::io::{PoolConnectionId, PoolSlot};
+use crate::pool::connection::Connection;
+use crate::pool::{Pool, Reachability, log};
+use crate::time::Timestamp;
+use fairlock_protocol::{Opcode, Role};
+
+/// What has happened on one connection.
+pub(crate) enum Event {
+    /// The connection is established, and has its [`Connection::greeting`].
+    Hello,
+    /// A status or a hello names the active node.
+    Status(Address),
+    /// The server has redirected a request (`M`). `None` stands for an invalid address.
+    Redirect(Option<Address>),
+    /// The server has announced a failover (`N`).
+    Announcement(Address),
+    /// The own node has failed, and this server had reported a rival.
+    Takeover(Address),
+    /// The server has executed a request, even one that was resent elsewhere in the meantime.
+    Served(Opcode),
+    /// The server has replied `unavailable` to a request that was sent at this time.
+    Declined(Opcode, Timestamp),
+    /// A release, cancel or renewal is unanswered, and is about to be routed again.
+    LateReply(Opcode),
+    /// The server has answered a ping that was sent at this time.
+    Pong(Timestamp),
+    /// The socket is closed, for any reason.
+    Closed,
+    /// A socket or a dial to the own node has failed. Its redial, if any, starts after this event.
+    OwnFailed { was_up: bool, is_redialed: bool },
+}
+
+/// How suitable a connection is for a request, from the best to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Rank {
+    Own,
+    OwnStalled,
+    /// A dial to a `Named` or `Announced` own node. Requests wait for it.
+    OwnDialing,
+    /// A connection to any other node, which will probably redirect the request.
+    Other,
+    OtherStalled,
+    Suspect,
+    SuspectStalled,
+    /// Any other connection that is not established. It gets no requests.
+    Unusable,
+}
+
+/// The evidence for the own node, from the weakest to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+enum OwnState {
+    /// The client has no own node.
+    #[default]
+    Lost,
+    /// Its hello had the role `active`. Requests try other nodes while it is being redialed.
+    Greeted,
+    /// A redirect has named it, or the client has preferred it to a rival.
+    Named,
+    /// It has taken over, so the requests at other nodes move to it once it is connected.
+    Announced,
+}
+
+/// The progress of a ping to an own node that has a rival.
+#[derive(Clone, Copy)]
+struct PingCheck {
+    since: Timestamp,
+    /// When the ping became late. That may be the fault of this process or its network, so the
+    /// client moves only once the reporter of a rival has answered a later ping.
+    missed_at: Option<Timestamp>,
+}
+
+#[derive(Default)]
+pub(crate) struct NodeSelector {
+    /// The latest own node. It remains while that is `Lost`, to recognize a change of node.
+    own: Option<Address>,
+    state: OwnState,
+    suspects: Vec<Address>,
+    /// Each rival, with the connection that has reported it.
+    rivals: Vec<(PoolSlot, Address)>,
+    check: Option<PingCheck>,
+    /// The kind and the send time of the first request that the own node has declined, until it
+    /// serves such requests again.
+    first_declined: Option<(Opcode, Timestamp)>,
+    /// A connection that must become idle, so that [`super::dialing`] can reopen it.
+    pub(super) draining: Option<PoolConnectionId>,
+    /// The round-robin position.
+    last_slot: PoolSlot,
+    /// The cluster's members according to the last handshake.
+    pub(crate) peers: Vec<Address>,
+    /// Increases when a node takes over.
+    pub(crate) failovers: u64,
+    /// Whether the servers may have forgotten a grant or its options.
+    pub(crate) needs_verification: bool,
+}
+
+impl NodeSelector {
+    pub(crate) fn rank(&self, connection: &Connection) -> Rank {
+        let is_own = self.is_own(connection);
+        let is_suspect = self.suspects.contains(&connection.node)
+            || (!is_own && self.draining == Some(connection.id));
+        if !connection.is_up() {
+            let is_awaited = connection.is_connecting() && self.is_named(connection) && !is_suspect;
+            return if is_awaited {
+                Rank::OwnDialing
+            } else {
+                Rank::Unusable
+            };
+        }
+        match (is_suspect, is_own, connection.is_stalled()) {
+            (false, true, false) => Rank::Own,
+            (false, true, true) => Rank::OwnStalled,
+            (false, false, false) => Rank::Other,
+            (false, false, true) => Rank::OtherStalled,
+            (true, _, false) => Rank::Suspect,
+            (true, _, true) => Rank::SuspectStalled,
+        }
+    }
+
+    /// Returns whether a connection leads to the own node, or did before it was closed.
+    pub(crate) fn is_own(&self, connection: &Connection) -> bool {
+        let says_active = connection.is_up() && connection.role == Some(Role::Active);
+        match (&self.own, self.state) {
+            (None, _) | (_, OwnState::Lost) => false,
+            // A node without peers advertises each of its addresses, and the client uses them all.
+            (_, OwnState::Greeted) if says_active && self.peers.len() <= 1 => true,
+            (Some(own), _) => connection.leads_to(own),
+        }
+    }
+
+    /// Returns whether a connection leads to the own node, and that is `Named` or `Announced`.
+    pub(super) fn is_named(&self, connection: &Connection) -> bool {
+        self.state >= OwnState::Named && self.is_own(connection)
+    }
+
+    /// Returns the own node if it is `Announced`.
+    pub(crate) fn announced(&self) -> Option<&Address> {
+        let own = self.own.as_ref()?;
+        (self.state == OwnState::Announced).then_some(own)
+    }
+}
+
+impl Pool {
+    /// Returns a connection of the best rank. Among those, a retry avoids its `previous`
+    /// connection, a request follows the one that its key is `pinned` to, and the others take
+    /// turns.
+    pub(crate) fn choose(
+        &mut self,
+        pinned: Option<PoolSlot>,
+        previous: Option<PoolSlot>,
+    ) -> Option<PoolSlot> {
+        let order = |connection: &Connection| {
+            let slot = connection.id.slot;
+            (
+                self.nodes.rank(connection),
+                Some(slot) == previous,
+                Some(slot) != pinned,
+                // A spare connection closes only once it is idle.
+                connection.is_spare(&self.connections),
+                slot <= self.nodes.last_slot,
+                slot,
+            )
+        };
+        let (rank, .., slot) = self.iter().map(order).min()?;
+        if self[slot].is_up() && Some(slot) != previous {
+            self.nodes.last_slot = slot;
+        }
+        (rank != Rank::Unusable).then_some(slot)
+    }
+
+    /// Applies an event of the connection in the slot `from`. If the event directs the client to a
+    /// node that is not just a rival, returns whether the client can reach that node.
+    pub(crate) fn handle_event(
+        &mut self,
+        event: Event,
+        from: PoolSlot,
+        now: Timestamp,
+    ) -> Option<Reachability> {
+        if let Event::Status(node) | Event::Redirect(Some(node)) | Event::Announcement(node) =
+            &event
+            && self.record_if_rival(node, from, now)
+        {
+            return None;
+        }
+        let is_allowed = |node| self.discovery || self.seeds().iter().any(|c| c.leads_to(node));
+        match event {
+            Event::Hello => self.handle_handshake(from, now),
+            // This stands for the redirect that a stalled node cannot send.
+            Event::Status(node) => {
+                let is_outdated =
+                    |c: &Connection| c.is_stalled() && self.nodes.is_own(c) && !c.leads_to(&node);
+                let stalled = self.iter().position(is_outdated)?;
+                return self.handle_event(Event::Redirect(Some(node)), stalled, now);
+            }
+            Event::Redirect(Some(ref node)) if is_allowed(node) => {
+                self.trust(node);
+                self.promote(node, OwnState::Named);
+                return Some(self.reach(node, now));
+            }
+            Event::Announcement(ref node) | Event::Takeover(ref node) if is_allowed(node) => {
+                self.nodes.suspects.clear();
+                self.promote(node, OwnState::Announced);
+                return Some(self.reach(node, now));
+            }
+            Event::Redirect(_) | Event::Announcement(_) | Event::Takeover(_) => {
+                let own = self.iter().position(|c| c.is_up() && self.nodes.is_own(c));
+                match (event, own) {
+                    (Event::Redirect(_), _) if self.is_own(from) => {
+                        self.nodes.state = OwnState::Lost
+                    }
+                    (Event::Takeover(_), Some(own)) => self.suspect(own, now),
+                    _ => {}
+                }
+                // A load balancer may still lead to the forbidden node.
+                self.start_reopening(now);
+                return Some(Reachability::Forbidden);
+            }
+            Event::Served(opcode) => {
+                // A node whose journal has failed still serves queries and releases (Durability 6).
+                let grants = matches!(opcode, Opcode::Acquire | Opcode::Renew);
+                let (nodes, sender) = (&mut self.nodes, &self.connections[from]);
+                nodes
+                    .first_declined
+                    .take_if(|(declined, _)| grants || *declined == opcode);
+                nodes.suspects.retain(|node| *node != sender.node);
+            }
+            Event::Declined(opcode, sent_at) if self.is_patient_with(&self[from]) => {
+                let (_, since) = *self.nodes.first_declined.get_or_insert((opcode, sent_at));
+                if now >= since + DECLINE_TIMEOUT {
+                    self.suspect(from, now);
+                }
+            }
+            Event::Declined(..) => self.suspect(from, now),
+            Event::LateReply(_) if !self.is_patient_with(&self[from]) => self.suspect(from, now),
+            // A short lease would end before the connection counts as stalled.
+            Event::LateReply(Opcode::Renew) => self.start_check(now),
+            Event::Pong(sent_at) if self.is_own(from) => {
+                self.nodes.check.take_if(|check| check.since <= sent_at);
+            }
+            Event::LateReply(_) | Event::Pong(_) => {}
+            Event::Closed => {
+                let up = || self.connections.iter().filter(|c| c.is_up());
+                self.nodes
+                    .suspects
+                    .retain(|node| up().any(|c| c.node == *node));
+                self.nodes.rivals.retain(|(reporter, _)| *reporter != from);
+            }
+            Event::OwnFailed {
+                was_up,
+                is_redialed,
+            } => {
+                // If one side of a split brain crashes, the other serves without announcing it.
+                let has_sibling = self[from]
+                    .siblings(&self.connections)
+                    .any(Connection::is_up);
+                self.nodes.needs_verification |= was_up && !has_sibling;
+                // A reset alone must not send the client to the other side of a split brain.
+                if !(is_redialed && self[from].is_priority_node) {
+                    self.lose_if_unreachable();
+                }
+            }
+        }
+        None
+    }
+
+    fn handle_handshake(&mut self, from: PoolSlot, now: Timestamp) {
+        let hello = self[from]
+            .greeting
+            .clone()
+            .expect("the server has answered");
+        let sender = self[from].node.clone();
+        self.nodes.suspects.retain(|node| *node != sender);
+        if let Some(active) = &hello.active {
+            self.trust(active);
+        } else if hello.role != Role::Active && hello.peers.len() > 1 {
+            self.nodes.suspects.push(sender.clone());
+        }
+        if !hello.peers.is_empty() {
+            self.nodes.peers = hello.peers;
+        }
+        // A balancer may have replaced the last connection to the own node with this one.
+        self.lose_if_unreachable();
+
+        if hello.role == Role::Active && self.is_own(from) {
+            self.nodes.check = None;
+            // A node without peers may have restarted at another address, which is no failover.
+            if self.nodes.state == OwnState::Greeted {
+                self.nodes.own = Some(sender);
+            }
+        } else if hello.role == Role::Active && !self.record_if_rival(&sender, from, now) {
+            let is_usable = |c| matches!(self.nodes.rank(c), Rank::Own | Rank::OwnDialing);
+            if !self.viable().any(is_usable) {
+                self.promote(&sender, OwnState::Greeted);
+            }
+        }
+        if let Some(active) = hello.active {
+            self.handle_event(Event::Status(active), from, now);
+        }
+    }
+
+    /// Makes `node` the own node, unless it already is on evidence that is as strong as `state`.
+    fn promote(&mut self, node: &Address, state: OwnState) {
+        let nodes = &mut self.nodes;
+        let has_moved = nodes.own.as_ref().is_some_and(|own| own != node);
+        if has_moved || nodes.state == OwnState::Lost {
+            nodes.rivals.clear();
+            nodes.check = None;
+        } else if state <= nodes.state {
+            return;
+        }
+        nodes.own = Some(node.clone());
+        nodes.state = state;
+        if has_moved || state == OwnState::Announced {
+            nodes.needs_verification = true;
+            // Redirects can loop, so they must not restart the retries of a call.
+            nodes.failovers += u64::from(state != OwnState::Named);
+        }
+        if has_moved {
+            nodes.first_declined = None;
+            self.log(log::failover(node));
+        }
+    }
+
+    fn lose_if_unreachable(&mut self) {
+        if !self.iter().any(|c| !c.is_down() && self.nodes.is_own(c)) {
+            self.nodes.state = OwnState::Lost;
+        }
+    }
+
+    /// Makes the node at `slot` suspect and looks for others, unless the client knows no other.
+    fn suspect(&mut self, slot: PoolSlot, now: Timestamp) {
+        if self.can_fail_over() {
+            let node = &self.connections[slot].node;
+            if !self.nodes.suspects.contains(node) {
+                self.nodes.suspects.push(node.clone());
+            }
+            self.connect_to_peers(now);
+            self.start_reopening(now);
+        }
+    }
+
+    /// Ends the suspicion of a node that a server has named as active.
+    fn trust(&mut self, active: &Address) {
+        for named in self.connections.iter().filter(|c| c.leads_to(active)) {
+            self.nodes.suspects.retain(|node| *node != named.node);
+        }
+    }
+
+    /// Returns whether the client knows of more than one node.
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.multiple_seeds || self.nodes.peers.len() > 1
+    }
+
+    /// Returns whether `sender` leads to the own node of a priority cluster. A client that has only
+    /// a load balancer, and no standby to announce a failover, must search for the active node
+    /// instead.
+    fn is_patient_with(&self, sender: &Connection) -> bool {
+        let would_announce = |c: &Connection| {
+            (c.is_up() && c.node != sender.node) || (c.is_seed && c.address != sender.address)
+        };
+        let depends_on_balancer = sender.node != sender.address && !self.iter().any(would_announce);
+        sender.is_priority_node && self.nodes.is_own(sender) && !depends_on_balancer
+    }
+
+    /// Returns the connections to the own node, unless it is suspect. They include a dial if the
+    /// previous one has not failed.
+    fn viable(&self) -> impl Iterator<Item = &Connection> {
+        self.iter().filter(|c| {
+            let may_answer = !c.is_down() && c.consecutive_failures == 0;
+            may_answer && self.nodes.is_own(c) && !self.nodes.suspects.contains(&c.node)
+        })
+    }
+
+    /// Replaces the last report of the server at `from`. Returns whether `node` is only a rival.
+    fn record_if_rival(&mut self, node: &Address, from: PoolSlot, now: Timestamp) -> bool {
+        self.nodes.rivals.retain(|(reporter, _)| *reporter != from);
+        let reporter = &self[from];
+        let is_contested = |own: &Connection| reporter.node != own.node && !own.leads_to(node);
+        let is_rival = reporter.is_priority_node && self.viable().next().is_some_and(is_contested);
+        if is_rival {
+            self.nodes.state = self.nodes.state.max(OwnState::Named);
+            self.nodes.rivals.push((from, node.clone()));
+            self.start_check(now);
+        }
+        is_rival
+    }
+
+    /// Pings the own node if it has a rival.
+    fn start_check(&mut self, now: Timestamp) {
+        if self.nodes.check.is_none() && !self.nodes.rivals.is_empty() {
+            self.nodes.check = Some(PingCheck {
+                since: now,
+                missed_at: None,
+            });
+            for connection in &mut self.connections {
+                if connection.is_up() && self.nodes.is_own(connection) {
+                    connection.stream.liveness.request_ping();
+                }
+            }
+        }
+    }
+
+    /// Returns when to call [`Self::poll_takeover`], even without another input.
+    pub(super) fn takeover_deadline(&self) -> Option<Timestamp> {
+        let check = self.nodes.check.filter(|check| check.missed_at.is_none())?;
+        self.ping_deadline(check.since)
+    }
+
+    /// The pong may be behind other replies, so each of those restarts the timeout.
+    fn ping_deadline(&self, since: Timestamp) -> Option<Timestamp> {
+        let own = || self.viable();
+        let round_trip = own().map(|c| c.round_trip).max()?;
+        let last_received = own().map(|c| c.stream.liveness.last_received()).max()?;
+        let requests = own().filter_map(|c| c.stream.liveness.busy_since());
+        let silence_end = requests.fold(since, Ord::min).max(last_received) + TAKEOVER_SILENCE;
+        Some(silence_end.max(since + PROMPT_PING_TIMEOUT) + 2 * round_trip)
+    }
+
+    /// Returns a reporter and its rival, once the own node has failed or missed its ping.
+    pub(crate) fn poll_takeover(&mut self, now: Timestamp) -> Option<(PoolSlot, Address)> {
+        if self.nodes.rivals.is_empty() {
+            self.nodes.check = None;
+            return None;
+        }
+        if !self.viable().any(Connection::is_up) {
+            self.start_check(now);
+        }
+        let deadline = self.ping_deadline(self.nodes.check?.since);
+        let NodeSelector { check, rivals, .. } = &mut self.nodes;
+        let check = check.as_mut()?;
+        let index = match (deadline, check.missed_at) {
+            // The own node has failed, which needs no confirmation.
+            (None, _) => 0,
+            (Some(deadline), _) if now < deadline => {
+                check.missed_at = None;
+                return None;
+            }
+            (Some(_), None) => {
+                check.missed_at = Some(now);
+                for (reporter, _) in rivals {
+                    self.connections[*reporter].stream.liveness.request_ping();
+                }
+                return None;
+            }
+            (Some(_), Some(missed_at)) => rivals.iter().position(|(reporter, _)| {
+                self.connections[*reporter].stream.last_answered_sent_at >= missed_at
+            })?,
+        };
+        Some(rivals.remove(index))
+    }
+
+    /// Returns true once after grants may have been lost, as soon as the own node can be asked.
+    pub(crate) fn take_needs_verification(&mut self) -> bool {
+        let nodes = &mut self.nodes;
+        let can_ask =
+            |c: &Connection| c.is_up() && (nodes.state < OwnState::Named || nodes.is_own(c));
+        let is_due = nodes.needs_verification && self.connections.iter().any(can_ask);
+        nodes.needs_verification &= !is_due;
+        is_due
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(super) fn check_node_invariants(&self) {
+        let nodes = &self.nodes;
+        assert!(nodes.own.is_some() || nodes.state == OwnState::Lost);
+        for suspect in &nodes.suspects {
+            let is_connected = self.iter().any(|c| c.is_up() && c.node == *suspect);
+            assert!(is_connected, "a suspicion has outlived its sockets");
+        }
+        for &(slot, _) in &nodes.rivals {
+            assert!(self[slot].is_up(), "a report has outlived its socket");
+            assert!(self[slot].is_priority_node, "a Raft leader has no rival");
+            assert_ne!(nodes.state, OwnState::Greeted, "a rival could get requests");
+        }
+    }
+}
