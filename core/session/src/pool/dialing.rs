@@ -3,7 +3,7 @@
 //! | Connection | Is [needed](Pool::is_needed) |
 //! |---|---|
 //! | *Seed*, to a configured address | Always |
-//! | To the own node | If a server has named that node |
+//! | To the own node | Until a dial fails, or while a server has named that node |
 //! | To one peer | If no other connection leads to a standby |
 //! | To every peer | While no seed is healthy |
 //! | *Spare*, to the address of a [stalled](super::stall) one | Until that one can replace it |
@@ -46,7 +46,9 @@ impl Pool {
             return (connection.is_up() && !is_redundant)
                 || siblings().any(|c| self.needs_spare(c));
         }
-        if connection.is_seed || self.nodes.is_named(connection) {
+        // An advertised address may never work, whereas a load balancer reaches the same node.
+        let reaches_own = self.is_own(slot) && connection.consecutive_failures == 0;
+        if connection.is_seed || reaches_own || self.nodes.is_named(connection) {
             return true;
         }
         let mut peers = self.nodes.peers.iter();

@@ -817,3 +817,21 @@ fn old_decline_does_not_close_busy_connection() {
     h.advance_alive(500 * MS);
     assert_eq!(sockets(&h), before);
 }
+
+#[test]
+fn only_connection_to_the_active_node_stays_open() {
+    let mut h = Harness::new(&["n1:1"]);
+    let peers = "n0:1,n1:1";
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "n0:1", peers);
+        h.disconnect(slot);
+    }
+    // The client finds the active node while its own address is down, so no redirect names it.
+    h.accept_as(2, "active", "n0:1", peers);
+    for slot in [0, 1] {
+        h.accept_as(slot, "standby", "n0:1", peers);
+    }
+    h.hold("k", 60_000, false);
+    h.advance_alive(20 * SECOND);
+    assert_eq!(addresses(&h), ["n1:1", "n1:1", "n0:1"]);
+}
