@@ -69,7 +69,7 @@ pub(crate) struct Pool {
     pub(crate) connect_timeout: Micros,
     pub(crate) nodes: NodeSelector,
     multiple_seeds: bool,
-    /// Whether the client may dial addresses that were not configured.
+    /// Whether `follow_redirects` lets the client dial addresses that were not configured.
     discovery: bool,
     reopening: Option<ReopenSchedule>,
     last_generation: u64,

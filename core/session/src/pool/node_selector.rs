@@ -10,10 +10,10 @@
 //! | Status or hello that names a node | The own node is stalled | The named node, `Named` |
 //! | Announcement, or takeover by a rival | | The named node, `Announced` |
 //! | Redirect to a forbidden address | The own node has sent it | `Lost` |
-//! | Hello, or failure of a connection or dial | No other leads to the own node | `Lost` |
+//! | Hello, or failure of a socket or dial | No socket or dial leads to the own node | `Lost` |
 //!
-//! The client follows nothing to a forbidden address. A connection that breaks is normally redialed
-//! at once, and a priority node is only lost if that dial fails too.
+//! An address is *forbidden* if `follow_redirects` excludes it. A connection that breaks is
+//! normally redialed at once, and a priority node is only lost if that dial fails too.
 //!
 //! # Rivals
 //!
