@@ -15,9 +15,9 @@
 //! # Load balancers
 //!
 //! A seed whose server advertises another address may be a load balancer, which chooses a node for
-//! each dial. So if a named node is not connected, a request makes its node suspect, or a stall
-//! needs a spare, [`Pool::reopen_seed`] reopens one such seed after another. It stops after
-//! `connect_timeout`, or once a connection has [`Rank::Own`].
+//! each dial. So [`Pool::reopen_seed`] reopens one such seed after another if a named node is not
+//! connected, a request makes its node suspect, or a spare is dialed to an address that has a
+//! responsive connection. It stops after `connect_timeout`, or once a connection has [`Rank::Own`].
 
 use crate::Address;
 use crate::durations::{
