@@ -1,5 +1,6 @@
 //! Drives a client [`Session`] on the simulated network.
 
+use crate::balancer::{self, Advertised};
 use crate::checker::agreement::Beliefs;
 use crate::context::Context;
 use crate::coverage::Case;
@@ -42,6 +43,13 @@ impl Client {
             // The client has to discover the other nodes.
             servers.truncate(1);
         }
+        let mut follow_redirects = FollowRedirects::Any;
+        if let Some(balancer) = &cx.plan.balancer {
+            servers = vec![Address::parse(balancer::ADDRESS).expect("a valid address")];
+            if balancer.advertised == Advertised::Forbidden {
+                follow_redirects = FollowRedirects::Listed;
+            }
+        }
         let retry_seconds = pick(rng, &[0, 3]);
         let config = SessionConfig {
             id: ClientId(rng.u128(..).to_be_bytes()),
@@ -50,7 +58,7 @@ impl Client {
             servers,
             namespace: Namespace::default(),
             supports_tls: false,
-            follow_redirects: FollowRedirects::Any,
+            follow_redirects,
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
             retry_for: Duration::from_secs(retry_seconds),
             seed: rng.u64(..),
@@ -211,13 +219,19 @@ impl Client {
                 ClientEvent::Connect {
                     connection,
                     address,
-                    ..
+                    rotation,
                 } => {
-                    let socket = cx.network.connect(
-                        cx.now,
-                        Host::Client(self.index),
-                        resolve(address.as_str()),
-                    );
+                    let from = Host::Client(self.index);
+                    let to = match &mut cx.plan.balancer {
+                        Some(balancer) => {
+                            balancer.route(from, address.as_str(), rotation, &cx.network)
+                        }
+                        None => Some(resolve(address.as_str())),
+                    };
+                    tracing::debug!("dials {address}, which leads to {to:?}");
+                    cx.coverage.hit(Case::Dial);
+                    // The client's own host refuses every dial.
+                    let socket = cx.network.connect(cx.now, from, to.unwrap_or(from));
                     self.connections.insert(socket, connection);
                 }
                 ClientEvent::Close { connection, reset } => {

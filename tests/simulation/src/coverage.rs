@@ -24,7 +24,7 @@ cases! {
         LinkCut LinkSlow ConnectionReset ConnectionStall WriteBlocked ClientCrash ClientPause
         PartialHeal SidePoweredOff ClientClose SilentConnection SlowPath LossyPath
         // Requests
-        Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable
+        Grant RepeatedGrant WaitTimeout Cancel Renewal StaleReply Redirect Unavailable Dial FailedCall
         SharedTogether PermitsTogether WeightsTogether LimitsMixed
         SetGranted Elected LeaderObserved VacancyObserved
         LockDiscarded LockCollected ReleasedAfterClose ReleaseOverdue Extension NeverReleased
@@ -73,6 +73,8 @@ cases! {
         LateNetwork SlowDisk Overload StopDuringStart FreeKeyGranted
         // Only in ordinary operations of priority mode
         RestartedAlone
+        // Only behind a load balancer, and the last only in priority mode
+        ServedAfterSilence ServedAfterReset ServedAfterFreeze ServedAfterCrash StayedInSplitBrain
     }
 }
 
@@ -89,6 +91,14 @@ const ORDINARY_CASES: &[Case] = {
         SurvivedOutage,
     ]
 };
+
+/// The cases that runs behind a load balancer must reach in both modes.
+const BALANCER_CASES: &[Case] = &[
+    Case::ServedAfterSilence,
+    Case::ServedAfterReset,
+    Case::ServedAfterFreeze,
+    Case::ServedAfterCrash,
+];
 
 /// How often each situation occurred. Displays as a table.
 #[derive(Clone, Debug)]
@@ -125,6 +135,8 @@ impl Coverage {
             Faults::Mixed => modes.contains(&mode),
             Faults::Ordinary if *case == Case::RestartedAlone => mode == ClusterMode::Priority,
             Faults::Ordinary => ORDINARY_CASES.contains(case),
+            Faults::Balancer if *case == Case::StayedInSplitBrain => mode == ClusterMode::Priority,
+            Faults::Balancer => BALANCER_CASES.contains(case),
         });
         let missing = required.filter(|(case, _)| self.count(*case) == 0);
         missing.map(|(case, _)| format!("{case:?}")).collect()

@@ -4,6 +4,7 @@
 //! time and disk operations between them, injects faults, and checks the resulting history. See
 //! `README.md` for an overview.
 
+mod balancer;
 mod checker;
 mod client;
 mod context;

@@ -6,9 +6,10 @@ use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: simulate [--raft] [--ordinary] SEED                      replay one seed with a trace
-       simulate [--raft] [--ordinary] FIRST..END [--threads N]  run many seeds, by default on all cores
-       simulate [--raft] [--ordinary] FIRST..END --digests      print the digest of each seed";
+usage: simulate [OPTIONS] SEED                      replay one seed with a trace
+       simulate [OPTIONS] FIRST..END [--threads N]  run many seeds, by default on all cores
+       simulate [OPTIONS] FIRST..END --digests      print the digest of each seed
+options: [--raft] [--ordinary | --balancer]";
 const PROGRESS_INTERVAL: u64 = 1000;
 
 fn main() -> ExitCode {
@@ -28,6 +29,7 @@ fn execute(arguments: &[String]) -> Option<bool> {
     };
     let (faults, arguments) = match arguments {
         [flag, rest @ ..] if flag == "--ordinary" => (Faults::Ordinary, rest),
+        [flag, rest @ ..] if flag == "--balancer" => (Faults::Balancer, rest),
         _ => (Faults::Mixed, arguments),
     };
     match arguments {

@@ -137,6 +137,10 @@ impl Network {
         self.listening.insert(host);
     }
 
+    pub(crate) fn is_listening(&self, host: Host) -> bool {
+        self.listening.contains(&host)
+    }
+
     pub(crate) fn stop_listening(&mut self, host: Host) {
         self.listening.remove(&host);
     }

@@ -1,5 +1,6 @@
 //! The parameters of a run.
 
+use crate::balancer::Balancer;
 use crate::coverage::{Case, Coverage};
 use crate::time::{MS, Micros};
 use fairlock_engine::Config;
@@ -25,10 +26,12 @@ pub enum ClusterMode {
 /// The faults of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Faults {
-    /// The seed selects any profile except that of ordinary operations.
+    /// The seed selects any profile except the two below.
     Mixed,
     /// Only ordinary operations, which excuse almost nothing.
     Ordinary,
+    /// Single faults, while the clients know only the address of a load balancer.
+    Balancer,
 }
 
 /// The kinds of fault in a run. The milder they are, the more guarantees apply.
@@ -51,6 +54,8 @@ pub(crate) enum Profile {
     /// Restarts, crashes and reboots in any order, with slow disks, late networks and overload. No
     /// node is paused or partitioned.
     Ordinary,
+    /// One fault at a time behind a load balancer, each with a limit on the clients' delay.
+    Balancer,
 }
 
 /// The cluster, its environment and its workload.
@@ -76,6 +81,8 @@ pub struct Plan {
     pub(crate) lease_ms: Range<u64>,
     /// Whether some holders and leaders never release their locks.
     pub(crate) daemons: bool,
+    /// If set, the clients know only its address.
+    pub(crate) balancer: Option<Balancer>,
 }
 
 impl Plan {
@@ -98,6 +105,7 @@ impl Plan {
             think_time: 0..0,
             lease_ms: 0..0,
             daemons: false,
+            balancer: None,
         }
     }
 
@@ -169,6 +177,7 @@ impl Plan {
             think_time: if busy { MS..80 * MS } else { 20 * MS..600 * MS },
             lease_ms: pick(rng, &[1000..3000, 1000..8000, 4000..12_000]),
             daemons: one_in(rng, 3),
+            balancer: None,
         };
         match mode {
             ClusterMode::Priority
@@ -207,6 +216,20 @@ impl Plan {
             latency: self.latency.start..self.latency.end.min(10 * MS),
             clients: self.clients.min(3),
             ..self.with_default_discovery()
+        }
+    }
+
+    /// Replaces the faults. The limits of this profile assume three nodes and a local network.
+    pub(crate) fn with_balancer(mut self, rng: Rng) -> Self {
+        self.config.cluster.sync_standbys = 0;
+        Self {
+            profile: Profile::Balancer,
+            balancer: Some(Balancer::random(rng)),
+            nodes: 3,
+            extra_peer: false,
+            latency: self.latency.start..self.latency.end.min(3 * MS),
+            clients: self.clients.min(4),
+            ..self
         }
     }
 

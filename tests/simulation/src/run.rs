@@ -54,6 +54,8 @@ fn run_seed_with(mode: ClusterMode, faults: Faults, seed: u64, configure: fn(&mu
     let mut plan = Plan::random(&mut rng, mode);
     if faults == Faults::Ordinary {
         plan = plan.with_ordinary_operations();
+    } else if faults == Faults::Balancer {
+        plan = plan.with_balancer(rng.fork());
     } else if seed % SLOW_PATHS_EVERY == SLOW_PATHS_EVERY - 1 {
         plan = plan.with_slow_paths();
     }

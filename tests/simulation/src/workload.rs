@@ -460,6 +460,11 @@ impl Workload {
         call: CallId,
         result: Result<CallOutcome, Error>,
     ) {
+        if let Err(ErrorKind::ConnectionFailed | ErrorKind::ReleaseUnconfirmed) =
+            result.as_ref().map_err(Error::kind)
+        {
+            cx.coverage.hit(Case::FailedCall);
+        }
         let mut may_fail =
             cx.plan.profile != Profile::RollingRestarts || !cx.checker.has_ever_settled();
         // A Raft leader can exit before its successor serves, so one attempt each is not enough.

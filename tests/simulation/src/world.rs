@@ -436,6 +436,9 @@ impl World {
                     self.audit();
                 }
                 if now.is_multiple_of(SECOND) {
+                    if let Some(balancer) = &mut self.cx.plan.balancer {
+                        balancer.check_health(&self.servers);
+                    }
                     self.cx.network.probe_connections(now);
                     if now > self.reconnected_at + AGREEMENT_TIME
                         && let Some(overlap) = agreement::overlap(&self.beliefs())

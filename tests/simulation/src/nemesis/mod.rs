@@ -1,5 +1,7 @@
 //! The random fault schedule. It looks at the nodes only to aim its faults.
 
+mod balancer;
+
 use crate::checker::{Property, Violation};
 use crate::coverage::Case;
 use crate::fault::{Crash, DiskState, Fault};
@@ -61,6 +63,7 @@ impl<'a> Nemesis<'a> {
                 Profile::Chaos => self.any_fault()?,
                 Profile::SlowPaths => self.slow_episode()?,
                 Profile::Ordinary => self.ordinary_operations()?,
+                Profile::Balancer => self.fault_behind_balancer()?,
             }
             match profile {
                 Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,

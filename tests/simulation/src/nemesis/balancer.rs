@@ -1,0 +1,117 @@
+//! Faults behind a load balancer. The checkers excuse any client whose route is broken, so each
+//! fault has an expectation of its own (Clients 4 and 16).
+
+use super::{GRANT_TIME, Nemesis, Result};
+use crate::coverage::Case;
+use crate::fault::{Crash, Fault};
+use crate::network::{Host, Socket};
+use crate::time::{MS, Micros, SECOND};
+use crate::world::World;
+
+impl Nemesis<'_> {
+    pub(super) fn fault_behind_balancer(&mut self) -> Result {
+        // A client that has never used a node may choose either side of a split brain.
+        self.expect_grants(GRANT_TIME, "without a fault")?;
+        self.release_free_keys();
+        // Meanwhile the clients may close the connections that they do not need.
+        self.wait(SECOND..7 * SECOND)?;
+        let [active] = self.world.serving()[..] else {
+            return Ok(());
+        };
+        match self.rng.u8(..if self.raft { 4 } else { 5 }) {
+            0 => {
+                self.break_flows(Fault::Silence);
+                self.expect_grants(4 * SECOND, "after its flows went silent")?;
+                self.world.hit(Case::ServedAfterSilence);
+            }
+            1 => {
+                self.break_flows(Fault::Reset);
+                self.expect_grants(500 * MS, "after its flows were reset")?;
+                self.world.hit(Case::ServedAfterReset);
+            }
+            2 => {
+                self.world.inject(Fault::Pause(active, 10 * SECOND));
+                if self.raft {
+                    // The model may pause only the node's thread, which causes no election.
+                    self.world.run_for(SECOND)?;
+                    if self.world.serving().is_empty() {
+                        self.world.inject(Fault::Elect((active + 1) % self.nodes));
+                    }
+                }
+                self.await_successor(active)?;
+                self.expect_grants(3 * SECOND, "after its node froze")?;
+                self.world.hit(Case::ServedAfterFreeze);
+            }
+            3 => {
+                self.world.inject(Fault::Crash(active, Crash::Kill));
+                self.await_successor(active)?;
+                self.expect_grants(2 * SECOND, "after its node crashed")?;
+                self.world.hit(Case::ServedAfterCrash);
+                self.world.inject(Fault::Start(active));
+            }
+            _ => self.reset_during_split_brain(active)?,
+        }
+        self.release_free_keys();
+        // The next fault must not coincide with silent sockets or with a preemption.
+        self.world.set_light_load(true);
+        self.world.run_for(12 * SECOND)
+    }
+
+    fn reset_during_split_brain(&mut self, active: usize) -> Result {
+        for peer in (0..self.nodes)
+            .filter(|node| *node != active)
+            .map(Host::Node)
+        {
+            self.world.inject(Fault::Cut(Host::Node(active), peer));
+            self.world.inject(Fault::Cut(peer, Host::Node(active)));
+        }
+        self.await_successor(active)?;
+        // A client that changes sides loses these locks.
+        self.expect_grants(SECOND, "during a split brain")?;
+        self.wait(SECOND..6 * SECOND)?;
+        self.break_flows(Fault::Reset);
+        self.world.run_for(3 * SECOND)?;
+        self.expect_within(
+            0,
+            "a client changed sides after a reset",
+            all_hold_free_keys,
+        )?;
+        self.world.hit(Case::StayedInSplitBrain);
+        self.world.inject(Fault::Heal);
+        Ok(())
+    }
+
+    /// Applies `fault` to every open connection of every client.
+    fn break_flows(&mut self, fault: fn(Socket) -> Fault) {
+        for socket in self.world.network().open_sockets() {
+            if let (Host::Client(_), _) = self.world.network().route(socket) {
+                self.world.inject(fault(socket));
+            }
+        }
+    }
+
+    fn await_successor(&mut self, active: usize) -> Result {
+        let serves = |world: &mut World| world.serving().iter().any(|node| *node != active);
+        self.expect_within(GRANT_TIME, "no other node took over", serves)
+    }
+
+    /// Checks that every client gets a free key within `limit`.
+    fn expect_grants(&mut self, limit: Micros, situation: &str) -> Result {
+        for client in 0..self.world.plan().clients {
+            let key = format!("free{client}-{}", self.world.now());
+            self.world.workload(client).hold_free_key(&key);
+        }
+        let problem = format!("a client got no free key {situation}");
+        self.expect_within(limit, &problem, all_hold_free_keys)
+    }
+
+    fn release_free_keys(&mut self) {
+        for client in 0..self.world.plan().clients {
+            self.world.workload(client).release_free_key();
+        }
+    }
+}
+
+fn all_hold_free_keys(world: &mut World) -> bool {
+    (0..world.plan().clients).all(|client| world.workload(client).holds_free_key())
+}
