@@ -13,7 +13,6 @@ pub(crate) const RECONNECT_INTERVAL: Micros = 3 * SECOND;
 /// The backoff limit for a discovered connection that no request depends on.
 pub(crate) const MAX_RECONNECT_INTERVAL: Micros = 30 * SECOND;
 /// The minimum time between a failure and an early reconnect, for a redirect or a waiting call.
-/// Load balancers are redialed at this interval too.
 pub(crate) const MIN_RECONNECT_DELAY: Micros = 100 * MILLISECOND;
 /// How long a call waits for a dial before it starts another one.
 pub(crate) const SILENT_DIAL: Micros = SECOND;
@@ -47,6 +46,15 @@ pub(crate) const TAKEOVER_SILENCE: Micros = 750 * MILLISECOND;
 /// How long a patient client lets its node reply `unavailable`, as nodes do around a merge. This
 /// leaves a call part of the default `retry_for` to try the other nodes.
 pub(crate) const DECLINE_TIMEOUT: Micros = 2 * SECOND;
+
+// Searching through a load balancer (Clients 16).
+
+/// The time between the first dials. About ten fit into a waiter's default `reconnect_grace`.
+pub(crate) const MIN_SEARCH_INTERVAL: Micros = 25 * MILLISECOND;
+/// The limit of that interval, which is a quarter of the time that the search has taken.
+pub(crate) const MAX_SEARCH_INTERVAL: Micros = SECOND;
+/// How long an unanswered dial delays the next, in addition to its round trips.
+pub(crate) const SEARCH_ATTEMPT_DELAY: Micros = 250 * MILLISECOND;
 
 // Resending and giving up.
 

@@ -27,10 +27,21 @@ fn ordinary_operations_with_raft() {
     search(ClusterMode::Raft, Faults::Ordinary, "--raft --ordinary ");
 }
 
+#[test]
+fn load_balancer_by_priority() {
+    search(ClusterMode::Priority, Faults::Balancer, "--balancer ");
+}
+
+#[test]
+fn load_balancer_with_raft() {
+    search(ClusterMode::Raft, Faults::Balancer, "--raft --balancer ");
+}
+
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
         Faults::Mixed => 2500,
         Faults::Ordinary => 1000,
+        Faults::Balancer => 300,
     };
     let seeds = fairlock_test_seeds::seeds(0..default_seeds);
     let is_new = seeds.start >= default_seeds;
@@ -73,7 +84,11 @@ fn runs_are_deterministic() {
     let mut digests = BTreeSet::new();
     for mode in [ClusterMode::Priority, ClusterMode::Raft] {
         for seed in 0..32 {
-            let faults = [Faults::Mixed, Faults::Ordinary][usize::from(seed % 4 == 0)];
+            let faults = match seed % 8 {
+                0 | 4 => Faults::Ordinary,
+                1 => Faults::Balancer,
+                _ => Faults::Mixed,
+            };
             let digest = run_seed(mode, faults, seed).digest;
             assert_eq!(
                 run_seed(mode, faults, seed).digest,

@@ -210,8 +210,7 @@ impl Handler {
             },
             // These clients are prepared to wait, and a cancellation must not overtake its acquire.
             Request::Cancel { .. } | Request::Observe { .. } => longest,
-            // Fail promptly in an outage. That also leaves the connection idle, so that a client
-            // behind a load balancer can replace it (Clients 16).
+            // Fail promptly in an outage, so that the client tries other nodes (Clients 16).
             _ => match cluster.election_deadline() {
                 Some(deadline) => deadline.since(cx.now.time).min(longest),
                 None => longest,

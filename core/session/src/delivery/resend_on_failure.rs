@@ -287,7 +287,7 @@ impl ResendOnFailure {
             }
         }
         // The pool's regular reconnect interval could outlast the call.
-        pool.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+        pool.reconnect_early(MIN_RECONNECT_DELAY, now);
         if now >= since + SILENT_DIAL {
             pool.replace_silent_dial(now);
         }

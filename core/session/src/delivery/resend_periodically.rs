@@ -128,7 +128,7 @@ impl ResendPeriodically {
             router.pool.handle_event(event, sent.connection.slot, now);
         }
         if exchange.state == RouteState::AwaitingAny {
-            router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+            router.pool.reconnect_early(RETRANSMIT_INTERVAL, now);
             return Delivery::Wait;
         }
         self.route(exchange, router, now)
@@ -144,7 +144,7 @@ impl ResendPeriodically {
             Route::Unavailable => {
                 exchange.state = RouteState::AwaitingAny;
                 // The regular reconnect interval could outlast this request.
-                router.pool.reconnect_seeds(RETRANSMIT_INTERVAL, now);
+                router.pool.reconnect_early(RETRANSMIT_INTERVAL, now);
                 self.keep_waiting(exchange, &router.pool)
             }
         }

@@ -326,6 +326,20 @@ impl Operation for RenewOp {
             {
                 self.deliver(Trigger::Ready, exchange, cx)
             }
+            // The client has left the sender, and its new node may lack the grant.
+            OpInput::Reply {
+                reply: Reply::Renewed { ok: true, .. },
+                request,
+                current,
+            } if matches!(
+                self.target,
+                RenewTarget::Verification { .. } | RenewTarget::Acquire(_)
+            ) && cx.router.pool.has_left(request.connection.slot) =>
+            {
+                if current {
+                    self.deliver(Trigger::Ready, exchange, cx);
+                }
+            }
             OpInput::Reply { reply, request, .. } => {
                 let ok = matches!(reply, Reply::Renewed { ok: true, .. });
                 let lease = Lease {

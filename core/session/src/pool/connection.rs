@@ -123,10 +123,12 @@ pub(crate) struct Connection {
 
     /// The last hello. That of a refused server still counts until the next attempt ends.
     pub(crate) greeting: Option<Greeting>,
-    /// The address that the server advertised in its last handshake, or else the dialed one. If the
-    /// two differ, the dialed one may be a load balancer.
+    /// The address that the server advertised in its last handshake, or else the dialed one.
     pub(crate) node: Address,
-    /// Whether that node belongs to a priority cluster.
+    /// Whether a server has ever advertised another address than the dialed one, which may then be
+    /// a load balancer.
+    pub(crate) is_alias: bool,
+    /// Whether the node belongs to a priority cluster.
     pub(crate) is_priority_node: bool,
     /// The role that it had.
     pub(crate) role: Option<Role>,
@@ -156,6 +158,7 @@ impl Connection {
             state: ConnectionState::Unused,
             stream: SocketState::default(),
             greeting: None,
+            is_alias: false,
             is_priority_node: false,
             role: None,
             round_trip: 0,
@@ -303,6 +306,7 @@ impl Connection {
         debug_assert_eq!(self.state, ConnectionState::Answered);
         let hello = self.greeting.as_ref().expect("the server has answered");
         self.node = hello.node.as_ref().unwrap_or(&self.address).clone();
+        self.is_alias |= self.node != self.address;
         self.is_priority_node = hello.is_priority_node;
         self.role = Some(hello.role);
         self.round_trip = hello.received_at - self.stream.liveness.last_sent();
@@ -313,12 +317,17 @@ impl Connection {
         self.finished_attempts = self.finished_attempts.saturating_add(1);
     }
 
+    /// Stops assuming that the address leads to the node of the last handshake.
+    pub(crate) fn forget_node(&mut self) {
+        self.node = self.address.clone();
+    }
+
     /// Records that the attempt failed or the established connection broke.
     pub(crate) fn record_failure(&mut self, failure: AttemptError, now: Timestamp) {
         self.failure = Some((now, failure.clone()));
         if self.is_connecting() {
             // The address may be a balancer that has failed, while the node behind it still serves.
-            self.node = self.address.clone();
+            self.forget_node();
             self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             self.finished_attempts = self.finished_attempts.saturating_add(1);
             return;

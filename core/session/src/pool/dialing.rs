@@ -6,35 +6,20 @@
 //! | To the own node | Until a dial fails, or while a server has named that node |
 //! | To one peer | If no other connection leads to a standby |
 //! | To every peer | While no seed is healthy |
-//! | *Spare*, to the address of a [stalled](super::stall) one | Until that one can replace it |
+//! | *Spare*, from a stall or a search | Until another connection to its address can replace it |
 //!
 //! A needed connection that breaks is redialed at once, unless it flaps or its server is shutting
 //! down. Further dials have a backoff, which a redirect or a waiting call can shorten. A connection
-//! that is not needed [may close](Pool::may_close) instead of sending its next ping.
-//!
-//! # Load balancers
-//!
-//! A seed whose server advertises another address may be a load balancer, which chooses a node for
-//! each dial. So [`Pool::reopen_seed`] reopens one such seed after another if a named node is not
-//! connected, a request makes its node suspect, or a spare is dialed to an address that has a
-//! responsive connection. It stops after `connect_timeout`, or once a connection has [`Rank::Own`].
+//! that is not needed [may close](Pool::may_close) instead of sending its next ping, unless a
+//! [search](super::search) would then dial its node again.
 
 use crate::Address;
-use crate::durations::{
-    MAX_RECONNECT_INTERVAL, MIN_RECONNECT_DELAY, RECONNECT_INTERVAL, SILENT_DIAL,
-};
+use crate::durations::{MAX_RECONNECT_INTERVAL, MIN_RECONNECT_DELAY, RECONNECT_INTERVAL};
 use crate::io::PoolSlot;
-use crate::pool::connection::{AttemptError, Connection, ConnectionState};
+use crate::pool::connection::{Connection, ConnectionState};
 use crate::pool::node_selector::Rank;
-use crate::pool::{MAX_DISCOVERED, Pool, Reachability, Transition};
+use crate::pool::{MAX_DISCOVERED, Pool, Reachability};
 use crate::time::{Micros, Timestamp};
-
-/// The schedule for reopening seed connections until one leads to the active node.
-#[derive(Clone, Copy)]
-pub(super) struct ReopenSchedule {
-    pub(super) next_at: Timestamp,
-    until: Timestamp,
-}
 
 impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
@@ -43,7 +28,9 @@ impl Pool {
         if connection.is_spare(&self.connections) {
             let siblings = || connection.siblings(&self.connections);
             let is_redundant = siblings().any(|c| self.can_replace(c, connection));
-            return (connection.is_up() && !is_redundant)
+            // The seeds of a load balancer may all lead to standbys.
+            let has_found_own = connection.node != connection.address && self.is_own(slot);
+            return ((connection.is_up() || has_found_own) && !is_redundant)
                 || siblings().any(|c| self.needs_spare(c));
         }
         // An advertised address may never work, whereas a load balancer reaches the same node.
@@ -61,7 +48,7 @@ impl Pool {
         // in time, which a slow path may not allow.
         let stream = &self[slot].stream;
         let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
-        is_unused && self.is_seed_healthy() && !self.is_needed(slot)
+        is_unused && self.is_seed_healthy() && !self.search.is_running() && !self.is_needed(slot)
     }
 
     /// Returns whether the client needs a connection to a peer, if it did not have `except`.
@@ -83,12 +70,9 @@ impl Pool {
         (0..self.seed_count).any(|slot| matches!(self.rank(slot), Rank::Own | Rank::Other))
     }
 
-    /// Connects to a node that a server has named, directly or through a load balancer.
+    /// Connects to a node that a server has named.
     pub(super) fn reach(&mut self, node: &Address, now: Timestamp) -> Reachability {
         let reachability = self.ensure_connection(node, now);
-        if reachability != Reachability::Connected {
-            self.start_reopening(now);
-        }
         // An announced node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && self.nodes.announced().is_some()
@@ -159,13 +143,16 @@ impl Pool {
         Some(slot)
     }
 
-    /// Ends the backoff of seeds that failed at least `delay` ago, unless they rejected the client.
-    pub(crate) fn reconnect_seeds(&mut self, delay: Micros, now: Timestamp) {
-        for slot in 0..self.seed_count {
-            let seed = &self[slot];
-            if matches!(seed.state, ConnectionState::Backoff { .. })
-                && !seed.failed_within(delay, now)
-                && !seed.is_rejected()
+    /// Ends the backoff of the addresses that failed at least `delay` ago, unless they rejected the
+    /// client. Discovered addresses count only while no connection is established.
+    pub(crate) fn reconnect_early(&mut self, delay: Micros, now: Timestamp) {
+        let is_cut_off = !self.is_any_up();
+        for slot in 0..self.connections.len() {
+            let connection = &self[slot];
+            if matches!(connection.state, ConnectionState::Backoff { .. })
+                && (connection.is_seed || (is_cut_off && !connection.is_spare(&self.connections)))
+                && !connection.failed_within(delay, now)
+                && !connection.is_rejected()
             {
                 self.connect(slot, now);
             }
@@ -184,62 +171,6 @@ impl Pool {
     pub(super) fn with_jitter(&mut self, interval: Micros) -> Micros {
         let jitter = max_jitter(interval);
         self.rng.u64(interval - jitter..=interval + jitter)
-    }
-
-    /// Replaces the later of two unanswered dials to a single address, because a load balancer may
-    /// then choose another node. The earlier one continues, in case the handshake is only slow.
-    pub(crate) fn replace_silent_dial(&mut self, now: Timestamp) {
-        let [first, second] = self.seeds() else {
-            return;
-        };
-        let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL / 2, now);
-        if first.address == second.address && is_silent(first) && is_silent(second) {
-            let slot = usize::from(first.id.generation < second.id.generation);
-            // The age of this dial would understate how long the server has been silent.
-            let message = "no response to a connection attempt".to_owned();
-            // The calls that wait for this slot continue with its next dial.
-            self.fail(slot, AttemptError::Other(message), now);
-            self.connect(slot, now);
-        }
-    }
-
-    /// Starts or extends the schedule of [`Self::reopen_seed`].
-    pub(super) fn start_reopening(&mut self, now: Timestamp) {
-        let until = now + self.connect_timeout;
-        let next_at = now + MIN_RECONNECT_DELAY;
-        self.reopening
-            .get_or_insert(ReopenSchedule { next_at, until })
-            .until = until;
-    }
-
-    /// Reopens the oldest seed that may be a load balancer, if that is due. A busy one is drained
-    /// first, unless its node has just declined a request.
-    pub(super) fn reopen_seed(&mut self, now: Timestamp) -> Option<Transition> {
-        let ReopenSchedule { until, .. } =
-            self.reopening.take_if(|schedule| schedule.next_at <= now)?;
-        if now > until || self.iter().any(|c| self.nodes.rank(c) == Rank::Own) {
-            self.nodes.draining = None;
-            return None;
-        }
-        let next_at = now + MIN_RECONNECT_DELAY;
-        self.reopening = Some(ReopenSchedule { next_at, until });
-        let is_busy = |c: &Connection| {
-            let recent_error = c.socket_error(now - self.connect_timeout);
-            let has_declined = self.nodes.rank(c) == Rank::Suspect
-                && matches!(recent_error, Some(AttemptError::Unavailable(_)));
-            !has_declined && !c.stream.liveness.is_idle()
-        };
-        let seeds = self.seeds().iter();
-        let balanced = seeds.filter(|c| c.is_responsive() && c.node != c.address);
-        let seed = balanced.min_by_key(|c| (is_busy(c), c.id.generation))?;
-        let id = seed.id;
-        if is_busy(seed) {
-            self.nodes.draining = Some(id);
-            return None;
-        }
-        let transition = self.close(id.slot, false, now);
-        self.connect(id.slot, now);
-        Some(transition)
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Which node is active, and which connection does a request take? | [`node_selector`] |
 //! | Which connections are open, and when are they dialed? | [`dialing`] |
+//! | How is the active node found behind a load balancer? | [`search`] |
 //! | Is a socket alive? | [`liveness`] |
 //! | What happens to the requests on a stalled connection? | [`stall`] |
 //! | Does a server belong to the client's cluster? | [`cluster_selector`] |
@@ -15,6 +16,7 @@ pub(crate) mod hello;
 pub(crate) mod liveness;
 mod log;
 pub(crate) mod node_selector;
+mod search;
 mod stall;
 
 use crate::Address;
@@ -26,16 +28,19 @@ use crate::time::{Micros, Timestamp, earliest, from_duration, seconds};
 use crate::types::FollowRedirects;
 use cluster_selector::{ClusterReport, ClusterVerdict, Selector, ServerReport};
 use connection::{AttemptError, Connection, ConnectionState, Greeting, SocketState, Transmission};
-use dialing::ReopenSchedule;
 use fairlock_protocol::{HelloReply, Tag};
 use liveness::Verdict;
 use node_selector::{Event, NodeSelector, Rank};
+use search::{MAX_PENDING_DIALS, Search};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
-/// The limit on connections other than seeds, which equals the maximum cluster size.
-const MAX_DISCOVERED: usize = 16;
+/// The maximum cluster size.
+const MAX_PEERS: usize = 16;
+/// The limit on connections other than seeds: a direct and a balanced one to each node, and the
+/// dials of a search.
+const MAX_DISCOVERED: usize = 2 * MAX_PEERS + MAX_PENDING_DIALS;
 
 /// A change of a connection's state that operations must react to.
 #[derive(Clone, Copy)]
@@ -71,7 +76,7 @@ pub(crate) struct Pool {
     multiple_seeds: bool,
     /// Whether `follow_redirects` lets the client dial addresses that were not configured.
     discovery: bool,
-    reopening: Option<ReopenSchedule>,
+    search: Search,
     last_generation: u64,
     rng: fastrand::Rng,
     events: VecDeque<ClientEvent>,
@@ -99,7 +104,7 @@ impl Pool {
             nodes: NodeSelector::default(),
             multiple_seeds: config.servers.len() > 1,
             discovery: config.follow_redirects != FollowRedirects::Listed,
-            reopening: None,
+            search: Search::default(),
             last_generation: 0,
             rng: fastrand::Rng::with_seed(config.seed),
             events: VecDeque::new(),
@@ -127,6 +132,11 @@ impl Pool {
 
     pub(crate) fn is_own(&self, slot: PoolSlot) -> bool {
         self.nodes.is_own(&self[slot])
+    }
+
+    /// Returns whether new requests go to an own node that is not the one at `slot`.
+    pub(crate) fn has_left(&self, slot: PoolSlot) -> bool {
+        !self.is_own(slot) && self.iter().any(|c| self.nodes.rank(c) <= Rank::OwnStalled)
     }
 
     pub(crate) fn rank(&self, slot: PoolSlot) -> Rank {
@@ -159,14 +169,15 @@ impl Pool {
     }
 
     /// Returns whether something has failed and no active node is known to answer. A dial that has
-    /// only just started may yet find one.
+    /// only just started may yet find one, but spares are dialed throughout an outage.
     pub(crate) fn has_outage(&self, now: Timestamp) -> bool {
         let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL, now);
         let own = self.iter().filter(|c| self.nodes.is_own(c));
         let stalled_at = own.filter_map(Connection::blocking_since).max();
         let gives_hope = |c: &Connection| {
             if c.is_connecting() {
-                return stalled_at.is_none() && c.failure().is_none() && !is_silent(c);
+                let is_first = c.failure().is_none() && !c.is_spare(&self.connections);
+                return stalled_at.is_none() && is_first && !is_silent(c);
             }
             self.nodes.rank(c) == Rank::Own && Some(c.stream.liveness.last_received()) >= stalled_at
         };
@@ -188,7 +199,7 @@ impl Pool {
         earliest([
             self.connection_deadline().map(|(at, _)| at),
             self.takeover_deadline(),
-            self.reopening.map(|schedule| schedule.next_at),
+            self.search_deadline(),
             self.selector.deadline(),
         ])
     }
@@ -207,8 +218,7 @@ impl Pool {
             }
         }
         let is_choice_due = self.selector.deadline().is_some_and(|at| at <= now);
-        let transition = is_choice_due.then(|| self.apply_verdict(now)).flatten();
-        transition.or_else(|| self.reopen_seed(now))
+        is_choice_due.then(|| self.apply_verdict(now)).flatten()
     }
 
     fn expire(&mut self, slot: PoolSlot, tags: &mut Tags, now: Timestamp) -> Option<Transition> {
@@ -224,7 +234,10 @@ impl Pool {
                     self[slot].send_ping(tags.allocate(), now);
                     return None;
                 }
-                Verdict::Stalled => return None,
+                Verdict::Stalled => {
+                    self.search.restart(now);
+                    return None;
+                }
                 Verdict::Failed => {
                     let silence = seconds(now - self[slot].stream.liveness.last_received());
                     format!("no response for {silence:.1}s")
@@ -250,9 +263,9 @@ impl Pool {
             && self.selector.current().is_none()
             && self.iter().all(|c| c.greeting.is_none())
         {
-            self.reconnect_seeds(MIN_RECONNECT_DELAY, now);
+            self.reconnect_early(MIN_RECONNECT_DELAY, now);
         }
-        let peers = hello.peers.iter().take(MAX_DISCOVERED);
+        let peers = hello.peers.iter().take(MAX_PEERS);
         let peers: Vec<_> = peers.filter_map(|peer| Address::parse(peer).ok()).collect();
         let connection = &mut self[slot];
         if connection.state == ConnectionState::Handshaking {
@@ -312,6 +325,12 @@ impl Pool {
         let active_for =
             |c: &&Connection| Reverse(c.greeting.as_ref().map(|hello| hello.active_for));
         let slot = accepted.min_by_key(active_for)?.id.slot;
+        if self.repeat_missed_redial(slot, now) {
+            return self.apply_verdict(now);
+        }
+        if let Some(transition) = self.drop_duplicate(slot, now) {
+            return Some(transition);
+        }
         self.log(log::connected(&self[slot]));
         self.nodes.needs_verification |= self[slot].failure().is_some();
         self[slot].finish_handshake(now);
@@ -379,13 +398,18 @@ impl Pool {
     }
 
     fn connect(&mut self, slot: PoolSlot, now: Timestamp) {
+        let rotation = slot.wrapping_add(self[slot].finished_attempts);
+        self.connect_with_rotation(slot, rotation, now);
+    }
+
+    fn connect_with_rotation(&mut self, slot: PoolSlot, rotation: usize, now: Timestamp) {
         self.last_generation += 1;
         let connection = &mut self.connections[slot];
         connection.start_attempt(self.last_generation, now);
         self.events.push_back(ClientEvent::Connect {
             connection: connection.id,
             address: connection.address.clone(),
-            rotation: slot.wrapping_add(connection.finished_attempts),
+            rotation,
         });
     }
 
@@ -466,13 +490,13 @@ impl Pool {
     pub(crate) fn shut_down(&mut self, now: Timestamp) {
         self.closed = true;
         self.selector = Selector::default();
-        self.reopening = None;
         for slot in 0..self.connections.len() {
             if !self[slot].is_down() {
                 self.close(slot, false, now);
             }
             self[slot].state = ConnectionState::Unused;
         }
+        self.search = Search::default();
     }
 
     #[cfg(any(test, feature = "test-util"))]

@@ -13,7 +13,11 @@
 //! | Hello, or failure of a socket or dial | No socket or dial leads to the own node | `Lost` |
 //!
 //! An address is *forbidden* if `follow_redirects` excludes it. A connection that breaks is
-//! normally redialed at once, and a priority node is only lost if that dial fails too.
+//! normally redialed at once, and a priority node is only lost if that dial fails too. A redial
+//! that a load balancer sends elsewhere is [repeated](Pool::repeat_missed_redial).
+//!
+//! A new client can get hellos from two active nodes. [`Pool::apply_verdict`] first accepts the one
+//! that has been active longest, because the running clients have normally stayed with it.
 //!
 //! # Rivals
 //!
@@ -36,7 +40,7 @@
 
 use crate::Address;
 use crate::durations::{DECLINE_TIMEOUT, PROMPT_PING_TIMEOUT, TAKEOVER_SILENCE};
-use crate::io::{PoolConnectionId, PoolSlot};
+use crate::io::PoolSlot;
 use crate::pool::connection::Connection;
 use crate::pool::{Pool, Reachability, log};
 use crate::time::Timestamp;
@@ -54,8 +58,6 @@ pub(crate) enum Event {
     Announcement(Address),
     /// The own node has failed, and this server had reported a rival.
     Takeover(Address),
-    /// The server has executed a request, even one that was resent elsewhere in the meantime.
-    Served(Opcode),
     /// The server has replied `unavailable` to a request that was sent at this time.
     Declined(Opcode, Timestamp),
     /// A release, cancel or renewal is unanswered, and is about to be routed again.
@@ -119,8 +121,6 @@ pub(crate) struct NodeSelector {
     /// The kind and the send time of the first request that the own node has declined, until it
     /// serves such requests again.
     first_declined: Option<(Opcode, Timestamp)>,
-    /// A connection that must become idle, so that [`super::dialing`] can reopen it.
-    pub(super) draining: Option<PoolConnectionId>,
     /// The round-robin position.
     last_slot: PoolSlot,
     /// The cluster's members according to the last handshake.
@@ -134,8 +134,7 @@ pub(crate) struct NodeSelector {
 impl NodeSelector {
     pub(crate) fn rank(&self, connection: &Connection) -> Rank {
         let is_own = self.is_own(connection);
-        let is_suspect = self.suspects.contains(&connection.node)
-            || (!is_own && self.draining == Some(connection.id));
+        let is_suspect = self.suspects.contains(&connection.node);
         if !connection.is_up() {
             let is_awaited = connection.is_connecting() && self.is_named(connection) && !is_suspect;
             return if is_awaited {
@@ -168,6 +167,16 @@ impl NodeSelector {
     /// Returns whether a connection leads to the own node, and that is `Named` or `Announced`.
     pub(super) fn is_named(&self, connection: &Connection) -> bool {
         self.state >= OwnState::Named && self.is_own(connection)
+    }
+
+    /// Returns the own node unless it is `Lost`.
+    pub(super) fn own(&self) -> Option<&Address> {
+        self.own.as_ref().filter(|_| self.state != OwnState::Lost)
+    }
+
+    /// Gives the own node its full time to answer again, because a dial has not reached it.
+    pub(super) fn restart_check(&mut self) {
+        self.check = None;
     }
 
     /// Returns the own node if it is `Announced`.
@@ -213,13 +222,15 @@ impl Pool {
         from: PoolSlot,
         now: Timestamp,
     ) -> Option<Reachability> {
+        self.search.handle_event(&event, now);
         if let Event::Status(node) | Event::Redirect(Some(node)) | Event::Announcement(node) =
             &event
             && self.record_if_rival(node, from, now)
         {
             return None;
         }
-        let is_allowed = |node| self.discovery || self.seeds().iter().any(|c| c.leads_to(node));
+        let listed = || self.iter().filter(|c| c.is_seed || !c.is_down());
+        let is_allowed = |node| self.discovery || listed().any(|c| c.leads_to(node));
         match event {
             Event::Hello => self.handle_handshake(from, now),
             // This stands for the redirect that a stalled node cannot send.
@@ -231,12 +242,12 @@ impl Pool {
             }
             Event::Redirect(Some(ref node)) if is_allowed(node) => {
                 self.trust(node);
-                self.promote(node, OwnState::Named);
+                self.promote(node, OwnState::Named, now);
                 return Some(self.reach(node, now));
             }
             Event::Announcement(ref node) | Event::Takeover(ref node) if is_allowed(node) => {
                 self.nodes.suspects.clear();
-                self.promote(node, OwnState::Announced);
+                self.promote(node, OwnState::Announced, now);
                 return Some(self.reach(node, now));
             }
             Event::Redirect(_) | Event::Announcement(_) | Event::Takeover(_) => {
@@ -248,18 +259,7 @@ impl Pool {
                     (Event::Takeover(_), Some(own)) => self.suspect(own, now),
                     _ => {}
                 }
-                // A load balancer may still lead to the forbidden node.
-                self.start_reopening(now);
                 return Some(Reachability::Forbidden);
-            }
-            Event::Served(opcode) => {
-                // A node whose journal has failed still serves queries and releases (Durability 6).
-                let grants = matches!(opcode, Opcode::Acquire | Opcode::Renew);
-                let (nodes, sender) = (&mut self.nodes, &self.connections[from]);
-                nodes
-                    .first_declined
-                    .take_if(|(declined, _)| grants || *declined == opcode);
-                nodes.suspects.retain(|node| *node != sender.node);
             }
             Event::Declined(opcode, sent_at) if self.is_patient_with(&self[from]) => {
                 let (_, since) = *self.nodes.first_declined.get_or_insert((opcode, sent_at));
@@ -292,12 +292,26 @@ impl Pool {
                     .any(Connection::is_up);
                 self.nodes.needs_verification |= was_up && !has_sibling;
                 // A reset alone must not send the client to the other side of a split brain.
-                if !(is_redialed && self[from].is_priority_node) {
+                if is_redialed && self[from].is_priority_node {
+                    self.search.start_redial(self.nodes.peers.len(), now);
+                } else {
                     self.lose_if_unreachable();
                 }
             }
         }
         None
+    }
+
+    /// Records that the server at `from` has executed a request, even one that was resent elsewhere
+    /// in the meantime.
+    pub(crate) fn record_served(&mut self, opcode: Opcode, from: PoolSlot) {
+        // A node whose journal has failed still serves queries and releases (Durability 6).
+        let grants = matches!(opcode, Opcode::Acquire | Opcode::Renew);
+        let (nodes, sender) = (&mut self.nodes, &self.connections[from]);
+        nodes
+            .first_declined
+            .take_if(|(declined, _)| grants || *declined == opcode);
+        nodes.suspects.retain(|node| *node != sender.node);
     }
 
     fn handle_handshake(&mut self, from: PoolSlot, now: Timestamp) {
@@ -327,7 +341,7 @@ impl Pool {
         } else if hello.role == Role::Active && !self.record_if_rival(&sender, from, now) {
             let is_usable = |c| matches!(self.nodes.rank(c), Rank::Own | Rank::OwnDialing);
             if !self.viable().any(is_usable) {
-                self.promote(&sender, OwnState::Greeted);
+                self.promote(&sender, OwnState::Greeted, now);
             }
         }
         if let Some(active) = hello.active {
@@ -336,7 +350,7 @@ impl Pool {
     }
 
     /// Makes `node` the own node, unless it already is on evidence that is as strong as `state`.
-    fn promote(&mut self, node: &Address, state: OwnState) {
+    fn promote(&mut self, node: &Address, state: OwnState, now: Timestamp) {
         let nodes = &mut self.nodes;
         let has_moved = nodes.own.as_ref().is_some_and(|own| own != node);
         if has_moved || nodes.state == OwnState::Lost {
@@ -354,6 +368,7 @@ impl Pool {
         }
         if has_moved {
             nodes.first_declined = None;
+            self.search.restart(now);
             self.log(log::failover(node));
         }
     }
@@ -372,7 +387,6 @@ impl Pool {
                 self.nodes.suspects.push(node.clone());
             }
             self.connect_to_peers(now);
-            self.start_reopening(now);
         }
     }
 

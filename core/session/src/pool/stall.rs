@@ -35,13 +35,6 @@ impl Pool {
             {
                 self.connect(spare, now);
                 self.connect_to_peers(now);
-                // The address is a load balancer, which may choose yet another node for the spare.
-                if self[slot]
-                    .siblings(&self.connections)
-                    .any(Connection::is_responsive)
-                {
-                    self.start_reopening(now);
-                }
             }
         }
     }

@@ -216,8 +216,7 @@ impl InboundReply<'_> {
         let now = cx.now;
         // The node serves, even if another one has answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
-            let event = Event::Served(opcode);
-            cx.router.pool.handle_event(event, self.slot, now);
+            cx.router.pool.record_served(opcode, self.slot);
         }
         let mut delivered = false;
         if let Some(tag) = tag

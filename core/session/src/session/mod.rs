@@ -384,6 +384,10 @@ impl Session {
         matches!(self.lifecycle, ClientLifecycle::Open)
     }
 
+    fn has_work(&self) -> bool {
+        self.in_flight() > 0 || self.cx.locks.has_leases()
+    }
+
     fn admit(&self, command: &Command) -> Result<(), Error> {
         let locks = &self.cx.locks;
         match command {
@@ -541,11 +545,15 @@ impl Session {
     }
 
     /// Follows every input: resends overdue requests, probes for a way around stalled connections,
-    /// completes `Close` calls and ends the session.
+    /// searches for the active node, completes `Close` calls and ends the session.
     fn settle(&mut self) {
         let is_needed = self.is_open() || self.cx.locks.has_leases();
         transitions::resend_overdue(is_needed, &mut self.cx);
         self.cx.router.pool.probe(&mut self.cx.tags, self.cx.now);
+        if self.cx.router.pool.may_search() {
+            let has_work = self.has_work();
+            self.cx.router.pool.search(has_work, self.cx.now);
+        }
         let idle = self.in_flight() == 0;
         let cx = &mut self.cx;
         let is_held = |id: &LockId| cx.locks.state(*id) == Some(LockState::Held);
@@ -624,6 +632,7 @@ impl Session {
         let operations = scheduler.ids();
         let exchanges = Vec::from_iter(operations.iter().filter_map(|&id| scheduler.exchange(id)));
         router.check_invariants(&exchanges);
+        router.pool.check_search_invariants(self.has_work());
         scheduler.check_invariants();
         locks.check_invariants();
 

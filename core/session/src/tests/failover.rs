@@ -681,7 +681,7 @@ impl Harness {
 }
 
 #[test]
-fn busy_connection_to_unavailable_node_is_replaced() {
+fn waiters_leave_unavailable_node_behind_load_balancer() {
     let mut h = load_balanced();
     let lock = h.hold("held", 30_000, false).lock;
     h.acquire("a", Wait::Forever);
@@ -696,9 +696,14 @@ fn busy_connection_to_unavailable_node_is_replaced() {
         &format!("E K held unavailable {} no quorum", tag(&line)),
     );
     h.advance(100 * MS);
-    assert_ne!(sockets(&h)[slot], before[slot]);
-    let retry = format!("{}.1", waiters[slot]);
-    assert!(h.lines(1 - slot).contains(&retry), "its waiter is resent");
+    assert_eq!(sockets(&h), before, "the search closes nothing");
+    let (_, spare) = *h.dials.last().expect("a dial");
+    assert_eq!(h.sockets[&spare].address, "svc:1");
+    accept_active(&mut h, spare, "n1:1", "n0:1,n1:1,n2:1");
+    let resent = h.lines(spare);
+    for waiter in waiters {
+        assert!(resent.contains(&format!("{waiter}.1")), "{resent:?}");
+    }
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod reconnect;
 mod release;
 mod restart;
 mod scope;
+mod search;
 mod sets;
 mod silence;
 mod split_brain;

@@ -203,6 +203,20 @@ fn short_wait_ends_backoff() {
 }
 
 #[test]
+fn call_ends_backoff_of_discovered_address() {
+    let mut cluster = Cluster::default();
+    let mut h = cluster.client(&NODES[..1]);
+    (cluster.blocked, cluster.fail_fast) = ((0..5).collect(), true);
+    for slot in h.sockets.keys().copied().collect::<Vec<_>>() {
+        h.disconnect(slot);
+    }
+    let call = h.acquire("k", Wait::Forever);
+    cluster.run(&mut h, SECOND);
+    (cluster.active, cluster.blocked) = (4, (0..4).collect());
+    cluster.assert_succeeds(&mut h, call);
+}
+
+#[test]
 fn redials_load_balancer() {
     use FollowRedirects::{Any, Listed};
     for (fail_fast, follow) in [(true, Any), (false, Any), (true, Listed)] {

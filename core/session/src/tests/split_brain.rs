@@ -396,3 +396,38 @@ fn declines_of_previous_node_do_not_count_against_the_next() {
     h.reply(1, &format!("E A k unavailable {} merging", tag(&line)));
     assert!(h.line(1).starts_with("A k "));
 }
+
+/// Moves the renewal that is pending at the first node to the second, which lacks the grant. The
+/// first node's `ok` arrives before the second one's `stale`.
+fn answer_renewal_on_both_sides(h: &mut Harness) {
+    let first = h.line(0);
+    h.reply(0, "N b:1");
+    let second = h.line(1);
+    assert!(first.starts_with("K k") && second.starts_with("K k"));
+    h.reply(0, &format!("K k ok {}", tag(&first)));
+    h.reply(1, &format!("K k stale {}", tag(&second)));
+}
+
+#[test]
+fn former_node_cannot_verify_lock() {
+    let mut h = healthy();
+    let lock = h.hold("k", 60_000, false).lock;
+    h.disconnect(0);
+    h.disconnect(1);
+    h.disconnect(2);
+    h.greet(0, "a:1", "");
+    h.greet(1, "a:1", "");
+    answer_renewal_on_both_sides(&mut h);
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
+
+#[test]
+fn former_node_cannot_confirm_grant() {
+    let mut h = healthy();
+    let call = h.submit(acquire("k", 900, Wait::Forever));
+    let request = h.line(0);
+    h.advance(800 * MS);
+    h.reply(0, &format!("A k 100 {}", tag(&request)));
+    answer_renewal_on_both_sides(&mut h);
+    assert_eq!(h.result(call), None);
+}

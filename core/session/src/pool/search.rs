@@ -1,0 +1,313 @@
+//! Finds the active node through an address that may lead to any node (Clients 16).
+//!
+//! An address is *balanced* if its server advertises another one. It may be a load balancer or a
+//! host name with several IP addresses, so each dial may reach another node.
+//!
+//! > While the client has work and no connection has [`Rank::Own`], it keeps dialing every address
+//! > that may lead to the active node. It never closes an established connection to search.
+//!
+//! A dial that reaches a new node is kept, because that node announces failovers. Any other is
+//! closed before it gets a request. Each dial waits briefly for the previous one, and the interval
+//! grows until the next failover or stall. Both limit the handshakes of a crowd of clients.
+//!
+//! Two situations have their own rule:
+//!
+//! - A redial of the own node reaches another priority node: [`Pool::repeat_missed_redial`].
+//! - Requests have no connection to use or wait for, so they redial the seeds themselves:
+//!   [`Pool::replace_silent_dial`].
+
+use crate::Address;
+use crate::durations::{
+    MAX_SEARCH_INTERVAL, MIN_SEARCH_INTERVAL, RECONNECT_INTERVAL, SEARCH_ATTEMPT_DELAY,
+    SILENT_DIAL, TAKEOVER_SILENCE,
+};
+use crate::io::PoolSlot;
+use crate::pool::connection::{AttemptError, Connection, ConnectionState, Greeting};
+use crate::pool::node_selector::{Event, Rank};
+use crate::pool::{Pool, Transition};
+use crate::time::{Micros, Timestamp, micros};
+use fairlock_protocol::Role;
+
+/// The search starts no dial while this many to balanced addresses are unanswered.
+pub(super) const MAX_PENDING_DIALS: usize = 6;
+/// How often a redial is repeated, for each node of the cluster. A balancer that chooses among
+/// three nodes at random misses one of them this often in fewer than 1 of 2,000 cases.
+const REDIALS_PER_NODE: usize = 6;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum SearchState {
+    /// There is nothing to find. Healthy requests check only for this state.
+    #[default]
+    Unneeded,
+    /// There may be something to find, once the client has work.
+    Idle,
+    /// Waiting for a redirect or a redial, which usually finds the node sooner.
+    Starting { since: Timestamp },
+    /// The next dial is due at `next_at`, unless an earlier one delays it.
+    Dialing {
+        since: Timestamp,
+        next_at: Timestamp,
+    },
+}
+
+/// The attempt to restore a broken connection to the own node of a priority cluster.
+#[derive(Clone, Copy)]
+struct Redial {
+    since: Timestamp,
+    repeats_left: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Search {
+    state: SearchState,
+    redial: Option<Redial>,
+    /// The search outlasts the client's work until this time. A call without `retry_for` fails
+    /// before the search ends, and the next call needs its result.
+    wanted_until: Timestamp,
+    /// The round-robin position among the balanced addresses and their IP addresses.
+    turn: usize,
+}
+
+impl Search {
+    /// Restarts the search after a failover. Any other event may give it something to find.
+    pub(super) fn handle_event(&mut self, event: &Event, now: Timestamp) {
+        match event {
+            Event::Announcement(_) | Event::Takeover(_) => {
+                self.redial = None;
+                self.restart(now);
+            }
+            _ if self.state == SearchState::Unneeded => self.state = SearchState::Idle,
+            _ => {}
+        }
+    }
+
+    /// Returns to the shortest interval, because a dial may now find what earlier ones could not.
+    pub(super) fn restart(&mut self, now: Timestamp) {
+        self.state = match self.is_running() {
+            true => SearchState::Starting { since: now },
+            false => SearchState::Idle,
+        };
+    }
+
+    /// Allows the redials of the own node to be repeated, in a cluster of `nodes`.
+    pub(super) fn start_redial(&mut self, nodes: usize, now: Timestamp) {
+        self.redial = Some(Redial {
+            since: now,
+            repeats_left: nodes * REDIALS_PER_NODE,
+        });
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !matches!(self.state, SearchState::Unneeded | SearchState::Idle)
+    }
+
+    fn next_turn(&mut self) -> usize {
+        self.turn = self.turn.wrapping_add(1);
+        self.turn
+    }
+}
+
+impl Pool {
+    /// Returns whether [`Self::search`] has anything to decide.
+    pub(crate) fn may_search(&self) -> bool {
+        self.search.state != SearchState::Unneeded
+    }
+
+    /// Starts, continues or ends the search. Must follow every input while the pool may search.
+    pub(crate) fn search(&mut self, has_work: bool, now: Timestamp) {
+        if has_work {
+            self.search.wanted_until = now + self.connect_timeout;
+        }
+        let has_route = self.iter().any(|c| self.nodes.rank(c) != Rank::Unusable);
+        let is_due = self.search_deadline().is_some_and(|at| at <= now);
+        self.search.state = match self.search.state {
+            _ if !self.has_node_to_find() => SearchState::Unneeded,
+            _ if now > self.search.wanted_until || !has_route => SearchState::Idle,
+            SearchState::Unneeded | SearchState::Idle => SearchState::Starting { since: now },
+            state if !is_due => state,
+            SearchState::Starting { since } => {
+                self.dial_advertised(now);
+                self.dial_balanced(since, now)
+            }
+            SearchState::Dialing { since, .. } => self.dial_balanced(since, now),
+        };
+    }
+
+    /// Returns when the search dials next, unless an input changes that.
+    pub(super) fn search_deadline(&self) -> Option<Timestamp> {
+        let due_at = match self.search.state {
+            SearchState::Unneeded | SearchState::Idle => return None,
+            SearchState::Starting { since } => since + MIN_SEARCH_INTERVAL + self.round_trip(),
+            SearchState::Dialing { next_at, .. } => next_at,
+        };
+        let is_pending = |c: &&Connection| c.is_connecting() && self.is_balanced(&c.address);
+        let pending = || self.iter().filter(is_pending);
+        // TCP, TLS and the hello take one round trip each.
+        let patience = SEARCH_ATTEMPT_DELAY + 3 * self.round_trip();
+        let silent_at = pending().map(|c| c.attempt_started_at + patience);
+        (pending().count() < MAX_PENDING_DIALS).then(|| silent_at.fold(due_at, Ord::max))
+    }
+
+    fn round_trip(&self) -> Micros {
+        let established = self.iter().filter(|c| c.is_up());
+        established.map(|c| c.round_trip).max().unwrap_or(0)
+    }
+
+    fn is_balanced(&self, address: &Address) -> bool {
+        let is_alias = |seed: &Connection| seed.is_alias && seed.address == *address;
+        self.nodes.peers.len() > 1 && self.seeds().iter().any(is_alias)
+    }
+
+    fn is_connected_to(&self, node: &Address) -> bool {
+        self.iter().any(|c| c.is_responsive() && c.node == *node)
+    }
+
+    fn has_node_to_find(&self) -> bool {
+        let mut nodes = self.nodes.peers.iter().chain(self.nodes.own());
+        !self.closed
+            && self.seeds().iter().any(|c| self.is_balanced(&c.address))
+            && !self.iter().any(|c| self.nodes.rank(c) == Rank::Own)
+            && nodes.any(|node| !self.is_connected_to(node))
+    }
+
+    /// Dials the own node directly, in case the balancer itself has failed.
+    fn dial_advertised(&mut self, now: Timestamp) {
+        let Some(own) = self.nodes.own().cloned() else {
+            return;
+        };
+        let is_dialed = |c: &Connection| c.address == own && c.state != ConnectionState::Unused;
+        if self.discovery
+            && !self.is_connected_to(&own)
+            && !self.iter().any(is_dialed)
+            && let Some(slot) = self.add_discovered(&own)
+        {
+            self.connect(slot, now);
+        }
+    }
+
+    /// Dials the next balanced address. `since` is when the search started.
+    fn dial_balanced(&mut self, since: Timestamp, now: Timestamp) -> SearchState {
+        let turn = self.search.next_turn();
+        let seeds = self.seeds().iter().map(|seed| seed.address.clone());
+        let mut addresses = Vec::from_iter(seeds.filter(|address| self.is_balanced(address)));
+        addresses.dedup();
+        let address = &addresses[turn % addresses.len()];
+        let closed = self
+            .iter()
+            .position(|c| c.is_down() && c.address == *address);
+        if let Some(slot) = closed.or_else(|| self.add_discovered(address)) {
+            // Requests must not wait for this dial, as if it led to the slot's previous node.
+            self[slot].forget_node();
+            self.connect_with_rotation(slot, turn / addresses.len(), now);
+        }
+        let interval = ((now - since) / 4).clamp(MIN_SEARCH_INTERVAL, MAX_SEARCH_INTERVAL);
+        // Clients that dial in step would each get the same node from a round-robin balancer.
+        let next_at = now + self.with_jitter(interval);
+        SearchState::Dialing { since, next_at }
+    }
+
+    /// Closes a spare whose hello shows that it has found nothing new, before it gets a request.
+    pub(super) fn drop_duplicate(&mut self, slot: PoolSlot, now: Timestamp) -> Option<Transition> {
+        let spare = &self[slot];
+        let hello = spare.greeting.as_ref()?;
+        let is_search = !spare.is_seed && self.is_balanced(&spare.address) && !self.is_own(slot);
+        let becomes_own = hello.role == Role::Active && self.nodes.own().is_none();
+        if !is_search || becomes_own || !self.is_connected_to(hello.node.as_ref()?) {
+            return None;
+        }
+        let transition = self.close(slot, false, now);
+        // Without a backoff, a stalled connection would get its next spare at once.
+        let until = now + RECONNECT_INTERVAL;
+        self[slot] = Connection::new(slot, self[slot].address.clone(), false);
+        self[slot].state = ConnectionState::Backoff { until };
+        Some(transition)
+    }
+
+    /// Returns whether `slot` is the only way to the own node, and another node has answered it.
+    fn has_missed_own(&self, slot: PoolSlot, hello: &Greeting) -> bool {
+        let is_alternative = |c: &Connection| {
+            // A dial of the advertised address may never be answered.
+            let may_answer = c.is_up() || (c.is_connecting() && c.is_alias);
+            c.id.slot != slot && may_answer && self.nodes.is_own(c)
+        };
+        let is_other_node = |node| !self[slot].leads_to(node);
+        self.is_own(slot)
+            && hello.node.as_ref().is_some_and(is_other_node)
+            && !self.iter().any(is_alternative)
+    }
+
+    /// Dials again if a redial has missed the own node, and returns whether it did. A miss does not
+    /// show that the node has failed, and may have reached the other side of a split brain.
+    pub(super) fn repeat_missed_redial(&mut self, slot: PoolSlot, now: Timestamp) -> bool {
+        let (Some(mut redial), Some(hello)) = (self.search.redial, &self[slot].greeting) else {
+            return false;
+        };
+        let elapsed = now - redial.since;
+        let is_exhausted = redial.repeats_left == 0 || elapsed >= self.connect_timeout;
+        if is_exhausted || ends_redial(hello, elapsed) {
+            self.search.redial = None;
+            return false;
+        }
+        if !self.has_missed_own(slot, hello) {
+            return false;
+        }
+        redial.repeats_left -= 1;
+        self.search.redial = Some(redial);
+        self.nodes.restart_check();
+        // The calls that wait for this slot continue with its next dial.
+        self.close(slot, false, now);
+        let rotation = self.search.next_turn();
+        self.connect_with_rotation(slot, rotation, now);
+        true
+    }
+
+    /// Replaces the later of two unanswered dials to a single address, because a load balancer may
+    /// then choose another node. The earlier one continues, in case the handshake is only slow.
+    pub(crate) fn replace_silent_dial(&mut self, now: Timestamp) {
+        let [first, second] = self.seeds() else {
+            return;
+        };
+        let is_silent = |c: &Connection| c.is_dialing_for(SILENT_DIAL / 2, now);
+        if first.address == second.address && is_silent(first) && is_silent(second) {
+            let slot = usize::from(first.id.generation < second.id.generation);
+            // The age of this dial would understate how long the server has been silent.
+            let message = "no response to a connection attempt".to_owned();
+            // The calls that wait for this slot continue with its next dial.
+            self.fail(slot, AttemptError::Other(message), now);
+            self.connect(slot, now);
+        }
+    }
+
+    #[cfg(any(test, feature = "test-util"))]
+    pub(crate) fn check_search_invariants(&self, has_work: bool) {
+        assert_eq!(
+            self.may_search(),
+            self.has_node_to_find(),
+            "the search has missed a change"
+        );
+        if self.search.state == SearchState::Idle {
+            assert!(
+                !(has_work && self.is_any_up()),
+                "the search has not started"
+            );
+        }
+        if self.search.is_running() {
+            let is_dialing = self.iter().any(Connection::is_connecting);
+            assert!(
+                is_dialing || self.search_deadline().is_some(),
+                "the search is stuck"
+            );
+        }
+    }
+}
+
+/// Returns whether a hello makes a split brain unlikely, `elapsed` after a connection has broken.
+fn ends_redial(hello: &Greeting, elapsed: Micros) -> bool {
+    match (hello.role, hello.active_for) {
+        // The node reaches all its peers.
+        (Role::Active, None) => true,
+        // An election at the time of the disconnect suggests a crash.
+        (Role::Active, Some(time)) => micros(time) < elapsed + TAKEOVER_SILENCE,
+        _ => hello.active.is_none(),
+    }
+}

@@ -1,0 +1,194 @@
+//! The search for the active node through a load balancer (Clients 16).
+
+use super::*;
+
+const BALANCER: &str = "lb:1";
+/// The hellos of three priority nodes, while A is active.
+const A: &str = "role=active node=a:1 active=a:1";
+const B: &str = "role=standby node=b:1 active=a:1";
+const C: &str = "role=standby node=c:1 active=a:1";
+/// B has been active for a minute, and cannot reach A.
+const RIVAL: &str = "role=active node=b:1 active=b:1 active_for=60";
+
+impl Harness {
+    /// Creates a client whose two seeds have got these hellos.
+    fn balanced(hellos: [&str; 2]) -> Harness {
+        let mut h = Harness::new(&[BALANCER]);
+        for hello in hellos {
+            h.answer_dial(hello);
+        }
+        h
+    }
+
+    fn pending_dials(&self, address: &str) -> Vec<PoolSlot> {
+        let is_pending = |socket: &&Socket| !socket.connected && socket.address == address;
+        let pending = self.sockets.values().filter(is_pending);
+        pending.map(|socket| socket.id.slot).collect()
+    }
+
+    #[track_caller]
+    fn answer_dial(&mut self, hello: &str) -> PoolSlot {
+        let slot = *self.pending_dials(BALANCER).first().expect("a dial");
+        self.connect(slot);
+        let cluster = "peers=a:1,b:1,c:1 server=0 cluster=0000000000000001 peers_hash=7";
+        let mut fields = Vec::from_iter(hello.split(' '));
+        fields.insert(3, cluster);
+        let resets = self.resets;
+        self.reply(slot, &format!("H 1 {}", fields.join(" ")));
+        assert_eq!(self.resets, resets, "the hello is invalid");
+        slot
+    }
+
+    /// Answers every dial of the balancer for `time`, and returns their number.
+    fn count_dials(&mut self, hello: &str, time: Micros) -> usize {
+        let mut count = 0;
+        for _ in 0..time / MS {
+            while !self.pending_dials(BALANCER).is_empty() {
+                self.answer_dial(hello);
+                count += 1;
+            }
+            self.advance_alive(MS);
+        }
+        count
+    }
+
+    fn has_acquire(&mut self, slot: PoolSlot) -> bool {
+        self.lines(slot).iter().any(|line| line.starts_with("A "))
+    }
+}
+
+#[test]
+fn idle_or_served_client_does_not_search() {
+    assert_eq!(Harness::balanced([B, C]).count_dials(B, 10 * SECOND), 0);
+    let mut h = Harness::balanced([B, A]);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(h.count_dials(B, 10 * SECOND), 0);
+}
+
+#[test]
+fn keeps_seeds_and_one_connection_to_each_new_node() {
+    let mut h = Harness::balanced([B, B]);
+    let seeds = |h: &Harness| [0, 1].map(|slot| h.sockets[&slot].id);
+    let before = seeds(&h);
+    h.acquire("k", Wait::Forever);
+    assert!(h.count_dials(C, SECOND) > 1);
+    h.count_dials(B, 10 * SECOND);
+    assert_eq!(seeds(&h), before);
+    assert_eq!(
+        h.sockets.values().filter(|socket| socket.connected).count(),
+        3
+    );
+}
+
+#[test]
+fn slows_down_until_announcement() {
+    let mut h = Harness::balanced([B, B]);
+    h.acquire("k", Wait::Forever);
+    assert!((9..=12).contains(&h.count_dials(B, 500 * MS)));
+    h.count_dials(C, 5 * SECOND);
+    assert!((9..=11).contains(&h.count_dials(C, 10 * SECOND)));
+    h.reply(0, "N a:1");
+    assert!((9..=12).contains(&h.count_dials(B, 500 * MS)));
+}
+
+#[test]
+fn ends_once_every_node_is_connected() {
+    let [a, b, c] = ["a", "b", "c"].map(|node| format!("role=standby node={node}:1 active=-"));
+    let mut h = Harness::balanced([&a, &b]);
+    h.acquire("k", Wait::Forever);
+    assert_eq!(h.count_dials(&c, 2 * SECOND), 1);
+}
+
+#[test]
+fn outlasts_call_for_connect_timeout() {
+    let mut h = Harness::balanced([B, C]);
+    let key = Key::encode(b"k").expect("a key");
+    let call = h.submit(Command::Inspect { key });
+    h.cancel(call);
+    assert_eq!(h.session.in_flight(), 0);
+    assert!(h.count_dials(B, 3 * SECOND) > 10);
+    assert_eq!(h.count_dials(B, 10 * SECOND), 0);
+}
+
+#[test]
+fn silent_dials_delay_the_next_and_are_bounded() {
+    let mut h = Harness::balanced([B, C]);
+    h.acquire("k", Wait::Forever);
+    for (time, pending) in [(250 * MS, 1), (250 * MS, 2), (2400 * MS, 6)] {
+        h.advance_alive(time);
+        assert_eq!(h.pending_dials(BALANCER).len(), pending);
+    }
+}
+
+#[test]
+fn dials_own_node_directly_if_balancer_is_silent() {
+    let mut h = Harness::balanced([A, B]);
+    h.acquire("k", Wait::Forever);
+    h.advance(2300 * MS);
+    assert_eq!(h.pending_dials("a:1").len(), 1);
+}
+
+#[test]
+fn replaces_silent_connections() {
+    let mut h = Harness::balanced([A, A]);
+    h.acquire("k", Wait::Forever);
+    h.advance(3 * SECOND);
+    for hello in [B, C, B] {
+        h.answer_dial(hello);
+        h.advance(30 * MS);
+    }
+    let slot = h.answer_dial(A);
+    let ping = h.line(slot);
+    h.reply(slot, &ping);
+    assert!(h.has_acquire(slot));
+}
+
+/// A client whose only connection to A has just broken, with a waiter, while B is active too.
+fn reset_during_split_brain() -> Harness {
+    let mut h = Harness::balanced([A, RIVAL]);
+    h.acquire("k", Wait::Forever);
+    h.advance_alive(2 * SECOND);
+    h.disconnect(0);
+    h
+}
+
+#[test]
+fn redial_that_misses_own_node_is_repeated() {
+    let mut h = reset_during_split_brain();
+    for _ in 0..18 {
+        h.advance_alive(100 * MS);
+        h.answer_dial(RIVAL);
+    }
+    let slot = h.answer_dial(A);
+    assert!(h.has_acquire(slot) && !h.has_acquire(1));
+}
+
+#[test]
+fn repeated_redials_are_bounded() {
+    for (dial_time, dials) in [(0, 19), (200 * MS, 15)] {
+        let mut h = reset_during_split_brain();
+        for _ in 0..dials {
+            h.advance_alive(dial_time);
+            h.answer_dial(RIVAL);
+        }
+        assert!(h.has_acquire(0) || h.has_acquire(1));
+    }
+}
+
+#[test]
+fn redial_is_not_repeated_after_crash() {
+    for (announcement, hello) in [
+        (None, "role=standby node=c:1 active=-"),
+        (None, "role=active node=b:1 active=b:1"),
+        (None, "role=active node=b:1 active=b:1 active_for=2"),
+        (Some("N b:1"), "role=standby node=c:1 active=b:1"),
+    ] {
+        let mut h = Harness::balanced([A, B]);
+        h.disconnect(0);
+        h.advance_alive(2 * SECOND);
+        if let Some(announcement) = announcement {
+            h.reply(1, announcement);
+        }
+        assert_eq!(h.count_dials(hello, MS), 1, "{hello}");
+    }
+}
