@@ -211,7 +211,7 @@ impl Connection {
 
     /// Returns whether `address` is the dialed or the advertised address of the server.
     pub(crate) fn leads_to(&self, address: &Address) -> bool {
-        self.address == *address || self.node == *address
+        self.node == *address || (self.is_alias && self.address == *address)
     }
 
     /// Describes the connection to the selector.
@@ -386,6 +386,7 @@ impl Connection {
 
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn check_invariants(&self) {
+        assert!(self.is_alias || self.node == self.address);
         let stream = &self.stream;
         match self.state {
             ConnectionState::Unused

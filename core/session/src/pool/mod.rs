@@ -196,8 +196,9 @@ impl Pool {
 
     /// Returns the earliest of all the pool's deadlines.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        let connections = self.iter().filter_map(|c| c.deadline(self.connect_timeout));
         earliest([
-            self.connection_deadline().map(|(at, _)| at),
+            connections.min(),
             self.takeover_deadline(),
             self.search_deadline(),
             self.selector.deadline(),
