@@ -19,7 +19,8 @@ type cached[T any] struct {
 	hasValue bool
 	err      error
 	// loaded is closed when the running load returns. It is nil if there is none.
-	loaded chan struct{}
+	loaded    chan struct{}
+	startedAt time.Time
 }
 
 func (c *cached[T]) last() T {
@@ -34,12 +35,13 @@ func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, err
 	c.mu.Lock()
 	if c.loaded == nil {
 		c.loaded = make(chan struct{})
+		c.startedAt = time.Now()
 		go c.run()
 	}
 	loaded := c.loaded
 	var slow <-chan time.Time
 	if c.hasValue {
-		slow = time.After(patience)
+		slow = time.After(patience - time.Since(c.startedAt))
 	}
 	c.mu.Unlock()
 

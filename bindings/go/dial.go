@@ -19,6 +19,9 @@ import (
 const (
 	// How long to wait for one IP address before also trying the next, as in RFC 8305.
 	attemptDelay = 250 * time.Millisecond
+	// How long to wait for a lookup if there is an earlier result. A waiter must reconnect within
+	// reconnect_grace, which is 0.5 s by default.
+	staleLookupDelay = 250 * time.Millisecond
 	// Servers can redirect to arbitrary names, so the cache needs a bound.
 	maxCachedHosts = 1024
 	maxFileBytes   = 4 << 20
@@ -207,7 +210,7 @@ func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error)
 		d.hosts[host] = entry
 	}
 	d.mu.Unlock()
-	return entry.refresh(ctx, d.timeout/2)
+	return entry.refresh(ctx, min(staleLookupDelay, d.timeout/2))
 }
 
 // rotate rotates the leading addresses of one family, which keeps the system's preference for IPv4

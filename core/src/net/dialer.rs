@@ -19,6 +19,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long to wait for one IP address before also trying the next, as in RFC 8305.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// How long a client waits for a lookup if it has an earlier result. A waiter must reconnect within
+/// `reconnect_grace`, which is 0.5 s by default.
+const STALE_LOOKUP_DELAY: Duration = Duration::from_millis(250);
 
 /// An established connection, with or without TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
@@ -114,7 +117,10 @@ impl Dialer {
     }
 
     fn fallback_delay(&self) -> Duration {
-        self.redial.unwrap_or(self.timeout) / 2
+        match self.redial {
+            Some(interval) => interval / 2,
+            None => STALE_LOOKUP_DELAY.min(self.timeout / 2),
+        }
     }
 
     /// Connects to the first IP address of `address` that accepts the connection.
@@ -254,6 +260,12 @@ mod tests {
             first_success(attempts.into(), Duration::MAX).await,
             Err(vec![1, 2])
         );
+    }
+
+    #[test]
+    fn slow_lookup_leaves_half_of_reconnect_grace() {
+        let dialer = Dialer::new(Duration::from_secs(3));
+        assert!(dialer.fallback_delay() <= Duration::from_millis(500) / 2);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 /// Servers can redirect to arbitrary names, so the cache needs a bound.
 const MAX_CACHED_NAMES: usize = 1024;
@@ -50,7 +50,8 @@ impl Resolver {
         }
     }
 
-    /// Resolves `address`. After `fallback_delay`, the result of any earlier lookup is accepted.
+    /// Resolves `address`. Once the lookup has run for `fallback_delay`, any earlier result is
+    /// accepted. Callers that share a lookup share this deadline.
     pub(super) async fn resolve(
         &self,
         address: &Address,
@@ -63,7 +64,13 @@ impl Resolver {
                 .get(address)
                 .is_none_or(|entry| entry.pending_since.is_none())
         };
-        drop(timeout(fallback_delay, cache.wait_for(finished)).await);
+        let pending_since = cache
+            .borrow()
+            .get(address)
+            .and_then(|entry| entry.pending_since);
+        if let Some(since) = pending_since {
+            drop(timeout_at(since + fallback_delay, cache.wait_for(finished)).await);
+        }
         let cache = cache
             .wait_for(|cache| finished(cache) || cache[address].is_resolved())
             .await
@@ -113,6 +120,7 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicU16, Ordering};
+    use tokio::time::timeout;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -166,6 +174,26 @@ mod tests {
         let second = timeout(LOOKUP_RETRY / 40, resolver.resolve(&name, TIMEOUT)).await;
         GATE.wait();
         assert!(second.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_lookup_delays_only_its_first_caller() {
+        static GATE: Barrier = Barrier::new(2);
+        let delay = LOOKUP_RETRY / 8;
+        let name = Address::parse("name").unwrap();
+        let mut resolver = Resolver::new();
+        resolver.lookup = |_| Ok(localhost(1));
+        resolver.resolve(&name, delay).await.unwrap();
+        resolver.lookup = |_| {
+            GATE.wait();
+            Ok(localhost(2))
+        };
+        let start = Instant::now();
+        for _ in 0..3 {
+            assert_eq!(resolver.resolve(&name, delay).await.unwrap(), localhost(1));
+        }
+        GATE.wait();
+        assert_eq!(start.elapsed(), delay);
     }
 
     #[tokio::test]

@@ -1,0 +1,35 @@
+package fairlock
+
+import (
+	"context"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: 3 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		lookups := 0
+		d.lookup = func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			if lookups++; lookups > 1 {
+				<-ctx.Done()
+			}
+			return []netip.Addr{netip.IPv6Loopback()}, nil
+		}
+		start := time.Now()
+		// A search through a load balancer dials several times in a row.
+		for range 4 {
+			if ips, err := d.resolve(t.Context(), "locks.test"); len(ips) == 0 {
+				t.Fatal(err)
+			}
+		}
+		if got, want := time.Since(start), 250*time.Millisecond; got != want {
+			t.Errorf("the lookups took %v, want %v", got, want)
+		}
+	})
+}
