@@ -47,7 +47,7 @@ test('ConnectionFailed lists each address', async (t) => {
     assertError(error, 'ConnectionFailed', 'ERR_CONNECTION_FAILED')
     for (const address of dead) assert.ok(error.message.includes(address), error.message)
     assert.match(error.message, /refused/i)
-    // Each call waits for a new connection attempt, and attempts are three seconds apart.
+    // Each call waits for a new connection attempt, which starts early for a waiting call.
     assert.ok(performance.now() - start < 5_000)
   }
   assertError(

@@ -139,7 +139,7 @@ impl<T: Send + 'static> Acquire<T> {
     /// Requests a shared (read) lock, which can be held together with other shared locks.
     ///
     /// Readers and writers wait in one FIFO queue, so a reader never overtakes a waiting writer. A
-    /// shared lock cannot be upgraded. See "Locks" in `docs/semantics.md`.
+    /// shared lock cannot be upgraded. See "Shared locks and semaphores" in `docs/semantics.md`.
     ///
     /// ```
     /// # async fn example(client: fairlock::Client) -> Result<(), fairlock::Error> {

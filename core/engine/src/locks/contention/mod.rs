@@ -5,7 +5,7 @@
 //!
 //! It is a set-associative cache: a key belongs to the set of its hash shard, and replaces the least
 //! important entry there. That bounds both the memory and the cost of a wait. Clients cannot
-//! predict the hash, so they cannot aim at the set of another key.
+//! predict the hash, but a listing reveals which keys share a shard; see `docs/security.md`.
 
 mod recent;
 mod streak;
