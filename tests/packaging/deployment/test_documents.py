@@ -1,4 +1,4 @@
-"""Check that the messages quoted in docs/operations.md exist in the sources."""
+"""Check that the messages quoted in docs/logs.md exist in the sources."""
 
 import re
 
@@ -6,9 +6,8 @@ from conftest import ROOT
 
 
 def test_quoted_messages_exist():
-    page = (ROOT / "docs/operations.md").read_text()
-    section = page.split("\n## Logs\n", 1)[1].split("\n## ", 1)[0]
-    cells = re.findall(r"^\| (`.*?) \|", section, re.M)
+    page = (ROOT / "docs/logs.md").read_text()
+    cells = re.findall(r"^\| (`.*?) \|", page, re.M)
     messages = [message for cell in cells for message in re.findall(r"`([^`]+)`", cell)]
     assert len(messages) > 15
 

@@ -1,5 +1,5 @@
 //! Incidents: the events that an operator looks for after something went wrong. Each node logs its
-//! own and keeps the latest in memory. See "Incidents" in `docs/operations.md`.
+//! own and keeps the latest in memory. See "Incidents" in `docs/logs.md`.
 //!
 //! A client can cause incidents at any rate. The log and the history are therefore shared out by
 //! kind, and within a kind by *source*, so that a flood displaces only its own kind and source.
