@@ -1,5 +1,6 @@
 """Lint the Dockerfile and run the image's file system in a chroot."""
 
+import argparse
 import fnmatch
 import os
 import re
@@ -23,6 +24,8 @@ from conftest import (
     succeed,
 )
 
+OPERATIONS = ROOT / "docs/operations.md"
+
 
 def test_hadolint():
     succeed("hadolint", "--failure-threshold", "style", PACKAGING / "Dockerfile")
@@ -42,7 +45,7 @@ def test_pinned_base_and_non_root_user():
 
 def test_versions_match_binary():
     _, version = succeed(BINARY, "--version").split()
-    for path in [PACKAGING / "Dockerfile", PACKAGING / "compose.yaml"]:
+    for path in [PACKAGING / "Dockerfile", PACKAGING / "compose.yaml", OPERATIONS]:
         versions = re.findall(r'(?:fairlock:|image\.version=")(\d+\.\d+\.\d+)', path.read_text())
         assert set(versions) == {version}, path
 
@@ -162,6 +165,57 @@ def test_image_serves_and_passes_healthcheck(image, start):
     named = client_env | {"FAIRLOCK_SERVERS": "here.example:7420"}
     succeed(*inside(image, *health), env=named)
     assert node.stop() == 0
+
+
+def container_example(language):
+    section = OPERATIONS.read_text().split("### Containers\n")[1]
+    return re.search(f"```{language}\n(.*?)```", section, re.S)[1]
+
+
+def documented_docker_run():
+    """Return the guide's command as a Compose service, and the variables that it passes."""
+    script = 'docker() { echo "$@"; env -0; }\n' + container_example("sh")
+    arguments, exported = succeed("bash", "-ec", script).split("\n", 1)
+    parser = argparse.ArgumentParser()
+    parser.add_argument("-d", action="store_true")
+    parser.add_argument("--name")
+    for flag, key in [("-e", "environment"), ("-p", "ports"), ("-v", "volumes")]:
+        parser.add_argument(flag, dest=key, action="append")
+    parser.add_argument("image")
+    service = vars(parser.parse_args(arguments.removeprefix("run ").split()))
+    del service["d"], service["name"]
+    variables = dict(pair.split("=", 1) for pair in exported.split("\0") if pair)
+    return service, {name: variables[name] for name in service["environment"]}
+
+
+def test_documented_compose_service_matches_docker_run(tmp_path):
+    file = tmp_path / "compose.yaml"
+    file.write_text(container_example("yaml"))
+    succeed("check-jsonschema", "--builtin-schema", "vendor.compose-spec", file)
+    compose = yaml.safe_load(file.read_text())
+    service, _ = documented_docker_run()
+    assert compose["services"] == {"fairlock": service}
+    assert [volume.split(":")[0] for volume in service["volumes"]] == list(compose["volumes"])
+
+
+def test_documented_container_keeps_locks_across_a_restart(image, start):
+    instructions, env = dockerfile()
+    service, variables = documented_docker_run()
+    port = env["FAIRLOCK_LISTEN"].removeprefix("0.0.0.0:")
+    assert service["ports"] == [f"127.0.0.1:7420:{port}"], "the clients' default address"
+    assert service["volumes"] == [f"fairlock:{env['STATE_DIRECTORY']}"]
+    address = f"{loopback()}:{port}"
+    client_env = variables | {"FAIRLOCK_SERVERS": address}
+    env |= client_env | {"FAIRLOCK_LISTEN": address}
+    command = command_of(instructions, "ENTRYPOINT") + command_of(instructions, "CMD")
+
+    node = start([], env, program=inside(image, *command)).wait_until_listening()
+    succeed(*inside(image, *health_check()), env=env)
+    assert "auth" in run(BINARY, "acquire", "--servers", address, "k").stderr
+    token = succeed(BINARY, "acquire", "--lease", "1h", "k", env=client_env).strip()
+    assert node.stop() == 0
+    start([], env, program=inside(image, *command)).wait_until_listening()
+    succeed(BINARY, "release", "k", token, env=client_env)
 
 
 def test_image_requires_authentication(image):
