@@ -7,7 +7,7 @@ import os from 'node:os'
 import path from 'node:path'
 import test, { after } from 'node:test'
 import { promisify } from 'node:util'
-import { packageDir, startServer } from './helpers.mjs'
+import { newClient, packageDir, runScript, startServer } from './helpers.mjs'
 
 const run = promisify(execFile)
 const server = await startServer()
@@ -54,6 +54,37 @@ test('README snippets run and exit', async () => {
       timeout: 20_000,
     })
   }
+})
+
+test('a client uses only the variables that were set before it was created', async (t) => {
+  const lock = await newClient(t, server).acquire('shop:job')
+  const file = path.join(dir, '.env')
+  fs.writeFileSync(file, 'FAIRLOCK_NAMESPACE=shop:')
+  const source = `
+    import { Client } from 'fairlock'
+    const client = new Client()
+    process.env.FAIRLOCK_NAMESPACE = 'shop:'
+    console.log(await client.locked('job') ? 'held' : 'free')`
+  const env = { FAIRLOCK_SERVERS: server.address }
+  assert.equal((await runScript(source, { env })).output, 'free\n')
+  assert.equal((await runScript(source, { env, args: [`--env-file=${file}`] })).output, 'held\n')
+  await lock.release()
+})
+
+test("the README's line for hot reloading lets the new code lead", async () => {
+  const readme = fs.readFileSync(path.join(packageDir, 'README.md'), 'utf8')
+  const [, line] = readme.match(/`(globalThis\.locks.*?)`/)
+  const source = `
+    import { Client } from 'fairlock'
+    for (const version of ['old', 'new']) {
+      ${line}
+      const leadership = await globalThis.locks.election('reloaded').campaign(version)
+      console.log(version)
+      leadership.waitLost().then(() => leadership.resign())
+    }
+    await globalThis.locks.close()`
+  const { output, errors } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
+  assert.equal(output, 'old\nnew\n', errors)
 })
 
 for (const [name, expected] of Object.entries(outputs)) {

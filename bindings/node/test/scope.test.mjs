@@ -1,6 +1,8 @@
 // Scopes, detached locks and JSON.
 
 import assert from 'node:assert/strict'
+import { Writable } from 'node:stream'
+import { finished } from 'node:stream/promises'
 import test from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
@@ -148,4 +150,24 @@ test('a scope rejects a returned generator', async (t) => {
     }
   }
   assert.equal(await client.locked(key), false)
+})
+
+test('a scope covers only the work that its promise awaits', async (t) => {
+  const client = newClient(t, server)
+  const isHeldLater = (lock) => sleep(0).then(() => lock.held)
+  const startTasks = (lock) => [isHeldLater(lock), isHeldLater(lock)]
+  const unawaited = await client.withLock(newKey(), startTasks)
+  assert.deepEqual(await Promise.all(unawaited), [false, false])
+  const awaited = await client.withLock(newKey(), (lock) => Promise.all(startTasks(lock)))
+  assert.deepEqual(awaited, [true, true])
+
+  let heldDuringWrite
+  await client.withLock(newKey(), (lock) => {
+    const write = async (_chunk, _encoding, done) => {
+      heldDuringWrite = await isHeldLater(lock)
+      done()
+    }
+    return finished(new Writable({ write }).end('page'))
+  })
+  assert.equal(heldDuringWrite, true)
 })
