@@ -216,6 +216,15 @@ func TestConnectTimeoutIsNotTheCallersDeadline(t *testing.T) {
 	wantEqual(t, errors.Is(err, context.DeadlineExceeded), false)
 }
 
+func TestRefusalByRemoteAddressMentionsLoopback(t *testing.T) {
+	t.Parallel()
+	dialClosedPort := func(_ context.Context, network, _ string) (net.Conn, error) {
+		return net.Dial(network, "127.0.0.1:1")
+	}
+	client := newClient(t, fairlock.Config{Servers: "locks.example", DialContext: dialClosedPort, RetryFor: -1})
+	wantText(t, client.Connect(t.Context()), "listens only on loopback")
+}
+
 func TestContextBoundsOnlyTheWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)

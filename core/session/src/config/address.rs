@@ -3,7 +3,7 @@
 use crate::error::{Error, ErrorExt};
 use fairlock_protocol::limits;
 use std::fmt;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 const MAX_ADDRESSES: usize = 256;
@@ -46,6 +46,13 @@ impl Address {
     /// Returns `host:port`.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns whether the host is `localhost` or a loopback IP address.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback())
     }
 }
 

@@ -100,7 +100,13 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
         message += " (check the addresses with `fairlock status`)";
     } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
         // A connection or a TLS error would show that a server is listening.
-        message += " (check that the server is running and the address is correct)";
+        message += " (check that the server is running and the address is correct";
+        let remote = pool.seeds().iter().filter(|c| !c.address.is_loopback());
+        let mut failures = remote.filter_map(cause);
+        if failures.any(ConnectionError::mentions_refusal) {
+            message += "; by default, a server listens only on loopback";
+        }
+        message += ")";
     }
     let error = Error::new(ErrorKind::ConnectionFailed, message)
         .with_server_failure(pool.iter().find_map(detail));

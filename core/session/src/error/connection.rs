@@ -77,6 +77,14 @@ impl ConnectionError {
         self.layer == Layer::Dns
     }
 
+    /// Returns whether any IP address of the server refused the connection. This is only for hints,
+    /// because it also reads the message: Go passes no kind, and `merge` keeps only one.
+    pub(crate) fn mentions_refusal(&self) -> bool {
+        self.layer == Layer::Tcp
+            && (self.source.kind() == io::ErrorKind::ConnectionRefused
+                || self.message.contains("refused"))
+    }
+
     /// Returns the underlying error.
     pub fn io_error(&self) -> &io::Error {
         &self.source

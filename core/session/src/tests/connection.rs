@@ -275,6 +275,37 @@ fn tls_failure_omits_server_hint() {
 }
 
 #[test]
+fn only_refusal_by_remote_address_mentions_loopback() {
+    let translated = io::Error::new(io::ErrorKind::ConnectionRefused, "Verbindung verweigert");
+    let refused = io_error("connect: connection refused");
+    let dns_refused = ConnectionError::unresolved(io::Error::other("connection refused"));
+    for (address, failure, has_hint) in [
+        ("a:1", &refused, true),
+        ("10.0.0.5:1", &refused, true),
+        ("[fd00::5]:1", &refused, true),
+        ("a:1", &ConnectionError::io(translated), true),
+        ("localhost:1", &refused, false),
+        ("127.0.0.2:1", &refused, false),
+        ("[::1]:1", &refused, false),
+        ("a:1", &io_error("no route to host"), false),
+        ("a:1", &dns_refused, false),
+    ] {
+        let mut h = Harness::new(&["127.0.0.1:1", address]);
+        let call = h.acquire("k", Wait::Forever);
+        h.refuse(0);
+        let id = h.sockets[&1].id;
+        h.session.handle_disconnected(id, failure.clone(), h.now);
+        h.pump();
+        h.advance(3 * SECOND);
+        let Some(Err(error)) = h.result(call) else {
+            panic!("there is no server");
+        };
+        let text = error.to_string();
+        assert_eq!(text.contains("only on loopback"), has_hint, "{text}");
+    }
+}
+
+#[test]
 fn request_stays_at_node_that_hello_names_as_active() {
     // The hello comes from a follower, or from the new leader on its other connection.
     for (servers, role) in [(&["a:1", "b:1"][..], "standby"), (&["a:1"], "active")] {
