@@ -897,11 +897,11 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     assert [span["isError"] for span in (waits[0], tried, timeout, aborted)] == [0, 0, 1, 0]
     points = {(p["name"], p["attributes"]["outcome"]): p for p in report["points"]}
     assert {name: point["count"] for name, point in points.items()} == {
-        ("fairlock.wait", "granted"): 20,
-        ("fairlock.wait", "not_acquired"): 1,
-        ("fairlock.wait", "timeout"): 1,
-        ("fairlock.wait", "cancelled"): 1,
-        ("fairlock.hold", "released"): 20,
+        ("fairlock.client.wait", "granted"): 20,
+        ("fairlock.client.wait", "not_acquired"): 1,
+        ("fairlock.client.wait", "timeout"): 1,
+        ("fairlock.client.wait", "cancelled"): 1,
+        ("fairlock.client.hold", "released"): 20,
     }
-    hold = points["fairlock.hold", "released"]
+    hold = points["fairlock.client.hold", "released"]
     assert 0.005 < hold["min"] < 1 and hold["buckets"]["boundaries"][0] == 0.001

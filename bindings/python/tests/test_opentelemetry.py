@@ -195,8 +195,8 @@ def test_span_and_histogram_agree(
     assert sdk.attributes("token") == [None]
     assert sdk.attributes("holder") == ["other client" if outcome == "timeout" else None]
     assert span.status.is_ok == (outcome not in ("timeout", "failed"))
-    until(lambda: sdk.counts("fairlock.wait"))
-    assert sdk.counts("fairlock.wait") == {outcome: 1}
+    until(lambda: sdk.counts("fairlock.client.wait"))
+    assert sdk.counts("fairlock.client.wait") == {outcome: 1}
 
 
 @pytest.mark.parametrize("level", [logging.INFO, logging.DEBUG])
@@ -208,9 +208,9 @@ def test_histograms_do_not_change_the_log(
     sdk.instrument()  # A second call counts nothing twice.
     with client.lock("key"):
         time.sleep(0.05)
-    until(lambda: sdk.counts("fairlock.hold") == {"released": 1})
-    assert sdk.counts("fairlock.wait") == {"granted": 1} and len(sdk.spans()) == 1
-    hold = sdk.metrics()["fairlock.hold"]
+    until(lambda: sdk.counts("fairlock.client.hold") == {"released": 1})
+    assert sdk.counts("fairlock.client.wait") == {"granted": 1} and len(sdk.spans()) == 1
+    hold = sdk.metrics()["fairlock.client.hold"]
     [point] = hold.data.data_points
     assert hold.unit == "s" and 0.05 <= point.sum < 30 and list(point.attributes) == ["outcome"]
     assert point.explicit_bounds[:2] == (0.001, 0.005)
@@ -296,7 +296,7 @@ def wait_for_holds(count):
     while True:
         data = reader.get_metrics_data()
         for metric in data.resource_metrics[0].scope_metrics[0].metrics if data else ():
-            if metric.name == "fairlock.hold" and metric.data.data_points[0].count == count:
+            if metric.name == "fairlock.client.hold" and metric.data.data_points[0].count == count:
                 return metric.data.data_points[0]
         time.sleep(0.005)
 

@@ -17,11 +17,12 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// New is like [fairlock.New], and adds the span fairlock.acquire and the histograms fairlock.wait
-// and fairlock.hold. It replaces config.TraceAcquire. The logger's level still applies.
+// New is like [fairlock.New], and adds the span fairlock.acquire and the histograms
+// fairlock.client.wait and fairlock.client.hold. It replaces config.TraceAcquire. The logger's
+// level still applies.
 func New(config fairlock.Config) (*fairlock.Client, error) {
-	wait, waitErr := newHistogram("fairlock.wait", "Time spent waiting for a lock")
-	hold, holdErr := newHistogram("fairlock.hold", "Time for which a lock was held")
+	wait, waitErr := newHistogram("fairlock.client.wait", "Time spent waiting for a lock")
+	hold, holdErr := newHistogram("fairlock.client.hold", "Time for which a lock was held")
 	if err := errors.Join(waitErr, holdErr); err != nil {
 		return nil, err
 	}

@@ -157,8 +157,8 @@ func TestConcurrentRequestsHaveTheirOwnSpans(t *testing.T) {
 		t.Errorf("got %d spans and %d updates, want %d", waits, count.Load(), requests)
 	}
 	f.awaitCounts(t, map[string]uint64{
-		"fairlock.wait outcome=granted":  requests,
-		"fairlock.hold outcome=released": requests,
+		"fairlock.client.wait outcome=granted":  requests,
+		"fairlock.client.hold outcome=released": requests,
 	})
 }
 
@@ -178,12 +178,12 @@ func TestTimeoutIsAnErrorAndOnlyWarningsAreLogged(t *testing.T) {
 	<-lock.Context().Done()
 	lock.Release(ctx)
 	f.awaitCounts(t, map[string]uint64{
-		"fairlock.wait outcome=granted":      1,
-		"fairlock.wait outcome=not_acquired": 1,
-		"fairlock.wait outcome=timeout":      1,
-		"fairlock.hold outcome=taken":        1,
+		"fairlock.client.wait outcome=granted":      1,
+		"fairlock.client.wait outcome=not_acquired": 1,
+		"fairlock.client.wait outcome=timeout":      1,
+		"fairlock.client.hold outcome=taken":        1,
 	})
-	if wait := f.points(t)["fairlock.wait outcome=timeout"]; wait.Sum < 0.19 || wait.Sum > 20 {
+	if wait := f.points(t)["fairlock.client.wait outcome=timeout"]; wait.Sum < 0.19 || wait.Sum > 20 {
 		t.Errorf("got a wait of %v s, want 0.2 s", wait.Sum)
 	}
 

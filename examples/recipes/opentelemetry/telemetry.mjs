@@ -44,8 +44,8 @@ export function measureLocks() {
   const options = { unit: 's', advice: { explicitBucketBoundaries: BUCKETS } }
   const histogram = (name, description) => meter.createHistogram(name, { ...options, description })
   const histograms = {
-    acquire: histogram('fairlock.wait', 'Time spent waiting for a lock'),
-    release: histogram('fairlock.hold', 'Time for which a lock was held'),
+    acquire: histogram('fairlock.client.wait', 'Time spent waiting for a lock'),
+    release: histogram('fairlock.client.hold', 'Time for which a lock was held'),
   }
   const record = ({ event, durationMs, outcome }) =>
     histograms[event].record(durationMs / 1000, { outcome })

@@ -35,7 +35,7 @@ class StarterTest {
       registry.executeLocked(42, () -> assertTrue(other.locked("42")));
       assertFalse(other.locked("42"));
 
-      while (context.getBean(MeterRegistry.class).find("fairlock.hold").timer() == null) {
+      while (context.getBean(MeterRegistry.class).find("fairlock.client.hold").timer() == null) {
         Thread.sleep(10);
       }
 

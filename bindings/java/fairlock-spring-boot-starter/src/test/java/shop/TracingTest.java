@@ -178,12 +178,12 @@ class TracingTest {
       assertEquals(SpanKind.INTERNAL, span.getKind());
     }
 
-    while (timerCount("fairlock.hold") < REQUESTS) {
+    while (timerCount("fairlock.client.hold") < REQUESTS) {
       Thread.sleep(10);
     }
-    assertEquals(REQUESTS, timerCount("fairlock.wait"));
+    assertEquals(REQUESTS, timerCount("fairlock.client.wait"));
     assertEquals(
-        Set.of("fairlock.wait", "fairlock.hold"),
+        Set.of("fairlock.client.wait", "fairlock.client.hold"),
         context.getBean(MeterRegistry.class).getMeters().stream()
             .map(meter -> meter.getId().getName())
             .filter(name -> name.startsWith("fairlock"))

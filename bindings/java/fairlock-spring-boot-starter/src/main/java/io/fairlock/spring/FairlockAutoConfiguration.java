@@ -39,9 +39,9 @@ import org.springframework.util.function.SingletonSupplier;
  * entities. This also enables {@link Locked}.
  *
  * <p>If their libraries are present, this also creates a health indicator, the timers {@code
- * fairlock.wait} and {@code fairlock.hold}, the observation {@code fairlock.acquire}, a {@link
- * FencedTransactionTemplate}, a {@link LockRegistry} and a {@link LockProvider}. An application's
- * own client, template, registry or provider takes precedence.
+ * fairlock.client.wait} and {@code fairlock.client.hold}, the observation {@code fairlock.acquire},
+ * a {@link FencedTransactionTemplate}, a {@link LockRegistry} and a {@link LockProvider}. An
+ * application's own client, template, registry or provider takes precedence.
  */
 @AutoConfiguration(
     afterName = {
@@ -114,7 +114,10 @@ public final class FairlockAutoConfiguration {
       return new FairlockTimers(registry);
     }
 
-    /** Spring Boot derives timers from every observation, and these would repeat fairlock.wait. */
+    /**
+     * Spring Boot derives timers from every observation, and these would repeat
+     * fairlock.client.wait.
+     */
     @Bean
     static MeterFilter fairlockObservationMeterFilter() {
       var names = Set.of(FairlockObservations.NAME, FairlockObservations.NAME + ".active");

@@ -20,8 +20,8 @@ final class FairlockTimers implements FairlockClientCustomizer {
 
   private void observe(LogRecord event) {
     switch (event.event()) {
-      case "acquire" -> record("fairlock.wait", "Time spent waiting for a lock", event);
-      case "release" -> record("fairlock.hold", "Time for which a lock was held", event);
+      case "acquire" -> record("fairlock.client.wait", "Time spent waiting for a lock", event);
+      case "release" -> record("fairlock.client.hold", "Time for which a lock was held", event);
       default -> {}
     }
   }

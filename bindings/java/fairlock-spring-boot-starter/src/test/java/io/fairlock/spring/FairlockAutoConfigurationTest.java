@@ -141,9 +141,9 @@ class FairlockAutoConfigurationTest {
         assertThrows(WaitTimeoutException.class, () -> client.lock("order", briefly));
       }
       var registry = context.getBean(MeterRegistry.class);
-      assertEquals(1, timer(registry, "fairlock.wait", "granted").count());
-      assertTrue(timer(registry, "fairlock.wait", "timeout").totalTime(MILLISECONDS) >= 190);
-      Timer hold = timer(registry, "fairlock.hold", "released");
+      assertEquals(1, timer(registry, "fairlock.client.wait", "granted").count());
+      assertTrue(timer(registry, "fairlock.client.wait", "timeout").totalTime(MILLISECONDS) >= 190);
+      Timer hold = timer(registry, "fairlock.client.hold", "released");
       assertTrue(hold.totalTime(MILLISECONDS) >= 190);
       assertEquals(List.of(Tag.of("outcome", "released")), hold.getId().getTags());
     }
