@@ -244,24 +244,23 @@ def use_lock(client: fairlock.Client, is_async: bool) -> object:
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("method", ["on_start", "on_end"])
 @pytest.mark.parametrize("error", [RuntimeError, KeyboardInterrupt])
-def test_failing_processor_leaks_no_lock(
-    sdk: Sdk,
-    client: fairlock.Client,
-    caplog: pytest.LogCaptureFixture,
-    is_async: bool,
-    method: str,
-    error: type[BaseException],
+def test_exception_in_a_processor_reaches_the_caller_and_leaks_no_lock(
+    sdk: Sdk, client: fairlock.Client, is_async: bool, method: str, error: type[BaseException]
 ) -> None:
+    # A signal handler can raise there, as Celery's soft time limit does.
     processor = SpanProcessor()
     sdk.tracers.add_span_processor(processor)
     with mock.patch.object(processor, method, side_effect=error):
-        if error is KeyboardInterrupt:
-            with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
-                use_lock(client, is_async)
-        else:
-            assert use_lock(client, is_async)
-            assert "cannot record the telemetry" in caplog.text
+        with pytest.raises(error) as _traceback:  # Keeps the frames, and their lock, alive.
+            use_lock(client, is_async)
     until(lambda: not client.locked("key"), timeout=5)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_failing_exporter_is_harmless(sdk: Sdk, client: fairlock.Client, is_async: bool) -> None:
+    with mock.patch.object(sdk.exporter, "export", side_effect=RuntimeError) as export:
+        assert use_lock(client, is_async)
+    assert export.called and not client.locked("key")
 
 
 def test_failing_meter_loses_no_log_record(

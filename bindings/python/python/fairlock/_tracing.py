@@ -19,7 +19,7 @@ class Span(Protocol):
 
 
 class Instrumentation(Protocol):
-    """These methods, and that of `Span`, raise only interrupts such as `KeyboardInterrupt`."""
+    """A span's exceptions reach the caller, because a signal handler may have raised them."""
 
     def start_span(self, keys: Keys, options: Options) -> Span: ...
 
@@ -73,7 +73,7 @@ async def _trace_async(
 
 
 def _fail(span: Span, handle: Lock | None, error: BaseException) -> None:
-    # An interrupt during `span.end` would leak the lock, because the traceback references it.
+    # An exception from `span.end` would leak the lock, because the traceback references it.
     if handle is not None:
         handle.discard()
     span.end(error)
