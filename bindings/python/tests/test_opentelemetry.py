@@ -397,6 +397,14 @@ def test_acquire_by_an_exporter_is_not_traced(sdk: Sdk, client: fairlock.Client)
     assert sdk.attributes("key") == ["job"]
 
 
+def test_private_suppression_key_is_optional(
+    sdk: Sdk, client: fairlock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("opentelemetry.context._SUPPRESS_INSTRUMENTATION_KEY")
+    with client.lock("job"):
+        assert sdk.attributes("key") == ["job"]
+
+
 def test_package_does_not_import_opentelemetry() -> None:
     script = "import sys, fairlock; fairlock.AsyncClient; print('opentelemetry' in sys.modules)"
     assert output_of(script, "") == ["False"]
