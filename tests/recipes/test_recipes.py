@@ -55,6 +55,8 @@ def install_node_packages(sandbox):
     (modules / "fairlock").symlink_to(RECIPES.parents[1] / "bindings/node")
     for name in "express", "pg", "@opentelemetry":
         (modules / name).symlink_to(Path(os.environ["RECIPE_NODE_MODULES"], name))
+    # Node.js resolves the link, so fairlock would not find its peer dependency beside it.
+    sandbox.env["NODE_PATH"] = str(modules)
     addon = Path(os.environ["FAIRLOCK_BIN"]).with_name("libfairlock_node.so")
     sandbox.env["FAIRLOCK_NODE_ADDON"] = str(shutil.copy(addon, sandbox.home / "fairlock.node"))
 
@@ -905,3 +907,9 @@ def test_node_requests_have_their_own_spans(sandbox, client, failing):
     }
     hold = points["fairlock.client.hold", "released"]
     assert 0.005 < hold["min"] < 1 and hold["buckets"]["boundaries"][0] == 0.001
+
+
+def test_node_instrumentation_starts_and_stops(sandbox, client):
+    install_node_packages(sandbox)
+    program = shutil.copy(Path(__file__).with_name("instrument.mjs"), sandbox.home)
+    assert sandbox.spawn("node", program).wait() == 0

@@ -8,7 +8,7 @@ import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
 import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
 import express from 'express'
 import { Client } from 'fairlock'
-import { measureLocks, traceLocks } from './telemetry.mjs'
+import './telemetry.mjs'
 
 const [port, failing] = process.argv.slice(2)
 const report = { spans: [], points: [], errors: 0 }
@@ -36,8 +36,6 @@ const views = failing === 'record' ? [{ instrumentName: '*', attributesProcessor
 metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader], views }))
 
 const client = new Client()
-traceLocks()
-measureLocks()
 
 let visits = 0
 async function visit() {

@@ -19,7 +19,7 @@ test('the fixture passes tsc --strict', async (t) => {
   t.after(() => fs.rmSync(dir, { recursive: true }))
   fs.mkdirSync(path.join(dir, 'node_modules'))
   fs.symlinkSync(packageDir, path.join(dir, 'node_modules/fairlock'), 'dir')
-  for (const name of ['@types', 'undici-types', 'pg-protocol', 'pg-types']) {
+  for (const name of ['@opentelemetry', '@types', 'undici-types', 'pg-protocol', 'pg-types']) {
     fs.symlinkSync(
       path.join(tools, 'node_modules', name),
       path.join(dir, 'node_modules', name),

@@ -188,6 +188,10 @@ class TestNode:
     def test_client(self, server):
         smoke(server, "node", "node")
 
+    def test_opentelemetry_is_an_optional_peer(self):
+        output = run("node", "--eval", "import('fairlock/opentelemetry')", code=1)
+        assert "Cannot find module '@opentelemetry/api'" in output
+
     def test_npx(self):
         run("npx", "--offline", "fairlock", "demo", "--fast")
 

@@ -1,0 +1,55 @@
+// Checks how fairlock/opentelemetry starts and stops, with the real SDK. Run by test_recipes.py.
+
+import assert from 'node:assert/strict'
+import { hasSubscribers } from 'node:diagnostics_channel'
+import { createRequire } from 'node:module'
+import { metrics, trace } from '@opentelemetry/api'
+import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics'
+import { NodeTracerProvider } from '@opentelemetry/sdk-trace-node'
+import { Client } from 'fairlock'
+import { instrument, uninstrument } from 'fairlock/opentelemetry'
+
+function newSdk() {
+  const keys = []
+  const processor = { onStart() {}, onEnd: (span) => keys.push(span.attributes['fairlock.key']) }
+  const reader = new (class extends MetricReader {})()
+  const providers = {
+    tracerProvider: new NodeTracerProvider({ spanProcessors: [processor] }),
+    meterProvider: new MeterProvider({ readers: [reader] }),
+  }
+  async function counts() {
+    const { resourceMetrics } = await reader.collect()
+    return resourceMetrics.scopeMetrics[0].metrics.map((each) => each.dataPoints[0].value.count)
+  }
+  return { keys, providers, counts }
+}
+
+async function useLock(key) {
+  const client = new Client()
+  await client.withLock(key, () => {})
+  await client.close() // Publishes the remaining records.
+}
+
+// The SDK can start after the first lock.
+const first = newSdk()
+instrument()
+await useLock('early')
+trace.setGlobalTracerProvider(first.providers.tracerProvider)
+metrics.setGlobalMeterProvider(first.providers.meterProvider)
+await useLock('global')
+
+// A second call replaces the first, also from CommonJS.
+const second = newSdk()
+createRequire(import.meta.url)('fairlock/opentelemetry').instrument(second.providers)
+await useLock('given')
+assert.deepEqual([first.keys, await first.counts()], [['global'], [1, 1]])
+assert.deepEqual([second.keys, await second.counts()], [['given'], [1, 1]])
+
+// Open spans still end, and then no subscriber remains.
+const open = [useLock('open'), useLock('open')]
+uninstrument()
+uninstrument()
+await Promise.all([...open, useLock('untraced')])
+assert.deepEqual(second.keys, ['given', 'open', 'open'])
+const channels = ['start', 'asyncEnd'].map((event) => `tracing:fairlock:acquire:${event}`)
+assert.deepEqual([...channels, 'fairlock:locks'].filter(hasSubscribers), [])
