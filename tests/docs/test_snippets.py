@@ -76,6 +76,13 @@ def test_excerpt(block):
     assert any(pattern.search(path.read_text()) for path in ROOT.glob(sources)), sources
 
 
+def test_tracing_guide_has_the_whole_go_package():
+    """The Go module includes the guides, but not the examples."""
+    files = ROOT.glob("examples/go/otellock/*.go")
+    [source] = [path for path in files if not path.stem.endswith("_test")]
+    assert source.read_text() in [block.code for block in blocks("docs/tracing.md")]
+
+
 @pytest.mark.parametrize("page", list(filter(shell_blocks, PAGES)))
 def test_shell(sandbox, page):
     shell = sandbox.spawn("bash", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
