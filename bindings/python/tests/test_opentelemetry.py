@@ -2,11 +2,15 @@
 
 import asyncio
 import logging
+import os
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -320,6 +324,22 @@ with client.lock("key"): pass
 print(wait_for_holds(1).explicit_bounds[0])
 """
     assert output_of(SETUP + script, address) == ["granted in None", "0.001"]
+
+
+@pytest.mark.parametrize(("disabled", "spans"), [("", 1), ("fairlock", 0)])
+def test_launcher_finds_the_entry_point(address: str, disabled: str, spans: int) -> None:
+    launcher = Path(sys.executable).with_name("opentelemetry-instrument")
+    script = "import fairlock; fairlock.Client().acquire('key').release()"
+    environment = {
+        "FAIRLOCK_SERVERS": address,
+        "OTEL_LOGS_EXPORTER": "none",
+        "OTEL_METRICS_EXPORTER": "none",
+        "OTEL_PYTHON_DISABLED_INSTRUMENTATIONS": disabled,
+        "OTEL_TRACES_EXPORTER": "console",
+    }
+    command = [str(launcher), sys.executable, "-c", script]
+    output = subprocess.check_output(command, env={**os.environ, **environment}, text=True)
+    assert output.count('"fairlock.acquire"') == spans
 
 
 def test_greenlets_have_their_own_parents(address: str) -> None:

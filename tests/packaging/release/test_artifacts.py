@@ -1,6 +1,7 @@
 """Installs the host's release artifacts with no Rust on PATH."""
 
 import hashlib
+import importlib.metadata
 import json
 import os
 import re
@@ -155,6 +156,10 @@ class TestPython:
     def test_install_to_directory(self, dist):
         run(sys.executable, "-m", "pip", "install", "--no-index", "--target=.", only(dist, WHEEL))
         assert VERSION in run(sys.executable, "-m", "fairlock", "--version")
+
+    def test_opentelemetry_entry_point(self, dist):
+        [wheel] = importlib.metadata.distributions(path=[str(only(dist, WHEEL))])
+        assert wheel.entry_points.select(group="opentelemetry_instrumentor", name="fairlock")
 
     def test_twine(self, dist):
         run("twine", "check", "--strict", *dist.glob("*.whl"), dist / SDIST)
