@@ -405,6 +405,41 @@ def test_sqlalchemy_owns_the_transaction(db, engine, lock, kind, autocommit):
 
 
 @each_mode
+@pytest.mark.parametrize("is_async", [False, True], ids=["blocking", "asyncio"])
+def test_late_commit_is_reported(db, engine, client, autocommit, is_async, caplog, monkeypatch):
+    monkeypatch.setattr("fairlock._late_commit._warned", set())
+
+    def work(connection):
+        with client.lock("fenced") as lock, fairlock.sqlalchemy.fenced(connection, lock):
+            connection.execute(sa.text(ENTRY))
+        with client.lock("read"):
+            for streams in False, not autocommit:  # A server-side cursor needs a transaction.
+                connection.scalar(sa.text(READ), execution_options={"stream_results": streams})
+        connection.commit()
+        with client.lock("late"):
+            connection.execute(sa.text(ENTRY))
+        connection.commit()
+
+    async def main():
+        url = engine_url(db, postgresql="asyncpg", mysql="asyncmy", sqlite="aiosqlite")
+        engine = create_async_engine(url, **engine_options(autocommit))
+        fairlock.sqlalchemy.warn_on_late_commit(engine)
+        async with engine.connect() as connection:
+            await connection.run_sync(work)
+        await engine.dispose()
+
+    if is_async:
+        asyncio.run(main())
+    else:
+        fairlock.sqlalchemy.warn_on_late_commit(engine)
+        with engine.connect() as connection:
+            work(connection)
+    keys = [text.split()[1] for text in caplog.messages if "before SQLAlchemy committed" in text]
+    assert keys == ([] if autocommit else ["'late'"])
+    assert db.totals()["deposits"] == 2
+
+
+@each_mode
 @pytest.mark.parametrize("kind", ["session", "connection"])
 def test_async_sqlalchemy_owns_the_transaction(db, lock, kind, autocommit):
     async def main():

@@ -353,6 +353,28 @@ def test_gunicorn_with_gevent(client, deposit):
         assert sorted(balances) == list(range(1, 19))
 
 
+@pytest.mark.parametrize(
+    ("name", "action", "balance", "warnings"),
+    [("api", "deposit", 2, 0), ("late_commit", "bonus", 20, 1)],
+)
+def test_fastapi_reports_only_a_late_commit(sandbox, client, db, name, action, balance, warnings):
+    program = f"""
+import fairlock.sqlalchemy, uvicorn, {name} as recipe
+fairlock.sqlalchemy.warn_on_late_commit(recipe.engine)
+uvicorn.run(recipe.app, port={sandbox.ports[7430]})
+"""
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    process = sandbox.spawn(sys.executable, "-B", "-c", program, stderr=subprocess.PIPE)
+    eventually(lambda: sandbox.connect(7430))
+    for account in 1, 2:
+        url = sandbox.map_ports(f"http://127.0.0.1:7430/accounts/{account}/{action}")
+        urlopen(Request(url, b'{"amount": 1}', {"Content-Type": "application/json"})).close()
+    eventually(lambda: db.execute("SELECT sum(balance) FROM accounts").fetchone() == (balance,))
+    process.kill()
+    log = process.communicate()[1]
+    assert log.count("released before SQLAlchemy committed") == log.count(f"{name}.py:") == warnings
+
+
 @pytest.mark.parametrize("framework", ["fastapi"])
 def test_fastapi_with_more_waiters_than_connections(client, deposit):
     with ThreadPoolExecutor(60) as pool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from asyncio import get_running_loop
 from types import TracebackType
 
-from . import _convert, _native, _tracing
+from . import _convert, _late_commit, _native, _tracing
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
 from ._event_loop import get_dispatcher, run
@@ -25,6 +25,8 @@ class _AsyncBlocks(Scope):
         block = _native.ScopeEntry(lock, handle, raise_on_lost, None, open_blocks(), task)
         try:
             self._enter(block)
+            if _late_commit.is_enabled:
+                _late_commit.watch(lock, self._decorated)
             if on_lost is not None:
                 lock._listen(on_lost)
             handle.check()  # The loop may have been blocked since the grant.

@@ -7,7 +7,7 @@ from types import FunctionType
 from . import _convert
 from ._base import BaseLock
 
-_MAX_PLACES = 100  # Generated code can have any number of them.
+MAX_PLACES = 100  # Generated code can have any number of them.
 _warned: set[tuple[str, int]] = set()
 
 
@@ -16,9 +16,9 @@ def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     # Django loads this module with its first connection. A permit protects no data.
     if "django.db.backends.base.base" not in sys.modules or lock._limit or not _in_atomic_block():
         return
-    module, file, line = _find_place(decorated)
+    module, file, line = find_place(decorated)
     # Python's own filter would repeat the warning for every key.
-    if (file, line) in _warned or len(_warned) >= _MAX_PLACES:
+    if (file, line) in _warned or len(_warned) >= MAX_PLACES:
         return
     _warned.add((file, line))
     message = (
@@ -29,7 +29,7 @@ def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     warnings.warn_explicit(message, RuntimeWarning, file, line, module)
 
 
-def _find_place(decorated: object) -> tuple[str, str, int]:
+def find_place(decorated: object) -> tuple[str, str, int]:
     """Return the module, file and line at which the application uses the lock."""
     # A decorated function is not on the stack yet, and Django calls all views from one line.
     if isinstance(decorated, FunctionType):

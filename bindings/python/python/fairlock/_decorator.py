@@ -45,7 +45,9 @@ class Decorator(BaseLockScope):
 
             @functools.wraps(function)
             async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-                async with AsyncScope(self._client, keys(*args, **kwargs), self._options):
+                scope = AsyncScope(self._client, keys(*args, **kwargs), self._options)
+                scope._decorated = inner
+                async with scope:
                     # Other awaitables, such as connection pools, are ordinary results here.
                     return checked(await function(*args, **kwargs), Coroutine)
 

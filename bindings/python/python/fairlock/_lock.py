@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from . import _callbacks, _convert, _green, _native, _tracing
+from . import _callbacks, _convert, _green, _late_commit, _native, _tracing
 from ._atomic import warn_in_transaction
 from ._base import BaseLock
 from ._dispatcher import Dispatcher
@@ -71,6 +71,8 @@ class Lock(BaseLock):
         try:
             self._enter(block)
             warn_in_transaction(self)
+            if _late_commit.is_enabled:
+                _late_commit.watch(self, None)
             self.check()
             return self
         except BaseException:  # A signal handler can raise after any step.
@@ -88,8 +90,6 @@ class Lock(BaseLock):
 
 
 class BlockingScope(BaseLockScope):
-    _decorated: object = None  # The function that a decorator runs in this scope.
-
     if not TYPE_CHECKING:  # Type checkers would otherwise accept `async with`.
 
         def __aenter__(self, *_):
@@ -108,6 +108,8 @@ class BlockingScope(BaseLockScope):
                 handle = _tracing.acquire(run, call, keys, options)
                 lock = Lock(self._client, handle, options)
                 warn_in_transaction(lock, self._decorated)
+                if _late_commit.is_enabled:
+                    _late_commit.watch(lock, self._decorated)
             block = lock._new_block(options.raise_on_lost, task)
             self._enter(block)
             if handle is not None and options.on_lost is not None:

@@ -56,6 +56,7 @@ class Scope(_native.Scope):
     __slots__ = ()
 
     _enclosing = _enclosing  # Used by `src/scope.rs`.
+    _decorated: object = None  # The function that a decorator runs in this scope.
     _is_async = False
     _usage = ""
 

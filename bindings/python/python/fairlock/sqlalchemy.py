@@ -1,4 +1,4 @@
-"""Fenced transactions for SQLAlchemy 2.0.43 or later, both blocking and asyncio."""
+"""Fenced transactions and a check for late commits, for SQLAlchemy 2.0.43 or later."""
 
 from __future__ import annotations
 
@@ -16,23 +16,27 @@ from contextlib import (
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, RootTransaction, event
+from sqlalchemy import Connection, Engine, RootTransaction, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from . import _sql
+from . import _late_commit, _sql
 
 if TYPE_CHECKING:
     # This module needs greenlet, which blocking applications may lack.
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
     from . import AsyncLock, Lock
 
-__all__ = ["fenced"]
+__all__ = ["fenced", "warn_on_late_commit"]
 
 _B = TypeVar("_B", bound="Session | scoped_session[Any] | Connection")
 _A = TypeVar("_A", bound="AsyncSession | AsyncConnection")
+
+_IS_FENCE = "fairlock_is_fence"  # The execution option that marks the statements of `fenced`.
+_watched: WeakKeyDictionary[RootTransaction, _late_commit.Transaction] = WeakKeyDictionary()
 
 
 @overload
@@ -232,5 +236,60 @@ def _execute(connection: Connection, statement: str) -> None:
         _sql.disabled(pooled.dbapi_connection, "_prepared_statement_cache"),  # asyncpg
     ):
         # A server-side cursor would not run the statement until its result is read.
-        options = {"no_parameters": True, "stream_results": False}
+        options = {"no_parameters": True, "stream_results": False, _IS_FENCE: True}
         connection.exec_driver_sql(statement, execution_options=options).close()
+
+
+def warn_on_late_commit(engine: Engine | AsyncEngine) -> None:
+    """Log a warning if a transaction of `engine` commits after its lock was released.
+
+        engine = create_engine("postgresql+psycopg://")
+        warn_on_late_commit(engine)
+
+    Call it at startup, before `engine` is in use. It reports a `with` block or a decorated function
+    if a transaction runs a statement inside it, writes at any time, and commits after the release.
+    The logger `fairlock` receives the key, file and line, once for each of at most 100 places. A
+    context manager that wraps `client.lock()` is one place. The check never fails a statement.
+
+    It ignores `fenced` transactions, autocommit mode, permits, and shared or lost locks. It misses:
+
+    - `acquire()` and `release()` without a `with` block.
+    - A read before the lock, and a block that runs no statement, such as one that only calls `add`.
+    - Changes that a block leaves unflushed after it has committed others.
+    - A write in textual SQL that returns rows, and two-phase commits.
+
+    It cannot know which rows a lock protects, so it also reports a locked read that an unrelated
+    write follows. Commit or roll back inside that block.
+
+    Raises:
+        TypeError: `engine` is neither an `Engine` nor an `AsyncEngine`.
+    """
+    blocking = getattr(engine, "sync_engine", engine)
+    if not isinstance(blocking, Engine):
+        raise TypeError(f"engine must be an Engine or an AsyncEngine, got {type(engine).__name__}")
+    _late_commit.is_enabled = True
+    event.listen(blocking, "after_cursor_execute", _record_statement)
+    event.listen(blocking, "commit", _check_commit)
+
+
+def _record_statement(
+    connection: Connection, cursor: Any, _text: str, _parameters: object, context: Any, _many: bool
+) -> None:
+    if context is None or (root := connection.get_transaction()) is None:
+        return
+    # Not every dialect can tell. Catching more would swallow a signal handler's exception.
+    with suppress(AttributeError, NotImplementedError):
+        if _needs_begin(connection):
+            return
+    if (transaction := _watched.get(root)) is None:
+        transaction = _watched[root] = _late_commit.Transaction()
+    transaction.is_fenced |= _IS_FENCE in context.execution_options
+    is_dml = context.isinsert or context.isupdate or context.isdelete
+    # SQLAlchemy does not parse textual SQL.
+    has_changed_rows = cursor.description is None and (cursor.rowcount or 0) > 0
+    transaction.record_statement(writes=is_dml or has_changed_rows)
+
+
+def _check_commit(connection: Connection) -> None:
+    if (root := connection.get_transaction()) is not None and root in _watched:
+        _watched.pop(root).check_commit()

@@ -1,0 +1,72 @@
+"""Finds the blocks whose transactions commit after the release, for `fairlock.sqlalchemy`."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary
+
+from . import _convert
+from ._atomic import MAX_PLACES, find_place
+from ._base import BaseLock
+from ._scope import _enclosing
+
+_Place = tuple[str, int]  # A file and a line.
+
+
+@dataclass
+class _Block:
+    place: _Place
+    has_committed: bool = False
+
+
+is_enabled = False
+_blocks: WeakKeyDictionary[BaseLock, _Block] = WeakKeyDictionary()
+_warned: set[_Place] = set()
+
+
+def watch(lock: BaseLock, decorated: object) -> None:
+    """Call this where a block begins, if `is_enabled`."""
+    # Permits and shared locks protect no update. A reentered lock ends with its outermost block.
+    if not (lock._limit or lock._shared or lock in _blocks):
+        _blocks[lock] = _Block(find_place(decorated)[1:])
+
+
+class Transaction:
+    """The blocks in which a database transaction has run statements."""
+
+    def __init__(self) -> None:
+        self.is_fenced = False
+        self._has_written = False
+        # A loop can take any number of locks, so only the first of each place is kept.
+        self._locks: dict[_Place, BaseLock] = {}
+
+    def record_statement(self, writes: bool) -> None:
+        self._has_written |= writes
+        for entry in _enclosing.get():
+            if (lock := entry.lock) is None or (block := _blocks.get(lock)) is None:
+                continue
+            # After a commit, merely reading an expired attribute begins another transaction.
+            if lock.held and (writes or not block.has_committed):
+                self._locks.setdefault(block.place, lock)
+
+    def check_commit(self) -> None:
+        if not self._has_written:
+            return
+        for place, lock in self._locks.items():
+            _blocks[lock].has_committed = True
+            if not (self.is_fenced or lock.held or lock.lost_reason):
+                _warn(lock, place)
+
+
+def _warn(lock: BaseLock, place: _Place) -> None:
+    if place in _warned or len(_warned) >= MAX_PLACES:
+        return
+    _warned.add(place)
+    # A filter can turn a `RuntimeWarning` into an exception, which would fail the commit.
+    logging.getLogger("fairlock").warning(
+        "lock %s (%s:%d) was released before SQLAlchemy committed, which can lose updates; "
+        "commit inside the lock, or use fairlock.sqlalchemy.fenced",
+        _convert.describe(lock._handle.keys),
+        *place,
+    )

@@ -1,0 +1,225 @@
+"""`warn_on_late_commit` on SQLite. tests/fencing adds other databases and the asyncio drivers."""
+
+import asyncio
+import gc
+import sys
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest import mock
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+
+import fairlock
+from fairlock import Client, _late_commit
+from fairlock.sqlalchemy import fenced, warn_on_late_commit
+
+Reports = Callable[[], list[str]]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Meter(Base):
+    __tablename__ = "meters"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    units: Mapped[int] = mapped_column(default=0)
+
+
+@contextmanager
+def new_engine() -> Iterator[sa.Engine]:
+    engine = sa.create_engine("sqlite://")
+    Base.metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(sa.insert(Meter))
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[Session]:
+    monkeypatch.setattr(_late_commit, "is_enabled", False)
+    monkeypatch.setattr(_late_commit, "_warned", set())
+    with new_engine() as engine, Session(engine) as session:
+        warn_on_late_commit(engine)
+        yield session
+
+
+@pytest.fixture
+def reports(db: Session, caplog: pytest.LogCaptureFixture) -> Reports:
+    """Return a function that commits, and returns the key and place of each warning."""
+
+    def commit() -> list[str]:
+        db.commit()
+        return [text.split(" was released")[0] for text in caplog.messages if "SQLAlchemy" in text]
+
+    return commit
+
+
+def next_line(key: str = "key") -> str:
+    """Return the report of a block that begins on the caller's next line."""
+    return f"lock {key!r} ({__file__}:{sys._getframe(1).f_lineno + 1})"
+
+
+def increment(db: Session) -> None:
+    db.get_one(Meter, 1).units += 1
+
+
+def in_savepoint(db: Session) -> None:
+    with db.begin_nested():
+        increment(db)
+
+
+def after_a_commit(db: Session) -> None:
+    increment(db)
+    db.commit()
+    increment(db)
+    db.flush()
+
+
+WRITES: dict[str, Callable[[Session], object]] = {
+    "unflushed": increment,
+    "savepoint": in_savepoint,
+    "after a commit": after_a_commit,
+    "returning": lambda db: db.scalars(sa.update(Meter).values(units=1).returning(Meter.id)).all(),
+    "text": lambda db: db.execute(sa.text("UPDATE meters SET units = units + 1")),
+    "driver": lambda db: db.connection().exec_driver_sql("UPDATE meters SET units = units + 1"),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_reports_a_block_once(client: Client, db: Session, reports: Reports, write: str) -> None:
+    for key in "key", "other":
+        expected = next_line()
+        with client.lock(key):
+            WRITES[write](db)
+        assert reports() == [expected]
+    assert db.get_one(Meter, 1).units > 0
+
+
+def test_reports_each_block_of_a_transaction(client: Client, db: Session, reports: Reports) -> None:
+    expected = [next_line("acquired")]
+    with client.acquire("acquired"):
+        increment(db)
+
+    async def main() -> None:
+        async with fairlock.AsyncClient(client._core.servers) as async_client:
+            expected.append(next_line())
+            async with async_client.lock("key"):
+                async with async_client.lock("key", reentrant=True):
+                    WRITES["text"](db)
+
+    asyncio.run(main())
+    with client.lock("still held"):
+        WRITES["text"](db)
+        assert reports() == expected
+
+
+def test_reports_decorated_functions(client: Client, db: Session, reports: Reports) -> None:
+    async def write() -> None:
+        WRITES["text"](db)
+
+    client.lock("key")(increment)(db)
+    asyncio.run(client.lock("key")(write)())
+    lines = increment.__code__.co_firstlineno, write.__code__.co_firstlineno
+    assert reports() == [f"lock 'key' ({__file__}:{line})" for line in lines]
+
+
+def test_reports_at_most_100_places(client: Client, db: Session, reports: Reports) -> None:
+    names = {"client": client, "db": db, "write": WRITES["text"]}
+    exec("with client.lock('key'): write(db)\n" * 101, names)
+    assert len(reports()) == 100
+
+
+@pytest.mark.parametrize("end", [Session.commit, Session.rollback])
+def test_ignores_a_transaction_that_ends_in_time(
+    client: Client, db: Session, reports: Reports, end: Callable[[Session], None]
+) -> None:
+    with client.lock("key"):
+        with client.lock("key", reentrant=True):
+            increment(db)
+        end(db)
+    db.add(Meter())
+    assert reports() == []
+
+
+def test_ignores_a_refresh_after_the_commit(client: Client, db: Session, reports: Reports) -> None:
+    with client.lock("key"):
+        increment(db)
+        db.commit()
+        db.get_one(Meter, 1)
+    db.add(Meter())
+    assert reports() == []
+
+
+def test_ignores_a_read(client: Client, db: Session, reports: Reports) -> None:
+    with client.lock("key"):
+        db.get_one(Meter, 1)
+    assert reports() == []
+
+
+@pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 2}])
+def test_ignores_other_modes(client: Client, db: Session, reports: Reports, mode: Any) -> None:
+    with client.lock("key", **mode):
+        increment(db)
+    assert reports() == []
+
+
+def test_ignores_a_lost_lock(client: Client, db: Session, reports: Reports) -> None:
+    with pytest.raises(fairlock.LockLost), client.lock("key"):
+        increment(db)
+        client.force_release("key")
+    assert reports() == []
+
+
+def test_ignores_work_after_an_early_release(client: Client, db: Session, reports: Reports) -> None:
+    with client.lock("key") as lock:
+        lock.release()
+        increment(db)
+    assert reports() == []
+
+
+def test_ignores_a_fenced_transaction(client: Client, db: Session, reports: Reports) -> None:
+    with client.lock("key") as lock:
+        db.execute(sa.text(lock.fence_sql("sqlite").table))
+        db.commit()
+        with fenced(db, lock):
+            WRITES["text"](db)
+            lock.release()
+    assert reports() == []
+
+
+def test_ignores_other_engines(client: Client, reports: Reports) -> None:
+    with new_engine() as engine, Session(engine) as db, db.begin(), client.lock("key"):
+        increment(db)
+    assert reports() == []
+
+
+def test_locks_are_not_watched_by_default(client: Client) -> None:
+    with client.lock("key") as lock:
+        assert lock not in _late_commit._blocks
+
+
+def test_dialect_need_not_detect_autocommit(client: Client, db: Session, reports: Reports) -> None:
+    dialect = db.get_bind().dialect
+    with mock.patch.object(dialect, "detect_autocommit_setting", side_effect=NotImplementedError):
+        client.lock("key")(increment)(db)
+    assert len(reports()) == 1
+
+
+def test_keeps_no_lock_after_a_rollback(client: Client, db: Session) -> None:
+    with client.lock("key"):
+        lock = weakref.ref(fairlock.current_lock())
+        increment(db)
+    db.rollback()
+    gc.collect()
+    assert lock() is None
+
+
+def test_rejects_a_session(db: Session) -> None:
+    with pytest.raises(TypeError, match="got Session"):
+        warn_on_late_commit(db)  # type: ignore[arg-type]

@@ -1,0 +1,26 @@
+"""A mistake that loses updates, and the check that reports it. Run with: uvicorn late_commit:app"""
+
+from typing import Annotated
+
+import fairlock.sqlalchemy
+from api_models import Account
+from fastapi import Depends, FastAPI
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+app = FastAPI()
+client = fairlock.AsyncClient()
+engine = create_async_engine("postgresql+psycopg://")
+fairlock.sqlalchemy.warn_on_late_commit(engine)
+
+
+async def get_session():
+    async with AsyncSession(engine) as session:
+        yield session
+        await session.commit()  # Too late: the next holder may have read the old balance.
+
+
+@app.post("/accounts/{account}/bonus")
+async def add_bonus(account: int, session: Annotated[AsyncSession, Depends(get_session)]):
+    async with client.lock(f"account:{account}", wait=30):
+        (await session.get_one(Account, account)).balance += 10
+        # Missing: await session.commit()
