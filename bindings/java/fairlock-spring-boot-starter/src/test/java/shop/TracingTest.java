@@ -116,6 +116,7 @@ class TracingTest {
       SpringApplication.run(
           Application.class,
           "--fairlock.servers=" + server.address(),
+          "--management.metrics.distribution.slo.fairlock=10ms,1s",
           "--management.tracing.sampling.probability=1",
           "--server.port=0",
           "--spring.main.web-application-type=servlet",
@@ -182,9 +183,12 @@ class TracingTest {
       Thread.sleep(10);
     }
     assertEquals(REQUESTS, timerCount("fairlock.client.wait"));
+    var waits = context.getBean(MeterRegistry.class).get("fairlock.client.wait").timer();
+    assertEquals(2, waits.takeSnapshot().histogramCounts().length);
     assertEquals(
         Set.of("fairlock.client.wait", "fairlock.client.hold"),
         context.getBean(MeterRegistry.class).getMeters().stream()
+            .filter(meter -> meter.getId().getTag("le") == null) // Each bucket is also a gauge.
             .map(meter -> meter.getId().getName())
             .filter(name -> name.startsWith("fairlock"))
             .collect(toSet()));
