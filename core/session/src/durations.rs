@@ -51,10 +51,12 @@ pub(crate) const DECLINE_TIMEOUT: Micros = 2 * SECOND;
 
 /// The time between the first dials. About ten fit into a waiter's default `reconnect_grace`.
 pub(crate) const MIN_SEARCH_INTERVAL: Micros = 25 * MILLISECOND;
-/// The limit of that interval, which is a quarter of the time that the search has taken.
-pub(crate) const MAX_SEARCH_INTERVAL: Micros = SECOND;
-/// How long an unanswered dial delays the next, in addition to its round trips.
+/// The limit of that interval, which grows by an eighth with each dial.
+pub(crate) const MAX_SEARCH_INTERVAL: Micros = 250 * MILLISECOND;
+/// How long an unanswered dial delays the next, in addition to twice the last dial's duration.
 pub(crate) const SEARCH_ATTEMPT_DELAY: Micros = 250 * MILLISECOND;
+/// Replaces that duration after a disconnect, when the servers may have a queue of handshakes.
+pub(crate) const CROWDED_DIAL_TIME: Micros = 1500 * MILLISECOND;
 
 // Resending and giving up.
 

@@ -200,7 +200,7 @@ impl Pool {
         earliest([
             connections.min(),
             self.takeover_deadline(),
-            self.search_deadline(),
+            self.may_search().then(|| self.search_deadline()).flatten(),
             self.selector.deadline(),
         ])
     }
@@ -326,6 +326,8 @@ impl Pool {
         let active_for =
             |c: &&Connection| Reverse(c.greeting.as_ref().map(|hello| hello.active_for));
         let slot = accepted.min_by_key(active_for)?.id.slot;
+        let dial_time = now - self[slot].attempt_started_at;
+        self.search.record_dial_time(dial_time);
         if self.repeat_missed_redial(slot, now) {
             return self.apply_verdict(now);
         }

@@ -293,7 +293,7 @@ impl Pool {
                 self.nodes.needs_verification |= was_up && !has_sibling;
                 // A reset alone must not send the client to the other side of a split brain.
                 if is_redialed && self[from].is_priority_node {
-                    self.search.start_redial(self.nodes.peers.len(), now);
+                    self.search.start_redial(now);
                 } else {
                     self.lose_if_unreachable();
                 }
@@ -331,6 +331,11 @@ impl Pool {
         }
         // A balancer may have replaced the last connection to the own node with this one.
         self.lose_if_unreachable();
+        // If all the older sockets are silent, the own node may also answer on a new one.
+        if self.nodes.check.is_some_and(|c| c.missed_at.is_some()) {
+            self.nodes.restart_check();
+            self.start_check(now);
+        }
 
         if hello.role == Role::Active && self.is_own(from) {
             self.nodes.check = None;

@@ -7,8 +7,8 @@
 //! > that may lead to the active node. It never closes an established connection to search.
 //!
 //! A dial that reaches a new node is kept, because that node announces failovers. Any other is
-//! closed before it gets a request. Each dial waits briefly for the previous one, and the interval
-//! grows until the next failover or stall. Both limit the handshakes of a crowd of clients.
+//! closed before it gets a request. Each dial waits until the previous one is answered or overdue,
+//! and the interval grows until the next failover or stall. Both limit the handshakes of a crowd.
 //!
 //! Two situations have their own rule:
 //!
@@ -18,8 +18,8 @@
 
 use crate::Address;
 use crate::durations::{
-    MAX_SEARCH_INTERVAL, MIN_SEARCH_INTERVAL, RECONNECT_INTERVAL, SEARCH_ATTEMPT_DELAY,
-    SILENT_DIAL, TAKEOVER_SILENCE,
+    CROWDED_DIAL_TIME, MAX_SEARCH_INTERVAL, MIN_SEARCH_INTERVAL, RECONNECT_INTERVAL,
+    SEARCH_ATTEMPT_DELAY, SILENT_DIAL, TAKEOVER_SILENCE,
 };
 use crate::io::PoolSlot;
 use crate::pool::connection::{AttemptError, Connection, ConnectionState, Greeting};
@@ -45,8 +45,8 @@ enum SearchState {
     Starting { since: Timestamp },
     /// The next dial is due at `next_at`, unless an earlier one delays it.
     Dialing {
-        since: Timestamp,
         next_at: Timestamp,
+        interval: Micros,
     },
 }
 
@@ -54,13 +54,17 @@ enum SearchState {
 #[derive(Clone, Copy)]
 struct Redial {
     since: Timestamp,
-    repeats_left: usize,
+    misses: usize,
 }
 
 #[derive(Default)]
 pub(super) struct Search {
     state: SearchState,
     redial: Option<Redial>,
+    /// When a server last announced a failover.
+    announced_at: Option<Timestamp>,
+    /// How long the next dial is expected to take, or zero if that is unknown.
+    dial_time: Micros,
     /// The search outlasts the client's work until this time. A call without `retry_for` fails
     /// before the search ends, and the next call needs its result.
     wanted_until: Timestamp,
@@ -71,9 +75,14 @@ pub(super) struct Search {
 impl Search {
     /// Restarts the search after a failover. Any other event may give it something to find.
     pub(super) fn handle_event(&mut self, event: &Event, now: Timestamp) {
+        // Whatever has broken this connection has probably made all other clients redial too.
+        if matches!(event, Event::OwnFailed { was_up: true, .. }) {
+            self.dial_time = CROWDED_DIAL_TIME;
+        }
         match event {
             Event::Announcement(_) | Event::Takeover(_) => {
                 self.redial = None;
+                self.announced_at = Some(now);
                 self.restart(now);
             }
             _ if self.state == SearchState::Unneeded => self.state = SearchState::Idle,
@@ -89,12 +98,20 @@ impl Search {
         };
     }
 
-    /// Allows the redials of the own node to be repeated, in a cluster of `nodes`.
-    pub(super) fn start_redial(&mut self, nodes: usize, now: Timestamp) {
-        self.redial = Some(Redial {
+    /// Allows the redials of the own node to be repeated.
+    pub(super) fn start_redial(&mut self, now: Timestamp) {
+        // The announcement of a crash can overtake the disconnect.
+        let is_crash = self
+            .announced_at
+            .is_some_and(|at| now < at + TAKEOVER_SILENCE);
+        self.redial = (!is_crash).then_some(Redial {
             since: now,
-            repeats_left: nodes * REDIALS_PER_NODE,
+            misses: 0,
         });
+    }
+
+    pub(super) fn record_dial_time(&mut self, time: Micros) {
+        self.dial_time = time;
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -121,15 +138,21 @@ impl Pool {
         let has_route = self.iter().any(|c| self.nodes.rank(c) != Rank::Unusable);
         let is_due = self.search_deadline().is_some_and(|at| at <= now);
         self.search.state = match self.search.state {
-            _ if !self.has_node_to_find() => SearchState::Unneeded,
+            _ if !self.has_node_to_find() => {
+                self.search.dial_time = 0;
+                SearchState::Unneeded
+            }
             _ if now > self.search.wanted_until || !has_route => SearchState::Idle,
             SearchState::Unneeded | SearchState::Idle => SearchState::Starting { since: now },
             state if !is_due => state,
-            SearchState::Starting { since } => {
+            SearchState::Starting { .. } => {
                 self.dial_advertised(now);
-                self.dial_balanced(since, now)
+                self.dial_balanced(MIN_SEARCH_INTERVAL, now)
             }
-            SearchState::Dialing { since, .. } => self.dial_balanced(since, now),
+            // Only dials count. An interval that grew with time would punish the last of a crowd.
+            SearchState::Dialing { interval, .. } => {
+                self.dial_balanced(MAX_SEARCH_INTERVAL.min(interval + interval / 8), now)
+            }
         };
     }
 
@@ -143,7 +166,8 @@ impl Pool {
         let is_pending = |c: &&Connection| c.is_connecting() && self.is_balanced(&c.address);
         let pending = || self.iter().filter(is_pending);
         // TCP, TLS and the hello take one round trip each.
-        let patience = SEARCH_ATTEMPT_DELAY + 3 * self.round_trip();
+        let patience =
+            SEARCH_ATTEMPT_DELAY + Micros::max(3 * self.round_trip(), 2 * self.search.dial_time);
         let silent_at = pending().map(|c| c.attempt_started_at + patience);
         (pending().count() < MAX_PENDING_DIALS).then(|| silent_at.fold(due_at, Ord::max))
     }
@@ -170,7 +194,7 @@ impl Pool {
             && nodes.any(|node| !self.is_connected_to(node))
     }
 
-    /// Dials the own node directly, in case the balancer itself has failed.
+    /// Dials the own node directly, in case the balancer has failed or no longer chooses it.
     fn dial_advertised(&mut self, now: Timestamp) {
         let Some(own) = self.nodes.own().cloned() else {
             return;
@@ -185,8 +209,8 @@ impl Pool {
         }
     }
 
-    /// Dials the next balanced address. `since` is when the search started.
-    fn dial_balanced(&mut self, since: Timestamp, now: Timestamp) -> SearchState {
+    /// Dials the next balanced address, and schedules another dial after `interval`.
+    fn dial_balanced(&mut self, interval: Micros, now: Timestamp) -> SearchState {
         let turn = self.search.next_turn();
         let seeds = self.seeds().iter().map(|seed| seed.address.clone());
         let mut addresses = Vec::from_iter(seeds.filter(|address| self.is_balanced(address)));
@@ -200,10 +224,9 @@ impl Pool {
             self[slot].forget_node();
             self.connect_with_rotation(slot, turn / addresses.len(), now);
         }
-        let interval = ((now - since) / 4).clamp(MIN_SEARCH_INTERVAL, MAX_SEARCH_INTERVAL);
         // Clients that dial in step would each get the same node from a round-robin balancer.
         let next_at = now + self.with_jitter(interval);
-        SearchState::Dialing { since, next_at }
+        SearchState::Dialing { next_at, interval }
     }
 
     /// Closes a spare whose hello shows that it has found nothing new, before it gets a request.
@@ -243,7 +266,9 @@ impl Pool {
             return false;
         };
         let elapsed = now - redial.since;
-        let is_exhausted = redial.repeats_left == 0 || elapsed >= self.connect_timeout;
+        let nodes = self.nodes.peers.len();
+        let is_exhausted =
+            redial.misses >= nodes * REDIALS_PER_NODE || elapsed >= self.connect_timeout;
         if is_exhausted || ends_redial(hello, elapsed) {
             self.search.redial = None;
             return false;
@@ -251,13 +276,17 @@ impl Pool {
         if !self.has_missed_own(slot, hello) {
             return false;
         }
-        redial.repeats_left -= 1;
+        redial.misses += 1;
         self.search.redial = Some(redial);
         self.nodes.restart_check();
         // The calls that wait for this slot continue with its next dial.
         self.close(slot, false, now);
         let rotation = self.search.next_turn();
         self.connect_with_rotation(slot, rotation, now);
+        // An earlier dial would delay most failovers if the advertised address drops packets.
+        if redial.misses == nodes {
+            self.dial_advertised(now);
+        }
         true
     }
 

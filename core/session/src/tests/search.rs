@@ -86,7 +86,7 @@ fn slows_down_until_announcement() {
     h.acquire("k", Wait::Forever);
     assert!((9..=12).contains(&h.count_dials(B, 500 * MS)));
     h.count_dials(C, 5 * SECOND);
-    assert!((9..=11).contains(&h.count_dials(C, 10 * SECOND)));
+    assert!((38..=42).contains(&h.count_dials(C, 10 * SECOND)));
     h.reply(0, "N a:1");
     assert!((9..=12).contains(&h.count_dials(B, 500 * MS)));
 }
@@ -118,6 +118,20 @@ fn silent_dials_delay_the_next_and_are_bounded() {
         h.advance_alive(time);
         assert_eq!(h.pending_dials(BALANCER).len(), pending);
     }
+}
+
+#[test]
+fn crowd_dials_one_at_a_time_and_without_pauses() {
+    let mut h = Harness::balanced([A, B]);
+    h.acquire("k", Wait::Forever);
+    h.disconnect(0);
+    h.reply(1, "N c:1");
+    for _ in 0..4 {
+        h.advance_alive(2500 * MS);
+        assert_eq!(h.pending_dials(BALANCER).len(), 1);
+        h.answer_dial("role=standby node=b:1 active=c:1");
+    }
+    assert!(h.count_dials("role=standby node=b:1 active=c:1", 500 * MS) >= 7);
 }
 
 #[test]
@@ -164,11 +178,42 @@ fn redial_that_misses_own_node_is_repeated() {
 }
 
 #[test]
+fn missed_redials_try_advertised_address() {
+    let mut h = reset_during_split_brain();
+    for _ in 0..3 {
+        assert!(h.pending_dials("a:1").is_empty());
+        h.answer_dial(C);
+    }
+    assert_eq!(h.pending_dials("a:1").len(), 1);
+}
+
+#[test]
+fn new_connection_to_rival_does_not_prove_own_node_silent() {
+    let mut h = Harness::balanced([A, B]);
+    h.acquire("k", Wait::Forever);
+    h.reply(1, "N b:1");
+    h.advance(3 * SECOND);
+    for (hello, is_own) in [(RIVAL, false), (A, true)] {
+        let slot = h.answer_dial(hello);
+        let lines = h.lines(slot);
+        for ping in lines.iter().filter(|line| line.starts_with('P')) {
+            h.reply(slot, ping);
+        }
+        let has_acquire = lines.iter().any(|line| line.starts_with("A ")) || h.has_acquire(slot);
+        assert_eq!(has_acquire, is_own);
+        h.advance(100 * MS);
+    }
+}
+
+#[test]
 fn repeated_redials_are_bounded() {
     for (dial_time, dials) in [(0, 19), (200 * MS, 15)] {
         let mut h = reset_during_split_brain();
         for _ in 0..dials {
             h.advance_alive(dial_time);
+            for direct in h.pending_dials("a:1") {
+                h.disconnect(direct);
+            }
             h.answer_dial(RIVAL);
         }
         assert!(h.has_acquire(0) || h.has_acquire(1));
@@ -191,4 +236,13 @@ fn redial_is_not_repeated_after_crash() {
         }
         assert_eq!(h.count_dials(hello, MS), 1, "{hello}");
     }
+}
+
+#[test]
+fn redial_is_not_repeated_if_announcement_overtakes_disconnect() {
+    let mut h = Harness::balanced([A, B]);
+    h.reply(1, "N b:1");
+    h.advance(100 * MS);
+    h.disconnect(0);
+    assert_eq!(h.count_dials("role=standby node=c:1 active=b:1", MS), 1);
 }
