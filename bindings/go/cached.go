@@ -29,6 +29,20 @@ func (c *cached[T]) last() T {
 	return c.value
 }
 
+// wait returns the last value once the running load, if any, has returned or ctx has ended.
+func (c *cached[T]) wait(ctx context.Context) T {
+	c.mu.Lock()
+	loaded := c.loaded
+	c.mu.Unlock()
+	if loaded != nil {
+		select {
+		case <-loaded:
+		case <-ctx.Done():
+		}
+	}
+	return c.last()
+}
+
 // refresh loads the value again. If that fails, it returns the last value with the error. If there
 // is a last value, a load that takes longer than patience counts as failed, but keeps running.
 func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, error) {

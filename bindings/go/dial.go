@@ -59,6 +59,8 @@ var lookupIP = func(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
 
+var errMoved = errors.New("the host has new IP addresses")
+
 type lookupError struct{ error }
 
 func (e lookupError) Unwrap() error { return e.error }
@@ -185,20 +187,47 @@ func (d *dialer) dial(ctx context.Context, address string, rotation uint32) (net
 	if _, err := netip.ParseAddr(host); err == nil || d.custom != nil {
 		return d.connect(ctx, address, host)
 	}
+	return d.dialHost(ctx, host, port, rotation)
+}
+
+func (d *dialer) dialHost(ctx context.Context, host, port string, rotation uint32) (net.Conn, error) {
 	ips, err := d.resolve(ctx, host)
 	if len(ips) == 0 {
 		return nil, lookupError{err}
 	}
-	ips = rotate(ips, rotation)
-	delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
-	return firstSuccess(ctx, len(ips), delay, func(ctx context.Context, i int) (net.Conn, error) {
-		return d.connect(ctx, net.JoinHostPort(ips[i].Unmap().String(), port), host)
-	})
+	connectAny := func(ctx context.Context, ips []netip.Addr) (net.Conn, error) {
+		ips = rotate(ips, rotation)
+		delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
+		return firstSuccess(ctx, len(ips), delay, func(ctx context.Context, i int) (net.Conn, error) {
+			return d.connect(ctx, net.JoinHostPort(ips[i].Unmap().String(), port), host)
+		})
+	}
+
+	// A slow lookup may yet show that the host has moved.
+	attempt, abandon := context.WithCancelCause(ctx)
+	defer abandon(nil)
+	entry := d.cachedHost(host)
+	go func() {
+		wasKnown := func(ip netip.Addr) bool { return slices.Contains(ips, ip) }
+		if latest := entry.wait(attempt); len(latest) > 0 && !slices.ContainsFunc(latest, wasKnown) {
+			abandon(errMoved)
+		}
+	}()
+	socket, err := connectAny(attempt, ips)
+	if err != nil && errors.Is(context.Cause(attempt), errMoved) {
+		return connectAny(ctx, entry.last())
+	}
+	return socket, err
 }
 
 // resolve looks host up, and returns an earlier result if that is slow or fails.
 func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
+	return d.cachedHost(host).refresh(ctx, min(staleLookupDelay, d.timeout/2))
+}
+
+func (d *dialer) cachedHost(host string) *cached[[]netip.Addr] {
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	entry := d.hosts[host]
 	if entry == nil {
 		if len(d.hosts) >= maxCachedHosts {
@@ -209,8 +238,7 @@ func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error)
 		}
 		d.hosts[host] = entry
 	}
-	d.mu.Unlock()
-	return entry.refresh(ctx, min(staleLookupDelay, d.timeout/2))
+	return entry
 }
 
 // rotate rotates the leading addresses of one family, which keeps the system's preference for IPv4

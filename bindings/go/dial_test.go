@@ -2,6 +2,7 @@ package fairlock
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -31,5 +32,38 @@ func TestSlowLookupLeavesHalfOfReconnectGrace(t *testing.T) {
 		if got, want := time.Since(start), 250*time.Millisecond; got != want {
 			t.Errorf("the lookups took %v, want %v", got, want)
 		}
+	})
+}
+
+func TestDialFollowsSlowLookupToNewAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, err := newDialer(t.Context(), Config{}, settings{connectTimeout: 3 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ip := netip.MustParseAddr("192.0.2.0")
+		d.lookup = func(context.Context, string) ([]netip.Addr, error) {
+			time.Sleep(2 * staleLookupDelay)
+			ip = ip.Next()
+			return []netip.Addr{ip}, nil
+		}
+		d.custom = func(ctx context.Context, _, address string) (net.Conn, error) {
+			if address == "192.0.2.1:1" {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			socket, _ := net.Pipe()
+			return socket, nil
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), d.timeout)
+		defer cancel()
+		if _, err := d.resolve(ctx, "locks.test"); err != nil {
+			t.Fatal(err)
+		}
+		socket, err := d.dialHost(ctx, "locks.test", "1", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		socket.Close()
 	})
 }

@@ -136,9 +136,29 @@ impl Dialer {
         if let Ok(ip) = address.as_str().parse() {
             return self.connect(address, ip, deadline).await;
         }
-        let mut ips = until(deadline, self.resolve(address))
+        let ips = until(deadline, self.resolve(address))
             .await
             .map_err(ConnectionError::unresolved)?;
+        // A slow lookup may yet show that the host has moved.
+        let moved = async {
+            let mut latest = self.resolver.latest(address).await;
+            latest.retain(|ip| !ips.contains(ip));
+            self.connect_any(address, latest, rotation, deadline).await
+        };
+        tokio::select! {
+            biased;
+            result = self.connect_any(address, ips.clone(), rotation, deadline) => result,
+            Ok(transport) = moved => Ok(transport),
+        }
+    }
+
+    async fn connect_any(
+        &self,
+        address: &Address,
+        mut ips: Vec<SocketAddr>,
+        rotation: usize,
+        deadline: Instant,
+    ) -> Result<Box<dyn Transport>, ConnectionError> {
         rotate(&mut ips, rotation);
         let connect = |ip| async move {
             let result = self.connect(address, ip, deadline).await;
@@ -266,6 +286,30 @@ mod tests {
     fn slow_lookup_leaves_half_of_reconnect_grace() {
         let dialer = Dialer::new(Duration::from_secs(3));
         assert!(dialer.fallback_delay() <= Duration::from_millis(500) / 2);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn follows_slow_lookup_to_new_address() {
+        static IPS: std::sync::OnceLock<[SocketAddr; 2]> = std::sync::OnceLock::new();
+        let listeners = [(); 2].map(|()| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            socket.listen(0).unwrap()
+        });
+        let [old, _] = IPS.get_or_init(|| listeners.each_ref().map(|l| l.local_addr().unwrap()));
+        // Linux ignores further attempts while the backlog is full.
+        let _backlog = std::net::TcpStream::connect(old).unwrap();
+
+        let name = Address::parse("name").unwrap();
+        let mut dialer = Dialer::new(Duration::from_secs(30));
+        dialer.resolver.lookup = |_| Ok(vec![IPS.get().unwrap()[0]]);
+        dialer.resolve(&name).await.unwrap();
+        dialer.resolver.lookup = |_| {
+            std::thread::sleep(2 * STALE_LOOKUP_DELAY);
+            Ok(vec![IPS.get().unwrap()[1]])
+        };
+        dialer.dial(&name, 0).await.unwrap();
     }
 
     #[test]

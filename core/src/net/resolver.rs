@@ -38,7 +38,7 @@ impl CachedLookup {
 /// succeed even if every lookup takes longer than the connect timeout.
 #[derive(Debug)]
 pub(super) struct Resolver {
-    lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
+    pub(super) lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
     cache: Cache,
 }
 
@@ -59,26 +59,32 @@ impl Resolver {
     ) -> io::Result<Vec<SocketAddr>> {
         self.start_lookup(address);
         let mut cache = self.cache.subscribe();
-        let finished = |cache: &HashMap<Address, CachedLookup>| {
-            cache
-                .get(address)
-                .is_none_or(|entry| entry.pending_since.is_none())
-        };
         let pending_since = cache
             .borrow()
             .get(address)
             .and_then(|entry| entry.pending_since);
         if let Some(since) = pending_since {
-            drop(timeout_at(since + fallback_delay, cache.wait_for(finished)).await);
+            drop(timeout_at(since + fallback_delay, self.latest(address)).await);
         }
         let cache = cache
-            .wait_for(|cache| finished(cache) || cache[address].is_resolved())
+            .wait_for(|cache| is_finished(cache, address) || cache[address].is_resolved())
             .await
             .expect("the resolver owns a sender");
         match cache.get(address).and_then(|entry| entry.result.clone()) {
             Some(result) => result.map_err(|error| io::Error::new(error.kind(), error)),
             None => Err(io::Error::other("too many host names")),
         }
+    }
+
+    /// Waits for the running lookup, if any, and returns the latest successful result.
+    pub(super) async fn latest(&self, address: &Address) -> Vec<SocketAddr> {
+        let mut cache = self.cache.subscribe();
+        let finished = cache.wait_for(|cache| is_finished(cache, address));
+        let cache = finished.await.expect("the resolver owns a sender");
+        let ips = cache
+            .get(address)
+            .and_then(|entry| entry.result.clone()?.ok());
+        ips.unwrap_or_default()
     }
 
     fn start_lookup(&self, address: &Address) {
@@ -102,6 +108,12 @@ impl Resolver {
             finish_lookup(&self.cache, address, Err(error));
         }
     }
+}
+
+fn is_finished(cache: &HashMap<Address, CachedLookup>, name: &Address) -> bool {
+    cache
+        .get(name)
+        .is_none_or(|entry| entry.pending_since.is_none())
 }
 
 fn finish_lookup(cache: &Cache, name: &Address, result: io::Result<Vec<SocketAddr>>) {
