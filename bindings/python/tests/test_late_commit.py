@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import importlib
 import sys
 import weakref
 from collections.abc import Callable, Iterator
@@ -156,6 +157,20 @@ def test_ignores_a_refresh_after_the_commit(client: Client, db: Session, reports
     assert reports() == []
 
 
+@pytest.mark.parametrize("flushes", [False, True])
+def test_autocommit_needs_a_flush(
+    client: Client, db: Session, reports: Reports, flushes: bool
+) -> None:
+    db.connection(execution_options={"isolation_level": "AUTOCOMMIT"})
+    expected = next_line()
+    with client.lock("key"):
+        increment(db)
+        if flushes:
+            db.flush()
+    db.add(Meter())
+    assert reports() == ([] if flushes else [expected])
+
+
 def test_ignores_a_read(client: Client, db: Session, reports: Reports) -> None:
     with client.lock("key"):
         db.get_one(Meter, 1)
@@ -223,3 +238,10 @@ def test_keeps_no_lock_after_a_rollback(client: Client, db: Session) -> None:
 def test_rejects_a_session(db: Session) -> None:
     with pytest.raises(TypeError, match="got Session"):
         warn_on_late_commit(db)  # type: ignore[arg-type]
+
+
+def test_rejects_an_old_sqlalchemy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(sa.Dialect, "detect_autocommit_setting")
+    monkeypatch.delitem(sys.modules, "fairlock.sqlalchemy")
+    with pytest.raises(ImportError, match="requires SQLAlchemy"):
+        importlib.import_module("fairlock.sqlalchemy")

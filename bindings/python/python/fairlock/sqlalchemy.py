@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, Engine, RootTransaction, event
+from sqlalchemy import Connection, Dialect, Engine, RootTransaction, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from . import AsyncLock, Lock
 
 __all__ = ["fenced", "warn_on_late_commit"]
+
+if not hasattr(Dialect, "detect_autocommit_setting"):
+    raise ImportError("fairlock.sqlalchemy requires SQLAlchemy 2.0.43 or later")
 
 _B = TypeVar("_B", bound="Session | scoped_session[Any] | Connection")
 _A = TypeVar("_A", bound="AsyncSession | AsyncConnection")
@@ -250,13 +253,15 @@ def warn_on_late_commit(engine: Engine | AsyncEngine) -> None:
     if a transaction runs a statement inside it, writes at any time, and commits after the release.
     The logger `fairlock` receives the key, file and line, once for each of at most 100 places. A
     context manager that wraps `client.lock()` is one place. The check never fails a statement.
+    In autocommit mode, each write counts as a commit.
 
-    It ignores `fenced` transactions, autocommit mode, permits, and shared or lost locks. It misses:
+    It ignores `fenced` transactions, permits, and shared or lost locks. It misses:
 
     - `acquire()` and `release()` without a `with` block.
     - A read before the lock, and a block that runs no statement, such as one that only calls `add`.
-    - Changes that a block leaves unflushed after it has committed others.
-    - A write in textual SQL that returns rows, and two-phase commits.
+    - Changes that a block leaves unflushed after it has committed others, on any engine.
+    - A write inside a `WITH` query, or in textual SQL that returns rows.
+    - Two-phase commits.
 
     It cannot know which rows a lock protects, so it also reports a locked read that an unrelated
     write follows. Commit or roll back inside that block.
@@ -277,17 +282,18 @@ def _record_statement(
 ) -> None:
     if context is None or (root := connection.get_transaction()) is None:
         return
-    # Not every dialect can tell. Catching more would swallow a signal handler's exception.
-    with suppress(AttributeError, NotImplementedError):
-        if _needs_begin(connection):
-            return
     if (transaction := _watched.get(root)) is None:
         transaction = _watched[root] = _late_commit.Transaction()
     transaction.is_fenced |= _IS_FENCE in context.execution_options
     is_dml = context.isinsert or context.isupdate or context.isdelete
     # SQLAlchemy does not parse textual SQL.
     has_changed_rows = cursor.description is None and (cursor.rowcount or 0) > 0
-    transaction.record_statement(writes=is_dml or has_changed_rows)
+    writes = is_dml or has_changed_rows
+    transaction.record_statement(writes)
+    # Not every dialect can tell. Catching more would swallow a signal handler's exception.
+    with suppress(AttributeError, NotImplementedError):
+        if writes and not transaction.is_fenced and _needs_begin(connection):
+            _check_commit(connection)
 
 
 def _check_commit(connection: Connection) -> None:
