@@ -431,8 +431,9 @@ impl RaftNetworkV2<Types> for PeerClient {
             self.call::<wire::WireVote>(end).await
         };
         tokio::select! {
-            vote = send => Ok(SnapshotResponse::new(vote?.into())),
+            biased;
             closed = cancel => Err(closed.into()),
+            vote = send => Ok(SnapshotResponse::new(vote?.into())),
         }
     }
 }

@@ -93,14 +93,17 @@ pub fn spawn(
             commit_timed_out: false,
             pinned: false,
         };
+        // Every wakeup polls all branches, but they share tokio's cooperative budget. Only a flood
+        // of connections could keep exhausting it, so the listener is last.
         let result = tokio::select! {
-            () = node.clone().listen(channels.inbound) => Ok(()),
+            biased;
             Err(error) = membership::bootstrap(&node) => Err(error),
             error = probe::run(&node) => Err(error),
             // Openraft would notice a failed purge only at its next write.
             error = node.log.failure() => Err(error),
             never = watchdog::run(&node) => match never {},
             result = replica.run() => result,
+            () = node.clone().listen(channels.inbound) => Ok(()),
         };
         let _ = node.raft.shutdown().await;
         result.map_err(|error| files.root_cause(error))
@@ -390,7 +393,19 @@ impl Replica {
             Some(role)
         };
         let is_new = |metrics: &_| without_contact(metrics) != self.role;
+        // This order starves nothing. A change ends only once. The branches after the requests only
+        // cause a refresh, which `commit` also does on every tick. The tick is last because it is
+        // always ready if the caller is slow.
         tokio::select! {
+            biased;
+            Some(result) = self.change.join_next() => {
+                if let Some(result) = result? {
+                    self.refresh().await?;
+                    self.send(RaftEvent::MembershipChanged(result)).await;
+                }
+                // A failed step is retried on the next tick.
+                return Ok(None);
+            }
             Some(request) = self.requests.recv() => match request {
                 RaftRequest::Change(change) => self.queued_change = Some(change),
                 RaftRequest::Overloaded(overloaded) => {
@@ -401,14 +416,6 @@ impl Replica {
                     return Ok(Some(request));
                 }
             },
-            Some(result) = self.change.join_next() => {
-                if let Some(result) = result? {
-                    self.refresh().await?;
-                    self.send(RaftEvent::MembershipChanged(result)).await;
-                }
-                // A failed step is retried on the next tick.
-                return Ok(None);
-            }
             changed = self.role_changes.wait_until(is_new) => {
                 let Ok(metrics) = changed else {
                     self.node.metrics().running_state.map_err(io::Error::other)?;
