@@ -24,6 +24,8 @@ mod network;
 mod node;
 mod probe;
 mod replica;
+#[cfg(not(test))]
+mod runtime;
 mod storage;
 mod survivor;
 #[cfg(test)]
@@ -31,6 +33,9 @@ mod tests;
 mod types;
 mod watchdog;
 mod wire;
+
+#[cfg(test)]
+use tests::runtime;
 
 pub use api::{
     Barrier, Connecting, History, Host, Payload, PeerTransport, ReplicaConfig, Stream, Update,

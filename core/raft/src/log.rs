@@ -1,6 +1,7 @@
 //! Openraft's log store. Reads come from memory, and concurrent writes share an fsync.
 
 use crate::files::RaftLogWriter;
+use crate::runtime::spawn_blocking;
 use crate::storage::{LogContents, Write};
 use crate::types::{Entry, LogId, Types, Vote, entry_size, lock};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -165,7 +166,7 @@ async fn write_jobs(
             let count = if replacement.is_some() { 2 } else { 1 };
             writer.files.disk.simulate_fsyncs(count).await;
         }
-        let task = tokio::task::spawn_blocking(move || match replacement {
+        let task = spawn_blocking(move || match replacement {
             Some(_) => writer.replace(&writes).map(|()| writer),
             None => writer.append(&writes).map(|()| writer),
         });

@@ -4,6 +4,7 @@
 
 use crate::api::{History, Host, Payload, Update};
 use crate::files::Files;
+use crate::runtime::spawn_blocking;
 use crate::storage::{RecoveredMachine, write_snapshot};
 use crate::types::{
     Entry, LogCommand, LogId, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
@@ -16,7 +17,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The time without changes after which a node counts as idle.

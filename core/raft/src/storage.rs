@@ -4,6 +4,7 @@
 
 use crate::disk::{RaftDirectory, RaftDisk};
 use crate::files::{Files, RaftLogWriter, SNAPSHOT, damaged};
+use crate::runtime::wall_clock;
 use crate::types::{ClusterIdentity, Entry, LogId, Snapshot, SnapshotData, Vote};
 use crate::wire;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// A record in the log file.
@@ -214,11 +215,6 @@ fn read_snapshot(files: &Files) -> io::Result<Option<(Instant, Snapshot)>> {
         let snapshot = SnapshotData { epoch, chunks };
         (to_instant(written), Snapshot { meta, snapshot })
     }))
-}
-
-/// Returns the time since the Unix epoch, or `None` if the clock is earlier.
-fn wall_clock() -> Option<Duration> {
-    SystemTime::UNIX_EPOCH.elapsed().ok()
 }
 
 /// Converts an earlier reading of [`wall_clock`]. Returns the present if its age is unknown.

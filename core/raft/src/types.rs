@@ -1,6 +1,7 @@
 //! The types with which openraft is instantiated. [`LogCommand`], [`RaftMember`] and
 //! [`ClusterIdentity`] are part of the disk and peer formats.
 
+use crate::runtime::Runtime;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::type_config::alias;
@@ -11,7 +12,7 @@ use std::{fmt, io};
 
 openraft::declare_raft_types!(
     /// The response to a command is whether it took effect.
-    pub(crate) Types: D = LogCommand, R = bool, Node = RaftMember
+    pub(crate) Types: D = LogCommand, R = bool, Node = RaftMember, AsyncRuntime = Runtime
 );
 
 pub(crate) type Entry = alias::EntryOf<Types>;

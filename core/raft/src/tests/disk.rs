@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 pub(super) type Contents = BTreeMap<String, Vec<u8>>;
@@ -47,7 +47,8 @@ struct State {
     remaining: Option<usize>,
     failing_file: Option<&'static str>,
     uncreatable_file: Option<&'static str>,
-    fsync_time: watch::Sender<Duration>,
+    fsync_time: Duration,
+    fsync_time_changed: Arc<Notify>,
 }
 
 #[derive(Clone, Default)]
@@ -86,7 +87,9 @@ impl MemoryDisk {
     /// Sets the duration of a running replica's fsyncs, and returns the previous one. Those in
     /// progress end at once.
     pub(super) fn set_fsync_time(&self, time: Duration) -> Duration {
-        lock(&self.0).fsync_time.send_replace(time)
+        let mut state = lock(&self.0);
+        state.fsync_time_changed.notify_waiters();
+        std::mem::replace(&mut state.fsync_time, time)
     }
 
     /// Makes all writes fail after this many more operations, as if the process had been killed.
@@ -158,11 +161,12 @@ impl RaftDisk for MemoryDisk {
     }
 
     fn simulate_fsyncs(&self, count: u32) -> BoxFuture<'_, ()> {
-        let mut setting = lock(&self.0).fsync_time.subscribe();
-        let time = *setting.borrow() * count;
+        let state = lock(&self.0);
+        let time = state.fsync_time * count;
+        let changed = state.fsync_time_changed.clone().notified_owned();
         Box::pin(async move {
             if !time.is_zero() {
-                let _ = timeout(time, setting.changed()).await;
+                let _ = timeout(time, changed).await;
             }
         })
     }

@@ -4,6 +4,7 @@ mod golden;
 mod network;
 mod random;
 mod recovery;
+pub(crate) mod runtime;
 mod slow_disks;
 mod storage;
 mod survivor;

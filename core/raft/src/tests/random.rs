@@ -3,7 +3,7 @@
 //! [`World`] checks at every step that all nodes see prefixes of one committed list. This adds three
 //! checks of liveness, each of which fails by timing out.
 
-use super::world::World;
+use super::world::{World, simulate};
 use crate::types::lock;
 use Fault::*;
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftRequest};
@@ -58,13 +58,24 @@ const CHOICES: [Fault; 19] = [
 fn random_faults() {
     for seed in fairlock_test_seeds::seeds(0..50) {
         println!("FAIRLOCK_SEED={seed}");
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(run(seed));
+        println!("digest of seed {seed}: {:016x}", simulate(run(seed)));
     }
 }
 
-async fn run(seed: u64) {
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn seeds_replay_exactly() {
+    let mut previous = None;
+    for seed in fairlock_test_seeds::seeds(0..6) {
+        println!("FAIRLOCK_SEED={seed}");
+        let digest = simulate(run(seed));
+        assert_eq!(simulate(run(seed)), digest, "seed {seed} did not replay");
+        assert_ne!(previous.replace(digest), Some(digest));
+    }
+}
+
+/// Returns the digest of the run.
+async fn run(seed: u64) -> u64 {
     let size = [3, 4, 5][seed as usize % 3];
     let mut world = World::running(size, seed).await;
     for _ in 0..FAULTS {
@@ -79,6 +90,7 @@ async fn run(seed: u64) {
     world.commit(3).await;
     repair(&mut world).await;
     survive_loss_of_leader(&mut world).await;
+    world.digest()
 }
 
 async fn inject(world: &mut World) {

@@ -1,7 +1,7 @@
 //! Replicas in virtual time, with in-memory files and a faulty network.
 //!
 //! The application's state is a list, to which each leader keeps appending its epoch. The
-//! seed determines faults and latencies; openraft draws its own election timeouts.
+//! seed determines the whole run.
 
 use super::disk::MemoryDisk;
 use crate::types::{decode, encode, lock};
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use fairlock_engine::cluster::{ChangeError, HandoffError};
 use fairlock_engine::raft::{MembershipChange, RaftEvent, RaftRequest, RaftStatus};
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,6 +44,20 @@ pub(super) fn restore(history: &History) -> Vec<u64> {
     list
 }
 
+/// A hash of values and of the times between them.
+#[derive(Default)]
+struct Digest {
+    hasher: DefaultHasher,
+    start: Option<Instant>,
+}
+
+impl Digest {
+    fn record(&mut self, value: impl Hash) {
+        let time = self.start.get_or_insert_with(Instant::now).elapsed();
+        (time, value).hash(&mut self.hasher);
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Network {
     listeners: std::collections::BTreeMap<usize, mpsc::Sender<Connecting>>,
@@ -53,6 +68,7 @@ pub(super) struct Network {
     pub(super) chunks_sent: usize,
     /// How long it takes each node to open a connection.
     pub(super) dial_times: std::collections::BTreeMap<usize, Duration>,
+    digest: Digest,
 }
 
 #[derive(Clone, Copy)]
@@ -85,6 +101,9 @@ impl TestHost {
     ) {
         let mut buffer = [0; 4096];
         while let Ok(len @ 1..) = from.read(&mut buffer).await {
+            lock(&self.network)
+                .digest
+                .record((direction, &buffer[..len]));
             sleep(self.latency).await;
             let is_request = direction.0 == self.index;
             while lock(&self.network).holds_back(direction, Packet { is_request, len }) {
@@ -195,9 +214,17 @@ pub(super) struct World {
     pub(super) preempt_delay: Option<Duration>,
 }
 
+/// Runs `test` in a runtime of its own, so that no task of an earlier world affects it.
+pub(super) fn simulate<T>(test: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(test)
+}
+
 impl World {
     pub(super) fn new(size: usize, seed: u64) -> Self {
         println!("seed {seed}");
+        runtime::set_seed(seed);
         let mut world = Self {
             nodes: Vec::new(),
             network: Arc::default(),
@@ -343,6 +370,11 @@ impl World {
         self.nodes[leader].app.handoff.take()
     }
 
+    /// Returns a hash of all packets, of all events for the applications, and of their times.
+    pub(super) fn digest(&self) -> u64 {
+        lock(&self.network).digest.hasher.finish()
+    }
+
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = |node: &Node| node.app.epoch.is_some() && !node.app.stalled;
         self.nodes.iter().position(leads)
@@ -381,7 +413,7 @@ impl World {
             assert!(Instant::now() < deadline, "timed out: {:?}", statuses());
             sleep(Duration::from_millis(40)).await;
             for node in &mut self.nodes {
-                node.step(&mut self.committed);
+                node.step(&mut self.committed, &mut lock(&self.network).digest);
             }
         }
     }
@@ -389,7 +421,7 @@ impl World {
 
 impl Node {
     /// Handles events, and checks that all nodes see prefixes of one committed list.
-    fn step(&mut self, committed: &mut Vec<u64>) {
+    fn step(&mut self, committed: &mut Vec<u64>, digest: &mut Digest) {
         let (Some(process), app) = (&mut self.process, &mut self.app) else {
             return;
         };
@@ -408,7 +440,10 @@ impl Node {
                     (app.list, app.resets) = (restore(&history), app.resets + 1)
                 }
                 Update::Apply(payloads) => apply(&mut app.list, &payloads),
-                Update::Event(event) => app.handle(event),
+                Update::Event(event) => {
+                    digest.record(format!("{event:?}"));
+                    app.handle(event);
+                }
                 Update::Barrier(barrier) => app.barriers.push(barrier),
             }
             if is_committed {
