@@ -97,6 +97,14 @@ impl MemoryDisk {
         lock(&self.0).remaining = operations;
     }
 
+    /// Returns a copy that has lost everything that was not fsynced.
+    pub(super) fn synced_copy(&self) -> Arc<Self> {
+        let state = lock(&self.0);
+        let names = state.synced_names.iter();
+        let files = names.map(|(name, inode)| (name.clone(), state.inodes[*inode].synced.clone()));
+        Self::with_files(files.collect())
+    }
+
     /// Returns a copy that has lost a random part of everything that was not fsynced.
     pub(super) fn after_power_loss(&self, rng: &mut Rng) -> Arc<Self> {
         let state = lock(&self.0);
@@ -123,7 +131,9 @@ impl MemoryDisk {
 
 impl RaftDisk for MemoryDisk {
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        Ok(self.files().remove(name).ok_or(io::ErrorKind::NotFound)?)
+        let state = lock(&self.0);
+        let inode = state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(state.inodes[*inode].data.clone())
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {

@@ -1,5 +1,6 @@
 mod cluster;
 mod disk;
+mod durability;
 mod golden;
 mod network;
 mod random;

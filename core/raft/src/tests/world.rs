@@ -4,6 +4,7 @@
 //! seed determines the whole run.
 
 use super::disk::MemoryDisk;
+use super::durability::CheckedStream;
 use crate::types::{decode, encode, lock};
 use crate::*;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use fairlock_engine::raft::{MembershipChange, RaftEvent, RaftRequest, RaftStatus
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
@@ -60,7 +61,7 @@ impl Digest {
 
 #[derive(Default)]
 pub(super) struct Network {
-    listeners: std::collections::BTreeMap<usize, mpsc::Sender<Connecting>>,
+    listeners: std::collections::BTreeMap<usize, (mpsc::Sender<Connecting>, Arc<MemoryDisk>)>,
     /// The directions in which bytes are held back.
     pub(super) cut: BTreeSet<(usize, usize)>,
     /// Selects the packets of node 0 that are held back, with the rest of their connection.
@@ -69,6 +70,8 @@ pub(super) struct Network {
     /// How long it takes each node to open a connection.
     pub(super) dial_times: std::collections::BTreeMap<usize, Duration>,
     digest: Digest,
+    /// The first violation of the durability rule.
+    violation: Arc<OnceLock<io::Error>>,
 }
 
 #[derive(Clone, Copy)]
@@ -79,6 +82,14 @@ pub(super) struct Packet {
 }
 
 impl Network {
+    /// Passes a connection to a node. Returns `None` if the node refuses it.
+    fn accept(&self, index: usize, stream: DuplexStream) -> Option<()> {
+        let (listener, disk) = self.listeners.get(&index)?;
+        let stream = CheckedStream::new(stream, disk.clone(), self.violation.clone());
+        let accepted: Connecting = Box::pin(async { Ok(Box::pin(stream) as Stream) });
+        listener.try_send(accepted).ok()
+    }
+
     fn holds_back(&self, direction: (usize, usize), packet: Packet) -> bool {
         self.cut.contains(&direction)
             || (direction.0 == 0 && self.filter.is_some_and(|filter| filter(packet)))
@@ -125,9 +136,7 @@ impl Host for TestHost {
                 sleep(time).await;
             }
             let ((client, near), (far, server)) = (duplex(4096), duplex(4096));
-            let accepted: Connecting = Box::pin(async { Ok(Box::pin(server) as Stream) });
-            let listener = lock(&host.network).listeners.get(&target).cloned();
-            let sent = listener.and_then(|listener| listener.try_send(accepted).ok());
+            let sent = lock(&host.network).accept(target, server);
             sent.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, far) = (split(near), split(far));
             tokio::spawn(host.clone().relay((host.index, target), near.0, far.1));
@@ -279,7 +288,9 @@ impl World {
             mpsc::channel(64),
             mpsc::channel(64),
         );
-        lock(&self.network).listeners.insert(index, inbound.0);
+        lock(&self.network)
+            .listeners
+            .insert(index, (inbound.0, node.files.clone()));
         let channels = ReplicaChannels {
             requests: requests.1,
             events: events.0,
@@ -412,6 +423,9 @@ impl World {
             let statuses = || Vec::from_iter(self.nodes.iter().map(|node| &node.app.status));
             assert!(Instant::now() < deadline, "timed out: {:?}", statuses());
             sleep(Duration::from_millis(40)).await;
+            if let Some(violation) = lock(&self.network).violation.get() {
+                panic!("{violation}");
+            }
             for node in &mut self.nodes {
                 node.step(&mut self.committed, &mut lock(&self.network).digest);
             }

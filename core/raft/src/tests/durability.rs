@@ -1,0 +1,182 @@
+//! The durability rule: whenever a node acknowledges a vote, an append or a snapshot, the fsynced
+//! part of its disk contains it.
+//!
+//! Power loss seldom hits the moment between an early acknowledgement and its fsync, and does harm
+//! even more seldom. So every cluster test checks the rule itself, at every response to a peer.
+
+use super::disk::MemoryDisk;
+use crate::files::Files;
+use crate::network::{PeerMessage, RaftCall};
+use crate::storage::{LogContents, RecoveredMachine};
+use crate::types::{LogId, SnapshotMeta, Types, Vote, decode};
+use crate::wire;
+use fairlock_engine::journal::format::decode_frame;
+use openraft::raft::{AppendEntriesRequest, VoteResponse};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::{io, mem};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+
+/// The state that a node would recover if it lost everything that is not fsynced.
+pub(super) struct Durable {
+    pub(super) log: LogContents,
+    /// The last entry in the snapshot.
+    pub(super) snapshot: Option<LogId>,
+}
+
+impl Durable {
+    pub(super) fn read(disk: &MemoryDisk) -> io::Result<Self> {
+        let (files, mut log) = (Files::new(disk.synced_copy()), LogContents::default());
+        files.read_log(None, |write| log.apply(write))?;
+        let snapshot = RecoveredMachine::read(&files, &log)?.snapshot;
+        let snapshot = snapshot.and_then(|(_, snapshot)| snapshot.meta.last_log_id);
+        Ok(Self { log, snapshot })
+    }
+
+    /// Ignores the mark of the winner, which `save_vote` defers. A later vote rejects everything
+    /// that this one does.
+    fn has_vote(&self, vote: Vote) -> bool {
+        self.log
+            .vote
+            .is_some_and(|stored| stored.leader_id >= vote.leader_id)
+    }
+
+    fn has_entry(&self, id: LogId) -> bool {
+        let stored = self.log.entries.get(&id.index);
+        stored.is_some_and(|stored| stored.entry.log_id == id)
+            || self.snapshot.is_some_and(|last| last.index >= id.index)
+    }
+}
+
+/// The state that a response promises to keep.
+struct Acknowledgement {
+    kind: &'static str,
+    vote: Vote,
+    entries: Vec<LogId>,
+}
+
+impl Acknowledgement {
+    fn parse(request: &[u8], response: &[u8]) -> io::Result<Option<Self>> {
+        let PeerMessage::Call(_, call) = decode(request)? else {
+            return Ok(None);
+        };
+        Ok(match *call {
+            RaftCall::Vote(_) => {
+                let response = VoteResponse::<Types>::from(decode::<wire::VoteResponse>(response)?);
+                response.vote_granted.then(|| Self {
+                    kind: "a vote",
+                    vote: response.vote,
+                    entries: Vec::new(),
+                })
+            }
+            RaftCall::Append(request) => {
+                let request = AppendEntriesRequest::<Types>::from(request);
+                let appended = request.entries.iter().map(|entry| entry.log_id);
+                matches!(decode(response)?, wire::AppendResponse::Success).then(|| Self {
+                    kind: "an append",
+                    vote: request.vote,
+                    entries: appended.chain(request.prev_log_id).collect(),
+                })
+            }
+            RaftCall::SnapshotEnd { vote, meta, .. } => {
+                let vote = Vote::from(vote);
+                (vote == Vote::from(decode::<wire::WireVote>(response)?)).then(|| Self {
+                    kind: "a snapshot",
+                    vote,
+                    entries: Vec::from_iter(SnapshotMeta::from(meta).last_log_id),
+                })
+            }
+            RaftCall::PreVote(_) | RaftCall::Transfer(_) | RaftCall::SnapshotChunk { .. } => None,
+        })
+    }
+
+    fn check(&self, disk: &Durable) -> io::Result<()> {
+        let missing = match self.entries.iter().find(|id| !disk.has_entry(**id)) {
+            Some(id) => format!("entry {id}"),
+            None if disk.has_vote(self.vote) => return Ok(()),
+            None => format!("vote {}", self.vote),
+        };
+        Err(io::Error::other(format!(
+            "node {} acknowledged {} that is not durable: its disk lacks {missing}",
+            disk.log.address, self.kind
+        )))
+    }
+}
+
+/// A node's end of an inbound connection, which checks each response as the node writes it.
+pub(super) struct CheckedStream {
+    stream: DuplexStream,
+    disk: Arc<MemoryDisk>,
+    /// The bytes since the last response. A connection carries one call at a time.
+    request: Vec<u8>,
+    /// Receives the first violation. A panic would only end the connection's task.
+    violation: Arc<OnceLock<io::Error>>,
+}
+
+impl CheckedStream {
+    pub(super) fn new(
+        stream: DuplexStream,
+        disk: Arc<MemoryDisk>,
+        violation: Arc<OnceLock<io::Error>>,
+    ) -> Self {
+        Self {
+            stream,
+            disk,
+            request: Vec::new(),
+            violation,
+        }
+    }
+
+    fn check(&mut self, response: &[u8]) -> io::Result<()> {
+        let request = mem::take(&mut self.request);
+        let Ok((request, [])) = decode_frame(&request) else {
+            return Err(io::Error::other(
+                "a response does not follow exactly one request",
+            ));
+        };
+        match Acknowledgement::parse(request, response)? {
+            Some(acknowledgement) => acknowledgement.check(&Durable::read(&self.disk)?),
+            None => Ok(()),
+        }
+    }
+}
+
+impl AsyncRead for CheckedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = buffer.filled().len();
+        let poll = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        self.request.extend(&buffer.filled()[start..]);
+        poll
+    }
+}
+
+impl AsyncWrite for CheckedStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        // The first write of a response offers its whole frame.
+        if poll.is_ready()
+            && let Ok((response, _)) = decode_frame(bytes)
+            && let Err(error) = self.check(response)
+        {
+            let _ = self.violation.set(error);
+        }
+        poll
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
