@@ -3,6 +3,7 @@ mod disk;
 mod durability;
 mod golden;
 mod network;
+mod power_loss;
 mod random;
 mod recovery;
 pub(crate) mod runtime;

@@ -1,7 +1,8 @@
 //! Clusters under seeded faults, membership changes and handoffs.
 //!
-//! [`World`] checks at every step that all nodes see prefixes of one committed list. This adds three
-//! checks of liveness, each of which fails by timing out.
+//! [`World`] checks at every step that all nodes see prefixes of one committed list, and that
+//! acknowledgements are durable. This adds three checks of liveness, each of which fails by
+//! timing out.
 
 use super::world::{World, simulate};
 use crate::types::lock;
@@ -14,6 +15,8 @@ const MAX_FSYNC_MILLIS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
+    CutPower,
+    CutAllPower,
     Kill,
     Restart,
     Isolate,
@@ -31,7 +34,10 @@ enum Fault {
 }
 
 /// Some are repeated, which makes them more likely.
-const CHOICES: [Fault; 19] = [
+const CHOICES: [Fault; 22] = [
+    CutPower,
+    CutPower,
+    CutAllPower,
     Kill,
     Restart,
     Isolate,
@@ -78,6 +84,7 @@ fn seeds_replay_exactly() {
 async fn run(seed: u64) -> u64 {
     let size = [3, 4, 5][seed as usize % 3];
     let mut world = World::running(size, seed).await;
+    end_strain(&mut world);
     for _ in 0..FAULTS {
         inject(&mut world).await;
         // Short pauses put the next fault inside an election, a handoff or a membership change.
@@ -101,6 +108,14 @@ async fn inject(world: &mut World) {
     let fault = CHOICES[usize::from(world.rng.u8(..CHOICES.len() as u8))];
     println!("{fault:?}: node {node}, other {other}, leader {leader:?}, victim {victim}");
     match (fault, leader) {
+        (CutPower, _) => {
+            world.cut_power([victim]).await;
+            world.start(victim);
+        }
+        (CutAllPower, _) => {
+            world.cut_power(0..size).await;
+            (0..size).for_each(|index| world.start(index));
+        }
         (Kill, _) => world.kill(victim).await,
         (Restart, _) => {
             world.kill(victim).await;
@@ -143,7 +158,7 @@ fn strain(world: &mut World) {
     for index in 0..world.nodes.len() {
         let millis = match world.rng.u8(..3) < slow {
             true => world.rng.u64(..=MAX_FSYNC_MILLIS),
-            false => 0,
+            false => healthy_fsync_millis(world),
         };
         let is_overloaded = world.rng.u8(..3) < overloaded;
         println!("node {index}: fsyncs take {millis} ms, overloaded: {is_overloaded}");
@@ -153,9 +168,20 @@ fn strain(world: &mut World) {
     }
 }
 
-fn end_strain(world: &World) {
-    for (index, node) in world.nodes.iter().enumerate() {
-        node.files.set_fsync_time(Duration::ZERO);
+/// Power loss can interrupt only a write that takes time. One that takes none races with the
+/// node's other tasks instead.
+fn healthy_fsync_millis(world: &mut World) -> u64 {
+    if world.rng.bool() {
+        world.rng.u64(..50)
+    } else {
+        0
+    }
+}
+
+fn end_strain(world: &mut World) {
+    for index in 0..world.nodes.len() {
+        let time = Duration::from_millis(healthy_fsync_millis(world));
+        world.nodes[index].files.set_fsync_time(time);
         world.set_overloaded(index, false);
     }
 }

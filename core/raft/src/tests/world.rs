@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// Pads snapshot chunks, so that the network can recognize them.
 const CHUNK_MARKER: &[u8] = b"snapshot chunk";
+/// The number of disk operations that replace a file, which is the longest kind of write.
+const MAX_WRITE_OPERATIONS: u8 = 6;
 
 pub(super) fn empty_files() -> Arc<MemoryDisk> {
     Arc::default()
@@ -261,9 +263,8 @@ impl World {
         });
     }
 
-    /// Starts a node unless it is running.
-    pub(super) fn start(&mut self, index: usize) {
-        let config = ReplicaConfig {
+    pub(super) fn config(&self, index: usize) -> ReplicaConfig {
+        ReplicaConfig {
             address: index.to_string(),
             advertise: index.to_string(),
             peers: (0..self.nodes.len()).map(|peer| peer.to_string()).collect(),
@@ -272,7 +273,12 @@ impl World {
             preempt_delay: self.preempt_delay,
             compaction_bytes: self.compaction_bytes,
             retained_bytes: 1200,
-        };
+        }
+    }
+
+    /// Starts a node unless it is running.
+    pub(super) fn start(&mut self, index: usize) {
+        let config = self.config(index);
         let node = &mut self.nodes[index];
         if node.process.is_some() {
             return;
@@ -303,6 +309,7 @@ impl World {
         });
     }
 
+    /// Stops a node, and completes its pending writes.
     pub(super) async fn kill(&mut self, index: usize) {
         lock(&self.network).listeners.remove(&index);
         self.nodes[index].app = Application::default();
@@ -317,17 +324,37 @@ impl World {
         self.nodes[index].files.set_fsync_time(fsync_time);
     }
 
+    /// Stops nodes at one instant. Their writes in flight end at a random point, and they lose a
+    /// random part of everything that was not fsynced.
+    pub(super) async fn cut_power(&mut self, indexes: impl IntoIterator<Item = usize>) {
+        let mut stopping = Vec::new();
+        for index in indexes {
+            lock(&self.network).listeners.remove(&index);
+            let node = &mut self.nodes[index];
+            node.app = Application::default();
+            node.files
+                .stop_after(Some(self.rng.u8(..=MAX_WRITE_OPERATIONS).into()));
+            let fsync_time = node.files.set_fsync_time(Duration::ZERO);
+            let task = node.process.take().map(|process| process.task);
+            stopping.push((index, task, fsync_time));
+        }
+        // Virtual time advances only after the pending writes.
+        sleep(Duration::from_millis(1)).await;
+        for (index, task, fsync_time) in stopping {
+            if let Some(task) = task
+                && let Err(error) = task.await.unwrap()
+            {
+                assert!(error.to_string().starts_with("cannot write"), "{error}");
+            }
+            let files = &mut self.nodes[index].files;
+            *files = files.after_power_loss(&mut self.rng);
+            files.set_fsync_time(fsync_time);
+        }
+    }
+
     /// Waits for a node to stop with an error.
     pub(super) async fn failure(&mut self, index: usize) -> io::Error {
-        self.until(|world| {
-            world.nodes[index]
-                .process
-                .as_ref()
-                .unwrap()
-                .task
-                .is_finished()
-        })
-        .await;
+        self.until(|world| world.nodes[index].has_failed()).await;
         let process = self.nodes[index].process.take().unwrap();
         self.kill(index).await;
         process.task.await.unwrap().unwrap_err()
@@ -420,6 +447,10 @@ impl World {
     pub(super) async fn until(&mut self, done: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(60);
         while !done(self) {
+            if let Some(node) = self.nodes.iter_mut().find(|node| node.has_failed()) {
+                let result = node.process.take().unwrap().task.await;
+                panic!("a replica has stopped: {result:?}");
+            }
             let statuses = || Vec::from_iter(self.nodes.iter().map(|node| &node.app.status));
             assert!(Instant::now() < deadline, "timed out: {:?}", statuses());
             sleep(Duration::from_millis(40)).await;
@@ -434,6 +465,12 @@ impl World {
 }
 
 impl Node {
+    fn has_failed(&self) -> bool {
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.task.is_finished())
+    }
+
     /// Handles events, and checks that all nodes see prefixes of one committed list.
     fn step(&mut self, committed: &mut Vec<u64>, digest: &mut Digest) {
         let (Some(process), app) = (&mut self.process, &mut self.app) else {

@@ -1,0 +1,267 @@
+//! Clusters that lose power. [`World`] checks that no committed entry is lost.
+
+use super::disk::MemoryDisk;
+use super::durability::Durable;
+use super::world::{Node, TestHost, World, empty_files, simulate};
+use crate::Storage;
+use crate::node::RaftNode;
+use crate::types::{Vote, lock};
+use fairlock_engine::raft::{MembershipChange, RaftRequest};
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const FSYNC_MILLIS: u64 = 120;
+
+/// Returns a cluster whose fsyncs take long enough that an early acknowledgement always precedes
+/// them.
+async fn cluster(size: usize) -> World {
+    let world = World::running(size, 0).await;
+    for node in &world.nodes {
+        node.files
+            .set_fsync_time(Duration::from_millis(FSYNC_MILLIS));
+    }
+    world
+}
+
+fn durable(world: &World, index: usize) -> Durable {
+    Durable::read(&world.nodes[index].files).unwrap()
+}
+
+/// Returns once node 2 needs a snapshot and has received a chunk of it.
+async fn begin_snapshot_transfer(world: &mut World) {
+    world.kill(2).await;
+    world.commit(3).await;
+    let missing = world.nodes[0].app.status.commit_index;
+    world
+        .until(|world| {
+            durable(world, 0)
+                .log
+                .purged
+                .is_some_and(|last| last.index > missing)
+        })
+        .await;
+    world.nodes[0].app.idle = true;
+    lock(&world.network).chunks_sent = 0;
+    world.start(2);
+    world
+        .until(|world| lock(&world.network).chunks_sent > 0)
+        .await;
+}
+
+fn has_caught_up(world: &World) -> bool {
+    world.nodes[2].app.list == world.committed
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_vote_is_durable() {
+    let mut world = cluster(3).await;
+    world.cut_power([0]).await;
+    world.until(|world| world.leader().is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_append_is_durable() {
+    // A single node acknowledges only to its application.
+    for size in [3, 1] {
+        let mut world = cluster(size).await;
+        world.commit(5).await;
+        world.cut_power(0..size).await;
+        (0..size).for_each(|index| world.start(index));
+        world.commit(1).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_snapshot_is_durable() {
+    let mut world = cluster(3).await;
+    begin_snapshot_transfer(&mut world).await;
+    world.until(has_caught_up).await;
+}
+
+/// Replays an operation many times, and cuts power one fsync later each time, until the operation
+/// ends first. Does that under each node, and under all of them.
+fn cut_power_throughout(begin: impl AsyncFn(&mut World), has_ended: impl Fn(&World) -> bool) {
+    for victims in [0..1, 1..2, 2..3, 0..3] {
+        let run = async |fsyncs| {
+            println!("nodes {victims:?} lose power after the time of {fsyncs} fsyncs");
+            let mut world = cluster(3).await;
+            begin(&mut world).await;
+            world.run_for(fsyncs * FSYNC_MILLIS).await;
+            let ended = has_ended(&world);
+            // Otherwise every write would end at the same point.
+            world.rng.seed(fsyncs);
+            world.cut_power(victims.clone()).await;
+            for index in 0..3 {
+                world.nodes[index].app.idle = false;
+                world.start(index);
+            }
+            await_recovery(&mut world).await;
+            ended
+        };
+        let fsyncs = (0..100).find(|fsyncs| simulate(run(*fsyncs)));
+        assert!(
+            fsyncs.expect("the operation ends") > 1,
+            "the operation was not interrupted"
+        );
+    }
+}
+
+/// Waits until every member has applied a new commit.
+async fn await_recovery(world: &mut World) {
+    let length = world.committed.len() + 2;
+    let has_recovered = |world: &World| {
+        world.leader().is_some_and(|leader| {
+            let members = world.nodes[leader].app.status.members.iter();
+            let mut indexes = members.map(|member| member.address.parse::<usize>().unwrap());
+            indexes.all(|index| world.nodes[index].app.list.len() > length)
+        })
+    };
+    world.until(has_recovered).await;
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_election() {
+    cut_power_throughout(
+        async |world| world.kill(0).await,
+        |world| world.leader().is_some(),
+    );
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_handoff() {
+    cut_power_throughout(
+        async |world| world.request(0, RaftRequest::Leave),
+        |world| world.leader() > Some(0),
+    );
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_addition_of_member() {
+    let begin = async |world: &mut World| {
+        world
+            .change(0, MembershipChange::Remove("2".into()))
+            .await
+            .unwrap();
+        world.request(0, RaftRequest::Change(MembershipChange::Add("2".into())));
+    };
+    cut_power_throughout(begin, |world| world.nodes[0].app.status.voters() == 3);
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_removal_of_leader() {
+    let begin = async |world: &mut World| {
+        world.request(0, RaftRequest::Change(MembershipChange::Remove("0".into())));
+    };
+    cut_power_throughout(begin, |world| world.leader() > Some(0));
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_snapshot_transfer() {
+    cut_power_throughout(begin_snapshot_transfer, |world| {
+        let disk = durable(world, 2);
+        has_caught_up(world) && disk.log.purged >= durable(world, 0).log.purged
+    });
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn during_compaction_and_purge() {
+    const BYTES: usize = 6000;
+    let has_entry = |node: &Node| node.files.files()["log"].len() > BYTES;
+    let begin = async |world: &mut World| {
+        // This entry triggers a compaction, and is too large to be retained.
+        world.nodes[0].app.padding = BYTES;
+        world.until(|world| world.nodes.iter().all(has_entry)).await;
+    };
+    cut_power_throughout(begin, |world| !world.nodes.iter().any(has_entry));
+}
+
+/// Starts a node without peers, which only answers the test's calls.
+async fn start_alone(disk: Arc<MemoryDisk>) -> RaftNode {
+    let config = World::new(1, 0).config(0);
+    let storage = Storage::recover(disk, &config.address, 1).unwrap();
+    let (host, updates) = (Arc::new(TestHost::default()), mpsc::channel(1).0);
+    RaftNode::start(config, storage, host, updates)
+        .await
+        .unwrap()
+}
+
+async fn accepts_candidate(node: &RaftNode, term: u64, id: u64) -> bool {
+    let request = VoteRequest::new(Vote::new(term, id), None);
+    node.raft.vote(request).await.unwrap().vote_granted
+}
+
+async fn accepts_leader(node: &RaftNode, term: u64, id: u64) -> bool {
+    let heartbeat = AppendEntriesRequest {
+        vote: Vote::new_committed(term, id),
+        prev_log_id: None,
+        leader_commit: None,
+        entries: Vec::new(),
+    };
+    node.raft.append_entries(heartbeat).await.unwrap().is_ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn losing_the_deferred_mark_is_safe_for_a_voter() {
+    let disk = empty_files();
+    let node = start_alone(disk.clone()).await;
+    assert!(accepts_candidate(&node, 5, 5).await && accepts_leader(&node, 5, 5).await);
+    assert_eq!(
+        Durable::read(&disk).unwrap().log.vote,
+        Some(Vote::new(5, 5))
+    );
+    for term in 4..=6 {
+        for id in 4..=6 {
+            // The node accepts the winner, and otherwise only votes that the mark would not reject.
+            let mark = Vote::new_committed(5, 5);
+            let expected = (term, id) == (5, 5) || Vote::new(term, id) > mark;
+            let node = start_alone(disk.synced_copy()).await;
+            assert_eq!(
+                accepts_candidate(&node, term, id).await,
+                expected,
+                "{term}, {id}"
+            );
+            let node = start_alone(disk.synced_copy()).await;
+            assert_eq!(
+                accepts_leader(&node, term, id).await,
+                expected,
+                "{term}, {id}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn losing_the_deferred_mark_is_safe_for_the_winner() {
+    let mut world = cluster(3).await;
+    let status = &world.nodes[0].app.status;
+    let term = status.term + 1;
+    let vote = Some(Vote::new(term, status.members[1].id));
+    world.request(0, RaftRequest::Leave);
+    world
+        .until(|world| durable(world, 1).log.vote == vote)
+        .await;
+    // Node 1 commits through its followers, but stores neither the mark nor its own entries.
+    world.nodes[1]
+        .files
+        .set_fsync_time(Duration::from_secs(3600));
+    world.commit(2).await;
+    assert_eq!(world.leader(), Some(1));
+    let disk = world.nodes[1].files.synced_copy();
+    world.cut_power(0..3).await;
+    world.nodes[1].files = disk;
+    assert_eq!(durable(&world, 1).log.vote, vote);
+
+    world.start(1);
+    world.start(2);
+    world.settle(1, 2).await;
+    // In the same term, it would reuse the IDs of the entries that it has lost.
+    assert!(world.nodes[1].app.status.term > term);
+}
