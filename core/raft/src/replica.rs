@@ -110,6 +110,38 @@ pub fn spawn(
     })
 }
 
+/// The progress of a handoff within one epoch.
+enum Handoff {
+    Idle,
+    /// An administrator has chosen `target`, which must become ready before `deadline`.
+    Requested {
+        target: u64,
+        deadline: Instant,
+    },
+    /// The application is committing its last changes. This lasts until the epoch ends.
+    Freezing {
+        /// `None` if this node must leave although no voter is ready.
+        successor: Option<MemberStatus>,
+        /// Whether an administrator has chosen that successor, and waits for the result.
+        requested: bool,
+    },
+}
+
+impl Handoff {
+    /// Records an administrator's request. It cannot change the successor after the freeze.
+    fn request(&mut self, target: u64, deadline: Instant) {
+        match self {
+            Self::Idle | Self::Requested { .. } => *self = Self::Requested { target, deadline },
+            Self::Freezing {
+                successor,
+                requested,
+            } => {
+                *requested = successor.as_ref().is_some_and(|member| member.id == target);
+            }
+        }
+    }
+}
+
 struct Replica {
     node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<RaftRequest>,
@@ -193,43 +225,12 @@ impl Replica {
     /// Commits the application's proposals until the `current` epoch ends.
     async fn lead(&mut self, current: u64) -> io::Result<()> {
         let term = self.status.term;
-        let (mut freezing, mut successor) = (false, None);
-        // The successor that an administrator has chosen, and until when it may become ready.
-        let mut requested: Option<(u64, Instant)> = None;
+        let mut handoff = Handoff::Idle;
         // In a later term, another leader may have committed changes even if this node leads again.
         while self.leads_quorum() && self.status.term == term {
-            // A freeze lasts until the epoch ends, and a transfer would interrupt a membership
-            // change.
-            if !freezing && self.change.is_empty() {
-                let must_leave = self.node.is_leaving() || self.is_removed();
-                let unfit = self.is_unfit();
-                let target = requested.map(|(target, _)| target);
-                successor = self.choose_successor(must_leave || unfit, target).await;
-                if unfit && successor.is_some() {
-                    let reason = self.status.fault;
-                    tracing::warn!(reason, "unfit to lead, handing off");
-                    // Otherwise this node could preempt its successor soon, and fail again.
-                    lock(&self.node.backoff).extend();
-                }
-                // Without a successor, an unfit leader keeps serving, but one that must leave
-                // stops.
-                freezing = must_leave || successor.is_some();
-                if freezing {
-                    self.send(RaftEvent::Freeze).await;
-                } else if requested
-                    .take_if(|(id, _)| *id == self.node.network.id)
-                    .is_some()
-                {
-                    self.pinned = true;
-                    self.refresh().await?;
-                    self.send(RaftEvent::HandoffEnded(Ok(()))).await;
-                } else if requested
-                    .take_if(|(_, end)| Instant::now() >= *end)
-                    .is_some()
-                {
-                    self.send(RaftEvent::HandoffEnded(Err(HandoffError::NotReady)))
-                        .await;
-                }
+            // A transfer would interrupt a membership change.
+            if self.change.is_empty() {
+                handoff = self.advance_handoff(handoff).await?;
             }
             // The leader's application is ahead of its log.
             *lock(&self.node.delivered_at) = Some(Instant::now());
@@ -245,12 +246,16 @@ impl Replica {
                 }
                 Some(RaftRequest::Handoff { epoch, target }) if epoch == current => {
                     let deadline = Instant::now() + self.node.config().failure_timeout;
-                    requested = Some((target, deadline));
+                    handoff.request(target, deadline);
                 }
                 Some(RaftRequest::Frozen { epoch }) if epoch == current => {
-                    if let Some(successor) = successor {
-                        let was_requested = requested.is_some_and(|(id, _)| id == successor.id);
-                        if !self.transfer(successor).await? && was_requested {
+                    if let Handoff::Freezing {
+                        successor: Some(successor),
+                        requested,
+                    } = handoff
+                    {
+                        let succeeded = self.transfer(successor).await?;
+                        if requested && !succeeded {
                             self.send(RaftEvent::HandoffEnded(Err(HandoffError::Failed)))
                                 .await;
                         }
@@ -270,6 +275,48 @@ impl Replica {
         );
         self.node.machine.mark_diverged();
         Ok(())
+    }
+
+    /// Freezes the application if this node should hand off, or else answers a request that is due.
+    async fn advance_handoff(&mut self, handoff: Handoff) -> io::Result<Handoff> {
+        let target = match handoff {
+            Handoff::Idle => None,
+            Handoff::Requested { target, .. } => Some(target),
+            Handoff::Freezing { .. } => return Ok(handoff),
+        };
+        let must_leave = self.node.is_leaving() || self.is_removed();
+        let unfit = self.is_unfit();
+        let successor = self.choose_successor(must_leave || unfit, target).await;
+        if unfit && successor.is_some() {
+            let reason = self.status.fault;
+            tracing::warn!(reason, "unfit to lead, handing off");
+            // Otherwise this node could preempt its successor soon, and fail again.
+            lock(&self.node.backoff).extend();
+        }
+        // Without a successor, an unfit leader keeps serving, but one that must leave stops.
+        if must_leave || successor.is_some() {
+            self.send(RaftEvent::Freeze).await;
+            let requested = successor
+                .as_ref()
+                .is_some_and(|member| Some(member.id) == target);
+            return Ok(Handoff::Freezing {
+                successor,
+                requested,
+            });
+        }
+        let result = match handoff {
+            Handoff::Requested { target, .. } if target == self.node.network.id => {
+                self.pinned = true;
+                self.refresh().await?;
+                Ok(())
+            }
+            Handoff::Requested { deadline, .. } if Instant::now() >= deadline => {
+                Err(HandoffError::NotReady)
+            }
+            _ => return Ok(handoff),
+        };
+        self.send(RaftEvent::HandoffEnded(result)).await;
+        Ok(Handoff::Idle)
     }
 
     /// Returns the command's log index, or `None` if it is not known to have taken effect.
