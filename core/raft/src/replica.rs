@@ -478,18 +478,41 @@ impl Replica {
 
     /// Publishes the status and starts the background work that is due.
     async fn refresh(&mut self) -> io::Result<()> {
-        let node = self.node.clone();
-        let mut status = node.status();
+        let mut status = self.node.status();
+        self.update_pin(&mut status);
+        self.track_leader(&status);
+        self.track_synced_voters(&status);
+        if status.snapshot_index != self.status.snapshot_index {
+            self.node.purge_log(status.snapshot_index).await?;
+        }
+        self.publish(status).await;
+        lock(&self.node.backoff).update(self.leads_quorum());
+        self.update_abstention();
+        self.track_fault();
+        self.start_compaction().await?;
+        self.start_membership_change();
+        Ok(())
+    }
+
+    /// Ends the suspension of preemption if another node leads, and reports it in `status`.
+    fn update_pin(&mut self, status: &mut RaftStatus) {
         // `leader` names only other nodes, so this lasts until one of them leads (Clustering 18).
         self.pinned &= status.leader.is_none();
         let outranked = status.members.first().is_some_and(|first| !first.is_self);
         status.preemption_suspended =
-            self.pinned && outranked && node.config().preempt_delay.is_some();
+            self.pinned && outranked && self.node.config().preempt_delay.is_some();
+    }
+
+    fn track_leader(&mut self, status: &RaftStatus) {
         let mut members = status.members.iter();
         if let Some(leader) = members.find(|member| member.role == MemberRole::Leader) {
             self.failovers
-                .observe(leader.id, *lock(&node.transfer_began_at));
+                .observe(leader.id, *lock(&self.node.transfer_began_at));
         }
+    }
+
+    /// Records since when each other voter has been ready to take over.
+    fn track_synced_voters(&mut self, status: &RaftStatus) {
         let since = |id| {
             self.synced_since
                 .get(&id)
@@ -497,7 +520,7 @@ impl Replica {
                 .unwrap_or_else(Instant::now)
         };
         let is_willing = |id| {
-            lock(&node.probes)
+            lock(&self.node.probes)
                 .report(id)
                 .is_some_and(|peer| !peer.backing_off)
         };
@@ -508,42 +531,53 @@ impl Replica {
             .filter(|member| is_willing(member.id))
             .map(|member| (member.id, since(member.id)))
             .collect();
-        if status.snapshot_index != self.status.snapshot_index {
-            node.purge_log(status.snapshot_index).await?;
-        }
+    }
+
+    async fn publish(&mut self, status: RaftStatus) {
         if status != self.status {
             log_changes(&self.status, &status);
             self.status = status.clone();
             self.send(RaftEvent::Status(status)).await;
         }
-        lock(&node.backoff).update(self.leads_quorum());
+    }
+
+    /// Suspends elections while this node yields to the others, or an election waits for disks.
+    fn update_abstention(&mut self) {
         if self.status.has_quorum {
             self.had_quorum_at = Instant::now();
         }
-        let limit = node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
-        node.abstain(|reasons| {
-            reasons.yielding = node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
-            reasons.electing = node.is_electing();
+        let limit = self.node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
+        self.node.abstain(|reasons| {
+            reasons.yielding = self.node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
+            reasons.electing = self.node.is_electing();
         });
+    }
+
+    fn track_fault(&mut self) {
         // A slow leader still commits, and another would be no faster unless a majority is.
-        let tolerated = node.log.is_slow() && !self.others_form_majority();
+        let tolerated = self.node.log.is_slow() && !self.others_form_majority();
         self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
             .then(|| self.faulty_since.unwrap_or_else(Instant::now));
+    }
+
+    /// Starts a compaction if one is due.
+    async fn start_compaction(&self) -> io::Result<()> {
         let mut members = self.status.members.iter();
         let catching_up = members.any(|member| member.health == Some(MemberHealth::Lagging));
-        if node
-            .machine
-            .needs_compaction(node.config().compaction_bytes, catching_up)
-        {
-            node.raft
-                .trigger()
-                .snapshot()
-                .await
-                .map_err(io::Error::other)?;
+        let min_bytes = self.node.config().compaction_bytes;
+        if self.node.machine.needs_compaction(min_bytes, catching_up) {
+            let started = self.node.raft.trigger().snapshot().await;
+            started.map_err(io::Error::other)?;
         }
+        Ok(())
+    }
+
+    /// Starts the next membership change, unless one is running.
+    fn start_membership_change(&mut self) {
         if !self.change.is_empty() {
-            return Ok(());
+            return;
         }
+        let node = self.node.clone();
         // Completing an earlier change comes before starting the next one.
         if self.leads_quorum()
             && let Some(step) = membership::next_step(&node, &self.status)
@@ -556,7 +590,6 @@ impl Replica {
             self.change
                 .spawn(async move { Some(membership::change(&node, change).await) });
         }
-        Ok(())
     }
 
     fn leads_quorum(&self) -> bool {
