@@ -17,6 +17,7 @@ mod disk;
 mod failovers;
 mod files;
 mod health;
+mod invariants;
 mod log;
 mod machine;
 mod membership;

@@ -175,6 +175,14 @@ impl Machine {
         }
     }
 
+    /// Returns whether the entry at `index` is applied, and no payload up to it awaits delivery.
+    pub(crate) fn is_delivered(&self, index: u64) -> bool {
+        let state = lock(&self.state);
+        let mut undelivered = state.undelivered.iter().flat_map(BTreeMap::keys);
+        let applied = state.applied.last_log_id;
+        applied.is_some_and(|last| last.index >= index) && undelivered.all(|next| *next > index)
+    }
+
     /// Makes the next update replace the application's state.
     pub(crate) fn mark_diverged(&self) {
         lock(&self.state).undelivered = None;

@@ -1,6 +1,6 @@
 //! The task that serves the application: it delivers commits, runs epochs and hands off.
 //!
-//! Invariants of an epoch:
+//! Invariants of an epoch, which debug builds assert here and in [`EpochChecker`]:
 //!
 //! - It begins only after its `Begin` entry has committed and all earlier payloads have been
 //!   delivered, so the application starts from the whole committed state.
@@ -14,6 +14,7 @@
 
 use crate::api::{Connecting, Host, ReplicaConfig, Update};
 use crate::failovers::Failovers;
+use crate::invariants::EpochChecker;
 use crate::node::RaftNode;
 use crate::storage::Storage;
 use crate::types::{LogCommand, Types, lock};
@@ -92,6 +93,7 @@ pub fn spawn(
             had_quorum_at: Instant::now(),
             commit_timed_out: false,
             pinned: false,
+            checker: EpochChecker::NeedsReset,
         };
         // Every wakeup polls all branches, but they share tokio's cooperative budget. Only a flood
         // of connections could keep exhausting it, so the listener is last.
@@ -164,6 +166,7 @@ struct Replica {
     commit_timed_out: bool,
     /// Whether an administrator has chosen this leader, which suspends preemption.
     pinned: bool,
+    checker: EpochChecker,
 }
 
 impl Replica {
@@ -182,6 +185,10 @@ impl Replica {
                 }
             } else if let Some(epoch) = self.commit(LogCommand::Begin).await? {
                 self.deliver().await;
+                debug_assert!(
+                    self.node.machine.is_delivered(epoch),
+                    "epoch {epoch} began without the whole committed state"
+                );
                 tracing::debug!(epoch, term = self.status.term, "epoch began");
                 self.send(RaftEvent::BecameLeader { epoch }).await;
                 self.lead(epoch).await?;
@@ -242,6 +249,10 @@ impl Replica {
                         break;
                     };
                     self.node.machine.mark_delivered(index);
+                    debug_assert!(
+                        self.node.machine.is_delivered(index),
+                        "a foreign payload took effect in epoch {epoch}"
+                    );
                     self.send(RaftEvent::Committed).await;
                 }
                 Some(RaftRequest::Handoff { epoch, target }) if epoch == current => {
@@ -460,6 +471,7 @@ impl Replica {
                 }
                 RaftRequest::Leave => self.node.abstain(|reasons| reasons.leaving = true),
                 RaftRequest::Propose { .. } | RaftRequest::Frozen { .. } | RaftRequest::Handoff { .. } => {
+                    self.checker.check_request(&request);
                     return Ok(Some(request));
                 }
             },
@@ -623,16 +635,21 @@ impl Replica {
     async fn deliver(&mut self) {
         let now = Instant::now();
         if let Some(update) = self.node.machine.take_update() {
-            let _ = self.node.updates.send(update).await;
+            self.send_update(update).await;
         }
         if self.status.synced {
             *lock(&self.node.delivered_at) = Some(now);
         }
     }
 
-    async fn send(&self, event: RaftEvent) {
+    async fn send(&mut self, event: RaftEvent) {
+        self.send_update(Update::Event(event)).await;
+    }
+
+    async fn send_update(&mut self, update: Update) {
+        self.checker.check_update(&update, &self.status);
         // The application closes the channel only when it stops the replica.
-        let _ = self.node.updates.send(Update::Event(event)).await;
+        let _ = self.node.updates.send(update).await;
     }
 }
 
