@@ -176,6 +176,7 @@ impl Machine {
     }
 
     /// Returns whether the entry at `index` is applied, and no payload up to it awaits delivery.
+    /// A pending reset does not count, because a snapshot can be installed at any time.
     pub(crate) fn is_delivered(&self, index: u64) -> bool {
         let state = lock(&self.state);
         let mut undelivered = state.undelivered.iter().flat_map(BTreeMap::keys);
