@@ -165,9 +165,13 @@ impl Pool {
         };
         let is_pending = |c: &&Connection| c.is_connecting() && self.is_balanced(&c.address);
         let pending = || self.iter().filter(is_pending);
+        // Only a second dial can show whether the first is in a queue, or stuck at a frozen node.
+        let dial_time = match self.search.state {
+            SearchState::Starting { .. } if pending().count() == 1 => 0,
+            _ => self.search.dial_time,
+        };
         // TCP, TLS and the hello take one round trip each.
-        let patience =
-            SEARCH_ATTEMPT_DELAY + Micros::max(3 * self.round_trip(), 2 * self.search.dial_time);
+        let patience = SEARCH_ATTEMPT_DELAY + Micros::max(3 * self.round_trip(), 2 * dial_time);
         let silent_at = pending().map(|c| c.attempt_started_at + patience);
         (pending().count() < MAX_PENDING_DIALS).then(|| silent_at.fold(due_at, Ord::max))
     }

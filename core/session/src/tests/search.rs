@@ -126,12 +126,20 @@ fn crowd_dials_one_at_a_time_and_without_pauses() {
     h.acquire("k", Wait::Forever);
     h.disconnect(0);
     h.reply(1, "N c:1");
+    // One more dial shows whether the redial is merely stuck at a frozen node.
+    for time in [300 * MS, 2 * SECOND] {
+        h.advance_alive(time);
+        assert_eq!(h.pending_dials(BALANCER).len(), 2);
+    }
+    for _ in 0..2 {
+        h.answer_dial("role=standby node=b:1 active=c:1");
+    }
     for _ in 0..4 {
         h.advance_alive(2500 * MS);
         assert_eq!(h.pending_dials(BALANCER).len(), 1);
         h.answer_dial("role=standby node=b:1 active=c:1");
     }
-    assert!(h.count_dials("role=standby node=b:1 active=c:1", 500 * MS) >= 7);
+    assert!(h.count_dials("role=standby node=b:1 active=c:1", 500 * MS) >= 6);
 }
 
 #[test]
