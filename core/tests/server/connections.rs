@@ -27,52 +27,32 @@ fn half_close_delivers_pending_replies() {
 fn slow_consumer_is_disconnected() {
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
     let mut holder = RawClient::connect(server.address());
-    let mut slow = RawClient::connect(server.address());
-    // A fixed size keeps the kernel from growing the buffer as the client reads.
-    let fixed = socket2::SockRef::from(slow.socket()).set_recv_buffer_size(64 << 10);
-    fixed.expect("set buffer size");
+    let mut slow = RawClient::with_small_buffers(server.address());
     let pad = "k".repeat(480);
-    let count = 24_000;
-    let mut releases = Vec::new();
-    for block in 0..count / 1000 {
-        let lines: String = (0..1000)
-            .map(|number| format!("A {pad}{block}-{number} 60 5\n"))
-            .collect();
-        holder.send(lines.as_bytes());
-        for number in 0..1000 {
-            let token = token(&holder.read_line());
-            releases.push(format!("R {pad}{block}-{number} {token}\n"));
-        }
-        let lines: String = (0..1000)
-            .map(|number| format!("A {pad}{block}-{number} 60 0\n"))
-            .collect();
-        slow.send(lines.as_bytes());
-    }
+    let count = 2000;
+    let acquires = String::from_iter((0..count).map(|key| format!("A {pad}{key} 3600 0\n")));
+    holder.send(acquires.as_bytes());
+    let releases = (0..count).map(|key| format!("R {pad}{key} {}\n", token(&holder.read_line())));
+    let releases = Vec::from_iter(releases);
+    slow.send(acquires.as_bytes());
     until(&mut holder, "S", |reply| {
         reply.contains(&format!(" waiting={count} "))
     });
     // Each release grants a key to the slow client, until its output buffer overflows.
     let mut bystander = RawClient::connect(server.address());
-    let mut worst = Duration::ZERO;
-    let mut sink = vec![0; 128 << 10];
-    for block in releases.chunks(1000) {
+    for block in releases.chunks(200) {
         holder.send(block.concat().as_bytes());
         for _ in block {
             assert!(holder.read_line().ends_with(" ok"));
         }
-        // The client reads a quarter of its grants. If it read none for 10 s, the kernel would close
-        // the connection before the server does.
-        let _ = slow.socket().read(&mut sink);
-        let started = Instant::now();
         bystander.expect_no_reply();
-        worst = worst.max(started.elapsed());
     }
-    println!("slowest reply to a bystander: {worst:?}");
     until(&mut holder, "S", |reply| reply.contains(" connections=2 "));
     let node = view(&server).status().expect("server running");
     assert_eq!(node.counters.limit(Limit::OutputBuffer), 1);
     // The server closes the connection and revokes the unsent grants.
     let started = Instant::now();
+    let mut sink = vec![0; 128 << 10];
     while slow.socket().read(&mut sink).is_ok_and(|count| count > 0) {
         assert!(started.elapsed() < TIMEOUT);
     }
@@ -92,20 +72,20 @@ fn slow_consumer_is_disconnected() {
 #[test]
 fn backpressure_loses_no_replies() {
     let server = server_with(|settings| settings.max_output_buffer = ByteSize(64 << 10));
-    let mut client = RawClient::connect(server.address());
+    let mut client = RawClient::with_small_buffers(server.address());
     let key = "k".repeat(500);
-    let held = client.acquire(&format!("A {key} 60 5"));
+    let held = client.acquire(&format!("A {key} 3600 5"));
     let mut writer = client.socket().try_clone().expect("clone socket");
-    let count = 30_000;
+    let count = 3000;
     let sender = std::thread::spawn(move || {
-        let line = format!("I {key}\n");
-        for _ in 0..count {
-            std::io::Write::write_all(&mut writer, line.as_bytes()).expect("write");
-        }
+        let lines = format!("I {key}\n").repeat(count);
+        std::io::Write::write_all(&mut writer, lines.as_bytes()).expect("write");
     });
     // Other clients are served while backpressure blocks the sender.
     let mut other = RawClient::connect(server.address());
-    for _ in 0..1000 {
+    for _ in 0..50 {
+        // Nothing signals that the buffers are full, so leave the sender time to fill them.
+        std::thread::sleep(Duration::from_millis(10));
         other.expect_no_reply();
     }
     for _ in 0..count {
@@ -117,7 +97,7 @@ fn backpressure_loses_no_replies() {
 #[test]
 fn idle_timeout_requires_client_id() {
     // Long enough that a busy machine does not delay a ping past it.
-    let idle_timeout = Duration::from_secs(1);
+    let idle_timeout = Duration::from_secs(3);
     let server = server_with(|settings| settings.idle_timeout = idle_timeout);
     let mut anonymous = RawClient::connect(server.address());
     anonymous.expect_no_reply();
@@ -199,7 +179,7 @@ fn connection_churn_leaves_no_waiters() {
             .map(|_| RawClient::connect(server.address()))
             .collect();
         for (number, client) in clients.iter_mut().enumerate() {
-            client.send_line(&format!("A own{number} 60 5\nA shared 60 0"));
+            client.send_line(&format!("A own{number} 3600 5\nA shared 3600 0"));
         }
         for client in &mut clients {
             token(&client.read_line());
@@ -226,8 +206,9 @@ fn connection_churn_leaves_no_waiters() {
             }
             releases.push(format!("R {} {}", fields[1], fields[2]));
         }
-        for release in releases {
-            assert!(watcher.request(&release).ends_with(" ok"));
+        watcher.send_line(&releases.join("\n"));
+        for _ in releases {
+            assert!(watcher.read_line().ends_with(" ok"));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Multi-row replies: `L` and `W`.
 
-use crate::nodes::server;
+use crate::nodes::{server, server_with};
+use fairlock::server::ByteSize;
 use fairlock_test_support::{RawClient, token, until_waiting};
 use std::collections::BTreeSet;
 
@@ -51,7 +52,7 @@ fn pages_cover_every_key_once() {
     let mut client = RawClient::connect(server.address());
     let mut lines = String::new();
     for number in 0..1000 {
-        lines.push_str(&format!("A key{number} 30 5\n"));
+        lines.push_str(&format!("A key{number} 3600 5\n"));
     }
     client.send(lines.as_bytes());
     for _ in 0..1000 {
@@ -72,29 +73,29 @@ fn pages_cover_every_key_once() {
 
 #[test]
 fn long_list_reaches_slow_reader() {
-    let server = server();
+    let server = server_with(|settings| settings.max_output_buffer = ByteSize(256 << 10));
     let mut client = RawClient::connect(server.address());
-    let count = 30_000;
+    let count = 3000;
     let pad = "x".repeat(400);
     for block in 0..count / 1000 {
         let mut lines = String::new();
         for number in 0..1000 {
-            lines.push_str(&format!("A {pad}{block}-{number} 60 5\n"));
+            lines.push_str(&format!("A {pad}{block}-{number} 3600 5\n"));
         }
         client.send(lines.as_bytes());
         for _ in 0..1000 {
             token(&client.read_line());
         }
     }
-    // Each listing is much larger than the socket buffers.
-    let mut reader = RawClient::connect(server.address());
+    // Each listing is much larger than the socket buffers and the output buffer.
+    let mut reader = RawClient::with_small_buffers(server.address());
     reader.send(b"L - 100000 #1\nP #2\nL - 100000 #3\nL x 100000\n");
     // Other clients are served while the reader is stalled.
-    for _ in 0..100 {
+    for _ in 0..50 {
         client.expect_no_reply();
     }
     let mut rows = 0;
-    for last in ["L - 30000 #1", "P #2", "L - 30000 #3", "L x 30000"] {
+    for last in ["L - 3000 #1", "P #2", "L - 3000 #3", "L x 3000"] {
         loop {
             let reply = reader.read_line();
             if reply == last {
@@ -137,7 +138,7 @@ fn waiters_are_listed_in_order() {
 fn long_queue_is_listed_completely() {
     let server = server();
     let mut client = RawClient::connect(server.address());
-    client.acquire("A k 60 5");
+    client.acquire("A k 3600 5");
     let count = 5000;
     let mut waiter = RawClient::connect(server.address());
     let lines: String = (0..count)
@@ -160,7 +161,7 @@ fn list_completes_after_half_close() {
     let count = 5000;
     let pad = "x".repeat(400);
     for number in 0..count {
-        client.send_line(&format!("A {pad}{number} 60 5"));
+        client.send_line(&format!("A {pad}{number} 3600 5"));
     }
     for _ in 0..count {
         token(&client.read_line());

@@ -3,6 +3,7 @@
 use crate::{TIMEOUT, retry};
 use blake2::Blake2s256;
 use hmac::{KeyInit, Mac, SimpleHmac};
+use socket2::{Domain, Socket, Type};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 
@@ -15,7 +16,25 @@ impl RawClient {
     /// Connects without a hello.
     #[must_use]
     pub fn connect(address: impl ToSocketAddrs) -> RawClient {
-        let socket = TcpStream::connect(address).expect("connect");
+        RawClient::over_tcp(TcpStream::connect(address).expect("connect"))
+    }
+
+    /// Connects so that about 200 KB of unread replies block the server, instead of 4 MB.
+    #[must_use]
+    pub fn with_small_buffers(address: SocketAddr) -> RawClient {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
+        let socket = socket.expect("create socket");
+        socket
+            .set_recv_buffer_size(64 << 10)
+            .expect("set socket option");
+        // Linux derives the size of the server's send buffer from the segment size.
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_mss(1000).expect("set socket option");
+        socket.connect(&address.into()).expect("connect");
+        RawClient::over_tcp(socket.into())
+    }
+
+    fn over_tcp(socket: TcpStream) -> RawClient {
         socket.set_nodelay(true).expect("set socket option");
         socket
             .set_read_timeout(Some(TIMEOUT))
@@ -55,7 +74,7 @@ impl RawClient {
     pub fn leave_replies_unread(&mut self) {
         let pad = "k".repeat(500);
         for number in 0..2000 {
-            self.send_line(&format!("A {pad}{number} 60 5"));
+            self.send_line(&format!("A {pad}{number} 3600 5"));
         }
         for _ in 0..2000 {
             token(&self.read_line());
