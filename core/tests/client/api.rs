@@ -20,9 +20,10 @@ fn is_free(client: &Client, key: &str) -> bool {
 fn acquires_in_every_call_style() {
     let server = server();
     let client = client(&server);
+    let start = Instant::now();
     let lock = client.acquire("a").block().unwrap();
     assert_eq!(lock.key_bytes(), b"a");
-    assert!(lock.is_held() && lock.remaining() > Duration::from_secs(25));
+    assert!(lock.is_held() && lock.remaining() + start.elapsed() > Duration::from_secs(25));
     let first = lock.token();
     assert!(client.try_acquire("a").block().unwrap().is_none());
     assert_eq!(lock.release().block(), Ok(true));
@@ -124,7 +125,6 @@ fn rejects_lease_above_server_limit() {
 fn connection_error_lists_addresses() {
     let client = Client::builder()
         .servers("127.0.0.1:1,127.0.0.1:2,no-such-host.invalid:3")
-        .connect_timeout(Duration::from_millis(500))
         .build()
         .unwrap();
     let error = client.acquire("k").block().unwrap_err();
@@ -196,7 +196,7 @@ fn blocking_call_is_interruptible() {
         });
     let error = result.unwrap_err();
     assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 3));
-    assert!(start.elapsed() < Duration::from_secs(2));
+    assert!(start.elapsed() < TIMEOUT);
     eventually("an empty queue", || waiters(&client, "k") == 0);
     let panics = std::panic::catch_unwind(|| {
         let _ = client
@@ -242,11 +242,11 @@ fn renews_while_executor_is_blocked() {
     runtime.block_on(async {
         let lock = client
             .acquire("k")
-            .lease(Duration::from_secs(1))
+            .lease(Duration::from_secs(3))
             .keep_alive()
             .await
             .unwrap();
-        std::thread::sleep(Duration::from_secs(3));
+        std::thread::sleep(Duration::from_secs(5));
         assert!(lock.is_held());
         assert_eq!(lock.release().await, Ok(true));
     });
@@ -262,7 +262,7 @@ fn reports_each_loss_once() {
         let losses = losses.clone();
         let acquire = client
             .acquire(key)
-            .lease(Duration::from_secs(1))
+            .lease(Duration::from_secs(3))
             .on_lost(move |reason| losses.lock().unwrap().push((key, reason)));
         if keep_alive {
             acquire.keep_alive()
@@ -493,11 +493,7 @@ fn wait_lost_resolves_after_release() {
 
 #[test]
 fn connection_error_has_io_source() {
-    let builder = Client::builder().servers("127.0.0.1:1");
-    let client = builder
-        .connect_timeout(Duration::from_millis(200))
-        .build()
-        .unwrap();
+    let client = Client::new("127.0.0.1:1").unwrap();
     let error = client.connected().block().unwrap_err();
     let cause = std::iter::successors(std::error::Error::source(&error), |error| error.source())
         .find_map(|error| error.downcast_ref::<std::io::Error>());

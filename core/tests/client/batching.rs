@@ -1,7 +1,7 @@
 //! Many concurrent calls on one client.
 
 use crate::support::{client, server};
-use fairlock_test_support::TIMEOUT;
+use fairlock_test_support::{TIMEOUT, eventually};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -76,11 +76,12 @@ fn concurrent_futures_complete() {
             })
         })
         .collect();
-    let start = Instant::now();
     while !futures.is_empty() {
-        assert!(start.elapsed() < TIMEOUT, "{} are stuck", futures.len());
+        let wakeups = woken.0.load(Ordering::SeqCst);
         futures.retain_mut(|future| pin!(future).poll(&mut context).is_pending());
-        std::thread::sleep(Duration::from_micros(100));
+        eventually("a wake-up", || {
+            futures.is_empty() || woken.0.load(Ordering::SeqCst) > wakeups
+        });
     }
     assert!(woken.0.load(Ordering::SeqCst) > 0);
 }

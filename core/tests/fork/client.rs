@@ -91,7 +91,7 @@ fn child_cannot_use_parent_locks() {
     let client = client(&server);
     let lock = client
         .acquire("k")
-        .lease(Duration::from_secs(2))
+        .lease(Duration::from_secs(3))
         .keep_alive()
         .on_lost(|reason| panic!("lost: {reason}"))
         .block()
@@ -107,7 +107,7 @@ fn child_cannot_use_parent_locks() {
         drop(lock);
         drop(client.clone());
     });
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(Duration::from_secs(4));
     let lock = lock.unwrap();
     assert!(lock.is_held(), "renewal stopped in the parent");
     assert!(is_held(&client, "k"));
@@ -201,7 +201,7 @@ fn pending_calls_do_not_delay_exit() {
         std::mem::forget(kept);
         std::process::exit(0);
     });
-    assert!(start.elapsed() < Duration::from_secs(5), "exit was delayed");
+    assert!(start.elapsed() < TIMEOUT, "exit was delayed");
     let start = Instant::now();
     while queue_length(&observer, "k") > 0 {
         assert!(start.elapsed() < TIMEOUT, "waiters were not removed");

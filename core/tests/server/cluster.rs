@@ -90,7 +90,7 @@ fn client_survives_handoff_and_failover() {
             let mut statuses = peers.iter().filter_map(|peer| {
                 let one = Client::builder().servers(peer);
                 let one = one.follow_redirects(FollowRedirects::Listed);
-                let one = one.connect_timeout(Duration::from_millis(100)).build();
+                let one = one.retry_for(Duration::ZERO).build();
                 one.and_then(|one| one.status().block()).ok()
             });
             if statuses.any(|status| status.role == Role::Active && status.standbys.len() == count)
@@ -195,7 +195,7 @@ fn requests_are_deferred_during_discovery() {
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Duration::from_millis(800);
+        settings.discovery_timeout = Duration::from_secs(3);
     });
     let mut client = connect_with_id(cluster.addresses[1], 'a');
     client.send_line("A k 30 5 #1");
@@ -221,7 +221,7 @@ fn deferred_lists_keep_their_order() {
     // A peer that accepts connections but never replies.
     let _silent = TcpListener::bind(cluster.addresses[0]).expect("bind");
     cluster.start_node(1, |settings| {
-        settings.discovery_timeout = Duration::from_millis(800);
+        settings.discovery_timeout = Duration::from_secs(3);
     });
     let mut client = RawClient::connect(cluster.addresses[1]);
     let lists = 1500;

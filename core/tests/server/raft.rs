@@ -147,7 +147,7 @@ fn restart_keeps_elapsed_min_hold() {
 #[test]
 fn replaces_adds_and_removes_members() {
     let mut cluster = Cluster::running(Raft, 3);
-    let held = cluster.connect(0).acquire("A k 60 0");
+    let held = cluster.connect(0).acquire("A k 3600 0");
     cluster.addresses.push(Server::free_address().unwrap());
     let names = Vec::from_iter(cluster.addresses.iter().map(SocketAddr::to_string));
     let admin = blocking::Client::from(

@@ -167,13 +167,14 @@ fn term_advances_are_rate_limited() {
         terms.insert(other.acquire(&format!("A l{step} 30 5")) >> 32);
     }
     let last = (first >> 32) + 2001;
+    let deadline = Instant::now() + TIMEOUT;
     for number in 0.. {
         let term = client.acquire(&format!("A m{number} 30 5")) >> 32;
         terms.insert(term);
         if term == last {
             break;
         }
-        assert!(started.elapsed() < TIMEOUT, "{term} instead of {last}");
+        assert!(Instant::now() < deadline, "{term} instead of {last}");
     }
     terms.remove(&(first >> 32));
     assert!(

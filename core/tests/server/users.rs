@@ -65,7 +65,7 @@ fn permission_matrix() {
     let server = file.server(Some("plain"));
     let requests = [
         ('A', "A {k} 30 -"),
-        ('A', "A {k} 1.5 0.001 #1"),
+        ('A', "A {k} 600.5 0.001 #1"),
         ('R', "R {k} 5"),
         ('K', "K {k} 5 30"),
         ('C', "C {k} #7"),

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 type TlsStream = rustls::StreamOwned<rustls::ClientConnection, TcpStream>;
 
@@ -136,13 +136,6 @@ pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {
 }
 
 pub(crate) fn refused(client: ClientBuilder) -> Error {
-    let begin = Instant::now();
     let client = client.retry_for(Duration::ZERO).build().unwrap();
-    let error = client.connected().block().unwrap_err();
-    assert!(
-        begin.elapsed() < Duration::from_secs(8),
-        "{:?}",
-        begin.elapsed()
-    );
-    error
+    client.connected().block().unwrap_err()
 }

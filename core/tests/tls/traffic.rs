@@ -3,10 +3,13 @@
 use crate::support::Fixture;
 use fairlock::__internal::Block;
 use fairlock::KeyState;
-use fairlock_test_support::{TIMEOUT, eventually};
+use fairlock_test_support::{TIMEOUT, eventually, token};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+
+/// Detached locks are not renewed, so their lease must outlast the test.
+const LEASE: Duration = Duration::from_secs(3600);
 
 #[test]
 fn accepts_dns_and_ip_names() {
@@ -30,12 +33,14 @@ fn pipelines_requests() {
     for number in 0..MANY {
         let done = done.clone();
         let key = format!("{}{number}", "k".repeat(400));
-        let _cancel = client.acquire(key).wait(TIMEOUT).submit(move |result| {
+        let _cancel = client.acquire(key).lease(LEASE).submit(move |result| {
             result.unwrap().detach();
             done.fetch_add(1, Ordering::SeqCst);
         });
     }
-    eventually("every grant", || done.load(Ordering::SeqCst) == MANY);
+    for count in 1..=MANY {
+        eventually("the next grant", || done.load(Ordering::SeqCst) >= count);
+    }
     let page = client.locks("", None, MANY).block().unwrap();
     assert_eq!(page.locks.len(), MANY as usize);
 }
@@ -55,9 +60,13 @@ fn slow_reader_gets_every_reply() {
     for number in 0..MANY {
         assert_eq!(peer.read_line(), format!("I {key} free 0 #{number}"));
     }
-    for number in 0..3000 {
-        let reply = peer.request(&format!("A {}{number} 600 -", "y".repeat(500)));
-        assert!(reply.starts_with("A "), "{reply}");
+    for block in 0..30 {
+        for number in 0..100 {
+            peer.send_line(&format!("A {}{block}-{number} 3600 -", "y".repeat(500)));
+        }
+        for _ in 0..100 {
+            token(&peer.read_line());
+        }
     }
     let lists: String = (0..8).map(|_| "L - 3000\n").collect();
     peer.send(lists.as_bytes());
@@ -77,7 +86,7 @@ fn receives_large_reply() {
     let client = fixture.client(&server);
     for number in 0..200 {
         let key = format!("{}{number}", "k".repeat(400));
-        client.acquire(key).block().unwrap().detach();
+        client.acquire(key).lease(LEASE).block().unwrap().detach();
     }
     for _ in 0..50 {
         let page = client.locks("", None, 1000).block().unwrap();

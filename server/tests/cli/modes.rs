@@ -45,17 +45,9 @@ fn semaphore_lists_holders_and_weights() {
 #[test]
 fn losing_one_key_stops_command() {
     let server = Server::start();
-    let script = "echo $FAIRLOCK_TOKENS; exec sleep 60";
-    let mut run = Process::start(server.fairlock([
-        "run",
-        "--lease=3",
-        "--also=a",
-        "b",
-        "--",
-        "sh",
-        "-c",
-        script,
-    ]));
+    let script = "echo $FAIRLOCK_TOKENS; exec sleep 600";
+    let mut run =
+        Process::start(server.fairlock(["run", "--also=a", "b", "--", "sh", "-c", script]));
     let tokens = run.line();
     let (b, a) = tokens.trim().split_once(' ').expect("two tokens");
     assert_eq!(inspect(&server, "a")["token"], a);

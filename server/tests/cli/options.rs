@@ -71,7 +71,7 @@ fn min_hold_is_limited_by_max_lease() {
 fn max_hold_stops_command() {
     let output = expect(
         &Server::start(),
-        "run --lease 1s --max-hold 100ms k -- sleep 600",
+        "run --lease 3s --max-hold 100ms k -- sleep 600",
         74,
     );
     assert!(output.contains("lost lock k"), "{output}");

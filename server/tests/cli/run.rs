@@ -279,15 +279,15 @@ fn command_can_start_a_session_without_a_terminal() {
 fn documented_trap_forwards_the_signal_and_the_exit_code() {
     let guide = include_str!("../../../docs/cli.md");
     let snippet = guide.split("\n\n").find(|block| block.contains("worker &"));
-    let worker = "worker() { trap 'echo stopped; exit 7' TERM; while :; do sleep 0.01; done; }";
+    let worker =
+        "worker() { trap 'echo stopped; exit 7' TERM; echo ready; while :; do sleep 0.01; done; }";
     let snippet = snippet.expect("a snippet");
-    let text = format!(
-        "set -e; {worker}\n{}",
-        snippet.replacen("wait $pid", "sleep 0.2; echo ready; wait $pid", 1)
-    );
+    // The worker and its parent each report that their trap is set.
+    let snippet = snippet.replacen("wait $pid", "echo ready; wait $pid", 1);
+    let text = format!("set -e; {worker}\n{snippet}");
     let server = Server::start();
     let mut process = Process::start(server.fairlock(script(&text)));
-    assert_eq!(process.line(), "ready");
+    assert_eq!([process.line(), process.line()], ["ready"; 2]);
     process.signal(Signal::TERM);
     let outcome = process.wait();
     assert_eq!((outcome.code, outcome.out.as_str()), (7, "stopped\n"));
@@ -380,7 +380,9 @@ fn does_not_wait_for_new_session() {
     let gate = dir.file("gate");
     let server = Server::start();
     let text = format!(
-        "setsid sh -c 'while ! [ -e {gate} ]; do sleep 0.01; done; echo free > {gate}.done' >/dev/null 2>&1 </dev/null & sleep 0.2; exit 0"
+        "setsid sh -c ': > {gate}.ready; while ! [ -e {gate} ]; do sleep 0.01; done; \
+         echo free > {gate}.done' >/dev/null 2>&1 </dev/null & \
+         while ! [ -e {gate}.ready ]; do sleep 0.01; done"
     );
     let outcome = server.run(&script(&text));
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
@@ -604,12 +606,12 @@ fn renews_lease() {
     let token = server.run(&[
         "run",
         "--lease",
-        "1",
+        "3",
         "k",
         "--",
         "sh",
         "-c",
-        "sleep 2.5; echo $FAIRLOCK_TOKEN",
+        "sleep 4.5; echo $FAIRLOCK_TOKEN",
     ]);
     assert_eq!((token.code, token.err.as_str()), (0, ""), "{token:?}");
     assert_eq!(server.state("k"), (false, 0));

@@ -112,7 +112,8 @@ fn documented_users_file_works() {
         (billing, &["waiters", "report"], 77),
         (billing, &["inspect", "report"], 77),
         (on_call, &["run", "order:42", "--", "true"], 77),
-        ("billing:open", &["status"], 77),
+        // A wrong password is hashed every time, and `status` allows only 1 s for a handshake.
+        ("billing:open", &["inspect", "order:42"], 77),
         ("open sesame", &["status"], 77),
     ] {
         let outcome = as_user(&server, secret, arguments);
@@ -197,8 +198,11 @@ fn reload_refuses_user_whose_login_is_the_shared_secret() {
         &user("b", hash("y\n").out.trim(), "\"b\"", ""),
     );
     server.signal(Signal::HUP);
-    let line = server.process().wait_for_stderr("reload failed");
-    assert!(line.contains("must differ from the `secret`"), "{line}");
+    // If the hash is slow, the server first reports a timeout.
+    let line = server
+        .process()
+        .wait_for_stderr("must differ from the `secret`");
+    assert!(line.contains("reload failed"), "{line}");
 }
 
 fn client(server: &Server, secret: &str) -> Client {
@@ -275,7 +279,7 @@ fn reload_cancels_only_denied_waiters() {
     let a_client = client(&server, "a:y");
     let renewed = a_client
         .acquire("both:kept")
-        .lease(Duration::from_secs(5))
+        .lease(Duration::from_secs(600))
         .keep_alive();
     let renewed = renewed.block().expect("permitted");
     let waiting = ["old:k", "both:k"].map(|key| {

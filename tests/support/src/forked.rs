@@ -1,7 +1,11 @@
 //! Runs test code in a forked child.
 #![allow(unsafe_code)]
 
-use crate::{TIMEOUT, retry};
+use crate::retry;
+use std::time::Duration;
+
+/// A child runs a whole test, so this must be much longer than its waits for single events.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `child` in a forked child, and asserts that it does not panic.
 pub fn forked(child: impl FnOnce()) {
