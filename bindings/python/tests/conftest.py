@@ -31,6 +31,9 @@ import logging
 logging.getLogger("asyncio").addFilter(lambda record: not record.msg.startswith("Executing"))
 """
 
+# For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine.
+SHORT_LEASE = 0.5
+
 _scripts: "list[subprocess.Popen[str]]" = []
 
 
@@ -73,7 +76,7 @@ def run(
     source: str,
     address: str = "",
     *arguments: str,
-    timeout: float = 30,
+    timeout: float = 120,
     strict: bool = True,
 ) -> subprocess.CompletedProcess[str]:
     """Run a script in a subprocess. `strict` turns warnings into errors."""

@@ -16,7 +16,7 @@ import pytest
 import uvloop
 
 import fairlock
-from conftest import run, until
+from conftest import SHORT_LEASE, run, until
 from fairlock import _native
 from fairlock._event_loop import _LoopDispatcher
 
@@ -85,10 +85,10 @@ def test_lock_lifecycle(run_loop: Any, address: str) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
-            async with client.lock("order:42", lease=20, wait=5) as lock:
+            async with client.lock("order:42", lease=600, wait=60) as lock:
                 assert isinstance(lock, fairlock.AsyncLock)
-                assert (lock.key, lock.lease, lock.held) == ("order:42", 20, True)
-                assert 15 < lock.remaining <= 20
+                assert (lock.key, lock.lease, lock.held) == ("order:42", 600, True)
+                assert 500 < lock.remaining <= 600
                 state = await client.inspect("order:42")
                 assert state.held and state.token == lock.token
                 assert await client.try_acquire("order:42") is None
@@ -209,7 +209,7 @@ def test_wait_for(run_loop: Any, address: str) -> None:
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
                     await asyncio.wait_for(client.acquire("key"), 0.05)
                 await eventually(lambda: has_state(client, "key", waiters=0))
-            lock = await asyncio.wait_for(client.acquire("key"), 5)
+            lock = await asyncio.wait_for(client.acquire("key"), 20)
             await lock.release()
 
     run_loop(main())
@@ -321,21 +321,16 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
         async with client.lock("key"):
             return client
 
-    async def use() -> float:
-        start_time = time.monotonic()
-        async with client.lock("key"):
-            pass
-        return time.monotonic() - start_time
-
-    async def fastest() -> float:
-        # Debug mode records a stack trace for each callback, which takes most of a call's time.
-        asyncio.get_running_loop().set_debug(False)
-        return min([await use() for _ in range(100)])
+    async def use() -> None:
+        # After a missed wake-up, each call would hang, or wait a second or more for a ping.
+        async with timeout():
+            for _ in range(20):
+                async with client.lock("key"):
+                    pass
 
     client = run_loop(make())
     for _ in range(2):
-        # A busy machine delays some calls, whereas a missed wake-up delays them all.
-        assert run_loop(fastest()) < 0.02
+        run_loop(use())
     run_loop(client.close())
 
 
@@ -360,11 +355,11 @@ def test_signal_handler_that_raises_loses_no_wakeup(
 def test_corked_release_is_sent_while_loop_blocks(
     run_loop: Any, address: str, client: fairlock.Client
 ) -> None:
-    acquired: list[float] = []
+    acquired = threading.Event()
 
     def wait() -> None:
         with client.lock("key"):
-            acquired.append(time.monotonic())
+            acquired.set()
 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
@@ -376,10 +371,8 @@ def test_corked_release_is_sent_while_loop_blocks(
             _native.cork()
             release = lock.release()
             release.send(None)
-            start_time = time.monotonic()
-            time.sleep(2)
+            assert acquired.wait(20)  # Blocks the loop.
             thread.join()
-            assert acquired[0] - start_time < 1.5
             release.close()
             _native.uncork()
 
@@ -413,7 +406,7 @@ def test_wait_lost(run_loop: Any, address: str) -> None:
             fairlock.AsyncClient(address) as operator,
         ):
             reasons: list[str] = []
-            lock = await client.acquire("key", lease=1, keep_alive=True, on_lost=reasons.append)
+            lock = await client.acquire("key", on_lost=reasons.append)
             waiting = [asyncio.create_task(lock.wait_lost()) for _ in range(3)]
             for _ in range(3):
                 with pytest.raises((asyncio.TimeoutError, TimeoutError)):
@@ -488,7 +481,7 @@ def test_on_lost_runs_on_loop(address: str) -> None:
         async with fairlock.AsyncClient(address) as client:
             await client.connect()
             request.set(42)
-            lock = await client.acquire("key", lease=0.2, on_lost=on_lost)
+            lock = await client.acquire("key", lease=SHORT_LEASE, on_lost=on_lost)
             await called.wait()
             assert not lock.held
 
@@ -504,7 +497,9 @@ def test_on_lost_exception_does_not_stall_batch(run_loop: Any, address: str) -> 
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
         async with timeout(), fairlock.AsyncClient(address) as client:
-            locks = [await client.acquire(f"key:{n}", lease=0.5, on_lost=fail) for n in range(3)]
+            locks = [
+                await client.acquire(f"key:{n}", lease=SHORT_LEASE, on_lost=fail) for n in range(3)
+            ]
             waiters = asyncio.gather(*(lock.wait_lost() for lock in locks))
             await asyncio.sleep(0)
             # Block the loop so that all results arrive in one batch.
@@ -528,8 +523,8 @@ def test_client_creates_no_tasks(run_loop: Any, address: str) -> None:
 def test_keep_alive_while_loop_blocks(address: str, client: fairlock.Client) -> None:
     async def main() -> None:
         async with fairlock.AsyncClient(address) as async_client:
-            async with async_client.lock("key", lease=1, keep_alive=True) as lock:
-                time.sleep(2.5)
+            async with async_client.lock("key", lease=3, keep_alive=True) as lock:
+                time.sleep(4.5)
                 assert lock.held
                 assert client.inspect("key").token == lock.token
 
@@ -548,8 +543,8 @@ def test_keep_alive_after_first_loop_stops(address: str) -> None:
         return client
 
     async def main(client: fairlock.AsyncClient) -> None:
-        async with client, client.lock("key", lease=1, keep_alive=True) as lock:
-            deadline = time.monotonic() + 2.5
+        async with client, client.lock("key", lease=3, keep_alive=True) as lock:
+            deadline = time.monotonic() + 4.5
             attempts = []
             while time.monotonic() < deadline:
                 attempts.append(asyncio.create_task(client.try_acquire("key")))

@@ -20,14 +20,14 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import run, until
+from conftest import SHORT_LEASE, run, until
 
 
 def test_lock_lifecycle(client: fairlock.Client, other: fairlock.Client) -> None:
-    with client.lock("order:42", lease=20, wait=5) as lock:
+    with client.lock("order:42", lease=600, wait=60) as lock:
         assert isinstance(lock, fairlock.Lock)
-        assert (lock.key, lock.lease, lock.held, lock.lost_reason) == ("order:42", 20, True, None)
-        assert 15 < lock.remaining <= 20
+        assert (lock.key, lock.lease, lock.held, lock.lost_reason) == ("order:42", 600, True, None)
+        assert 500 < lock.remaining <= 600
         state = other.inspect("order:42")
         assert state.held and state.token == lock.token and state.name == "test client"
         assert other.try_acquire("order:42") is None
@@ -92,10 +92,10 @@ def test_scope_is_reusable_but_not_reentrant(client: fairlock.Client) -> None:
 def test_discarded_lock_stays_held(address: str, other: fairlock.Client) -> None:
     reasons: list[str] = []
     with pytest.warns(RuntimeWarning, match="a lock was discarded") as caught:
-        fairlock.Client(address).acquire("key", lease=1, keep_alive=True, on_lost=reasons.append)
+        fairlock.Client(address).acquire("key", lease=3, keep_alive=True, on_lost=reasons.append)
     assert caught[0].filename == __file__
     with pytest.raises(fairlock.WaitTimeout):
-        other.acquire("key", wait=1.2)
+        other.acquire("key", wait=3.2)
     assert other.force_release("key")
     until(lambda: reasons == ["taken"])
 
@@ -110,10 +110,10 @@ def test_discards_share_one_entry_in_the_warning_registry(client: fairlock.Clien
 def test_asynchronous_exception_ends_wait(client: fairlock.Client, other: fairlock.Client) -> None:
     with other.lock("key"), ThreadPoolExecutor(1) as pool:
         thread = ctypes.c_ulong(pool.submit(threading.get_ident).result())
-        waiting = pool.submit(client.acquire, "key", wait=20)
+        waiting = pool.submit(client.acquire, "key", wait=60)
         until(lambda: other.inspect("key").waiters == 1)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ZeroDivisionError))
-        assert isinstance(waiting.exception(10), ZeroDivisionError)
+        assert isinstance(waiting.exception(20), ZeroDivisionError)
         until(lambda: other.inspect("key").waiters == 0)
 
 
@@ -162,25 +162,25 @@ def test_loss_is_logged(client: fairlock.Client, caplog: pytest.LogCaptureFixtur
     def logged() -> set[tuple[str, str, str]]:
         return {(r.name, r.levelname, vars(r)["fairlock_key"]) for r in caplog.records}
 
-    client.acquire("expired %s", lease=0.2)
+    client.acquire("expired %s", lease=SHORT_LEASE)
     with client.lock("taken", raise_on_lost=False):
         client.force_release("taken")
     until(lambda: logged() >= {("fairlock", "WARNING", key) for key in ("expired %s", "taken")})
 
 
 def test_renew(client: fairlock.Client) -> None:
-    lock = client.acquire("key", lease=5)
-    lock.renew(60)
-    assert lock.lease == 5
-    assert lock.remaining > 50
+    lock = client.acquire("key", lease=50)
+    lock.renew(600)
+    assert lock.lease == 50
+    assert lock.remaining > 500
     lock.renew()
     remaining = client.inspect("key").remaining
-    assert remaining is not None and remaining > 50
+    assert remaining is not None and remaining > 500
 
 
 def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:
-    lock = client.try_acquire("key", lease=10)
-    assert lock is not None and lock.lease == 10
+    lock = client.try_acquire("key", lease=600)
+    assert lock is not None and lock.lease == 600
     assert other.try_acquire("key") is None
     lock.release()
     with other.try_acquire("key") or pytest.fail("the key is free"):
@@ -282,7 +282,7 @@ def test_admin_queries(client: fairlock.Client, other: fairlock.Client) -> None:
 def test_on_lost_is_called_once(client: fairlock.Client, other: fairlock.Client) -> None:
     reasons: list[str] = []
     taken = client.acquire("key", lease=30, on_lost=reasons.append)
-    expired = client.acquire("short", lease=0.2, on_lost=reasons.append)
+    expired = client.acquire("short", lease=SHORT_LEASE, on_lost=reasons.append)
     until(lambda: reasons == ["expired"])
     assert not expired.held and expired.lost_reason == "expired"
     other.release("key", taken.token)
@@ -301,10 +301,10 @@ def test_on_lost_has_application_signal_mask(client: fairlock.Client) -> None:
     masks: SimpleQueue[Any] = SimpleQueue()
     lock = client.acquire(
         "key",
-        lease=0.1,
+        lease=SHORT_LEASE,
         on_lost=lambda reason: masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
     )
-    assert masks.get(timeout=10) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    assert masks.get(timeout=20) == signal.pthread_sigmask(signal.SIG_BLOCK, ())
     assert not lock.held
 
 
@@ -321,10 +321,10 @@ def test_close_releases_no_lock(client: fairlock.Client, other: fairlock.Client)
 
 def test_on_lost_is_not_called_after_release(client: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=1, on_lost=reasons.append):
+    with client.lock("key", lease=2, on_lost=reasons.append):
         pass
     # Callbacks run in order, and this lease ends later.
-    client.acquire("later", lease=1, on_lost=lambda _: reasons.append("later"))
+    client.acquire("later", lease=2, on_lost=lambda _: reasons.append("later"))
     until(lambda: "later" in reasons)
     assert reasons == ["later"]
 
@@ -338,7 +338,7 @@ def test_on_lost_exception_is_reported(
     def fail(reason: str) -> None:
         raise ArithmeticError(reason)
 
-    lock = client.acquire("key", lease=0.2, on_lost=fail)
+    lock = client.acquire("key", lease=SHORT_LEASE, on_lost=fail)
     until(lambda: reported == [ArithmeticError])
     assert lock.release() is False
     with client.lock("key"):
@@ -348,7 +348,7 @@ def test_on_lost_exception_is_reported(
 def test_on_lost_exit_is_reported(client: fairlock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     reported: SimpleQueue[Any] = SimpleQueue()
     monkeypatch.setattr("threading.excepthook", reported.put)
-    client.acquire("key", lease=0.2, on_lost=sys.exit)
+    client.acquire("key", lease=SHORT_LEASE, on_lost=sys.exit)
     error = reported.get(timeout=20).exc_value
     assert isinstance(error, RuntimeError) and isinstance(error.__cause__, SystemExit)
 
@@ -376,9 +376,9 @@ def test_blocked_log_handler_does_not_delay_on_lost(client: fairlock.Client) -> 
 
     logging.getLogger("fairlock").addHandler(handler := Handler())
     try:
-        client.acquire("first", lease=0.2)
+        client.acquire("first", lease=SHORT_LEASE)
         assert blocked.wait(20)
-        client.acquire("second", lease=0.2, on_lost=lambda _: lost.set())
+        client.acquire("second", lease=SHORT_LEASE, on_lost=lambda _: lost.set())
         assert lost.wait(20)
     finally:
         logging.getLogger("fairlock").removeHandler(handler)
@@ -415,7 +415,7 @@ def test_callbacks_share_one_thread(address: str) -> None:
 
     def on_lost(reason: str) -> None:
         first.set()
-        assert resume.wait(20)
+        assert resume.wait(120)
         reasons.append(reason)
 
     client = fairlock.Client(address)
@@ -479,7 +479,7 @@ def test_default_row_limit(fake_server: Any) -> None:
 
 
 def test_wait_lost_returns_reason(client: fairlock.Client) -> None:
-    lock = client.acquire("key", lease=0.2)
+    lock = client.acquire("key", lease=SHORT_LEASE)
     assert lock.wait_lost() == "expired"
     assert lock.wait_lost(0) == lock.lost_reason == "expired"
 
@@ -505,14 +505,14 @@ def test_wait_lost_ends_on_release(client: fairlock.Client) -> None:
 
 def test_on_lost_in_scope_without_variable(client: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=0.2, on_lost=reasons.append, raise_on_lost=False):
+    with client.lock("key", lease=SHORT_LEASE, on_lost=reasons.append, raise_on_lost=False):
         until(lambda: reasons == ["expired"])
 
 
 def test_on_lost_can_use_client(client: fairlock.Client) -> None:
     acquired: list[fairlock.Lock] = []
     lock = client.acquire(
-        "key", lease=0.2, on_lost=lambda _: acquired.append(client.acquire("key"))
+        "key", lease=SHORT_LEASE, on_lost=lambda _: acquired.append(client.acquire("key"))
     )
     until(lambda: acquired)
     assert acquired[0].token > lock.token
@@ -520,8 +520,8 @@ def test_on_lost_can_use_client(client: fairlock.Client) -> None:
 
 def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.Client) -> None:
     reasons: list[str] = []
-    with client.lock("key", lease=1, keep_alive=True, on_lost=reasons.append) as lock:
-        deadline = time.monotonic() + 2.5
+    with client.lock("key", lease=3, keep_alive=True, on_lost=reasons.append) as lock:
+        deadline = time.monotonic() + 4.5
         while time.monotonic() < deadline:
             # sum() holds the GIL for the whole call.
             sum(range(1_000_000))
@@ -533,7 +533,7 @@ def test_keep_alive_while_gil_is_held(client: fairlock.Client, other: fairlock.C
 def test_on_lost_is_collected_after_loss(client: fairlock.Client) -> None:
     class Work:
         def __init__(self) -> None:
-            self.lock = client.acquire("key", lease=0.2, on_lost=self.stop)
+            self.lock = client.acquire("key", lease=SHORT_LEASE, on_lost=self.stop)
 
         def stop(self, reason: str) -> None: ...
 

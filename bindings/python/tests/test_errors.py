@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import fairlock
-from conftest import FakeServer, until
+from conftest import SHORT_LEASE, FakeServer, until
 
 Responder = Callable[[list[str]], "str | None"]
 MakeServer = Callable[[Responder], FakeServer]
@@ -80,7 +80,7 @@ def test_refused(fake_server: MakeServer, code: str) -> None:
 def test_authentication() -> None:
     with fairlock.Server(secret="open sesame") as server:
         for error in raised_by(
-            lambda client: client.acquire("key"), server.address, secret="guess", connect_timeout=1
+            lambda client: client.acquire("key"), server.address, secret="guess"
         ):
             assert type(error) is fairlock.Refused and error.code == "auth"
             assert "guess" not in str(error) and "sesame" not in str(error)
@@ -108,7 +108,7 @@ def test_lock_lost(client: fairlock.Client, other: fairlock.Client, address: str
 
     async def main() -> None:
         async with fairlock.AsyncClient(address) as client:
-            lock = await client.acquire("key", lease=0.2)
+            lock = await client.acquire("key", lease=SHORT_LEASE)
             assert await lock.wait_lost() == "expired"
             with pytest.raises(fairlock.LockLost) as error:
                 await lock.renew()

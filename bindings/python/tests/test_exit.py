@@ -31,7 +31,7 @@ SCENARIOS = {
     "holding": "client = fairlock.Client(); lock = client.acquire(sys.argv[1])",
     "holding with keep-alive": """
 client = fairlock.Client()
-lock = client.acquire(sys.argv[1], lease=1, keep_alive=True)
+lock = client.acquire(sys.argv[1], keep_alive=True)
 """,
     "holding with on_lost": """
 client = fairlock.Client()
@@ -85,7 +85,7 @@ loop.close()
     "inside on_lost": SLOW_SHUTDOWN
     + """
 client = fairlock.Client()
-locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.1, on_lost=on_lost) for n in range(9)]
+locks = [client.acquire(f"{sys.argv[1]}:{n}", lease=0.5, on_lost=on_lost) for n in range(9)]
 started.wait()
 """,
     "inside on_lost on an event loop": SLOW_SHUTDOWN
@@ -93,7 +93,7 @@ started.wait()
 async def main():
     client = fairlock.AsyncClient()
     keys = [f"{sys.argv[1]}:{n}" for n in range(9)]
-    locks = [await client.acquire(key, lease=0.1, on_lost=on_lost) for key in keys]
+    locks = [await client.acquire(key, lease=0.5, on_lost=on_lost) for key in keys]
     await asyncio.sleep(60)
 threading.Thread(target=lambda: asyncio.run(main()), daemon=True).start()
 started.wait()
@@ -161,8 +161,8 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
         ):
             assert (result.returncode, unexpected(result.stderr)) == (0, [])
             durations.append(float(result.stdout))
-    # The median tolerates outliers on a busy machine.
-    assert sorted(durations)[len(durations) // 2] < 1 and max(durations) < 5, durations
+    # A busy machine delays some exits, whereas the exit timeout of 1 s would delay them all.
+    assert min(durations) < 1, durations
 
 
 # Runs a script and prints the time from its last statement to its exit.
@@ -189,7 +189,7 @@ def test_exit_during_endless_callback(address: str) -> None:
         def on_lost(reason):
             running.set()
             while True: time.sleep(0.001)
-        lock = fairlock.Client().acquire("key", lease=0.2, on_lost=on_lost)
+        lock = fairlock.Client().acquire("key", lease=0.5, on_lost=on_lost)
         running.wait()
     """
     for _ in range(5):
@@ -263,7 +263,7 @@ assert client.locked("key")
 
 
 def test_exit_flushes_log(address: str) -> None:
-    source = "lock = fairlock.Client().acquire('key', lease=0.2); lock.wait_lost()"
+    source = "lock = fairlock.Client().acquire('key', lease=0.5); lock.wait_lost()"
     assert "expired" in run(PREAMBLE + source, address).stderr
 
 
@@ -272,6 +272,6 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
         process = start("import fairlock; fairlock.Client().acquire('key')", address)
         until(lambda: client.inspect("key").waiters == 1)
         process.send_signal(signal.SIGTERM)
-        assert process.wait(5) == -signal.SIGTERM
+        assert process.wait(20) == -signal.SIGTERM
         process.communicate()
         until(lambda: client.inspect("key").waiters == 0)

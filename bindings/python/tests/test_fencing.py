@@ -6,13 +6,14 @@ from contextlib import closing
 import pytest
 
 import fairlock
+from conftest import SHORT_LEASE
 from fairlock.dbapi import fenced
 
 
 def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Client) -> None:
     with closing(sqlite3.connect(":memory:")) as db:
         db.execute("CREATE TABLE writers (name text)")
-        expired = client.acquire("key", lease=0.1)
+        expired = client.acquire("key", lease=SHORT_LEASE)
         db.execute(expired.fence_sql("sqlite").table)
         with other.lock("key") as successor, fenced(db, successor):
             db.execute("INSERT INTO writers VALUES ('successor')")
@@ -22,7 +23,7 @@ def test_stale_holder_cannot_write(client: fairlock.Client, other: fairlock.Clie
 
 
 def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlock.Client) -> None:
-    expired = client.acquire("key", lease=0.1).fence_sql("sqlite")
+    expired = client.acquire("key", lease=SHORT_LEASE).fence_sql("sqlite")
     with other.lock("key") as lock, closing(sqlite3.connect(":memory:")) as db:
         current = lock.fence_sql("sqlite")
         for statement in current.table, current.claim, expired.claim, current.check:

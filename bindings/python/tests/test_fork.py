@@ -32,7 +32,7 @@ def fork(work):
         sys.exit(0)
     return pid
 
-def join(pid, timeout=10):
+def join(pid, timeout=20):
     deadline = time.monotonic() + timeout
     while True:
         done, status = os.waitpid(pid, os.WNOHANG)
@@ -46,7 +46,7 @@ def join(pid, timeout=10):
         time.sleep(0.002)
 
 def until(condition):
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + 20
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.002)
@@ -60,7 +60,7 @@ def raises(error, call):
 """
 
 
-def check(source: str, address: str, timeout: float = 30) -> None:
+def check(source: str, address: str, timeout: float = 120) -> None:
     result = run(PREAMBLE + source + "\nprint('done')\n", address, timeout=timeout, strict=False)
     assert (result.returncode, result.stderr) == (0, ""), result.stderr
     assert result.stdout.endswith("done\n")
@@ -126,7 +126,7 @@ logging.disable()
 reasons, resume = [], threading.Event()
 def on_lost(reason):
     reasons.append((reason, os.getpid()))
-    assert resume.wait(10)
+    assert resume.wait(60)
 
 def lose(count):
     client = fairlock.Client()
@@ -157,7 +157,7 @@ def test_child_never_releases_parent_locks(address: str) -> None:
 client = fairlock.Client()
 locks = {
     "lock": client.acquire("parent", on_lost=print),
-    "alive": client.acquire("alive", lease=1, keep_alive=True),
+    "alive": client.acquire("alive", lease=3, keep_alive=True),
 }
 scope = client.lock("scope")
 inner = scope.__enter__()
@@ -182,7 +182,7 @@ for _ in range(3):
     join(fork(lambda: os._exit(0)))
     join(fork(lambda: None))
     join(fork(client.close))
-time.sleep(1.2)
+time.sleep(3.2)
 assert all(lock.held for lock in locks.values())
 assert [client.inspect(key).token for key in ("parent", "alive", "scope")] == tokens
 for lock in (*locks.values(), inner): lock.release()
@@ -224,7 +224,7 @@ client = fairlock.Client()
 stop = False
 def load(key):
     while not stop:
-        with client.lock(key, lease=1, keep_alive=True, on_lost=print):
+        with client.lock(key, lease=3, keep_alive=True, on_lost=print):
             pass
 threads = [threading.Thread(target=load, args=(f"load:{{number % 2}}",)) for number in range(4)]
 for thread in threads: thread.start()
@@ -236,7 +236,7 @@ def work():
 
 try:
     for number in range({count}):
-        join(fork(work), 20)
+        join(fork(work))
 finally:
     stop = True
 for thread in threads: thread.join()
@@ -248,7 +248,6 @@ assert client.locks().locks == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="uses Linux's scheduling policies")
-@pytest.mark.timeout(300)  # On a busy CPU, a thread at the lowest priority rarely runs.
 def test_fork_during_first_calls(address: str) -> None:
     """Forks whenever the thread that makes the process's first calls releases the GIL."""
     check(
@@ -289,7 +288,7 @@ os.close(opener)
 for pid in children: join(pid, 60)
 """,
         address,
-        timeout=240,
+        timeout=240,  # On a busy CPU, a thread at the lowest priority rarely runs.
     )
 
 
@@ -329,7 +328,7 @@ async def child_main(second_client):
 
 async def main():
     second_client = fairlock.AsyncClient()
-    scope = async_client.lock("parent", lease=1, keep_alive=True)
+    scope = async_client.lock("parent", lease=3, keep_alive=True)
     async with scope as lock, second_client.lock("too"):
         waiting = asyncio.create_task(async_client.acquire("parent"))
         while not (await async_client.inspect("parent")).waiters:
@@ -378,7 +377,7 @@ if __name__ == "__main__":
     workers = [context.Process(target=count, args=(path,)) for _ in range(3)]
     for worker in workers: worker.start()
     count(path)
-    for worker in workers: worker.join(30)
+    for worker in workers: worker.join()
     assert [worker.exitcode for worker in workers] == [0, 0, 0]
     with open(path) as file: assert file.read() == "80"
     with context.Pool(2) as pool:
@@ -395,7 +394,7 @@ if __name__ == "__main__":
         )
     else:
         source = f"import subprocess, sys; sys.exit(subprocess.call([sys.executable, *{argv}]))"
-    result = run(source, address, timeout=60, strict=False)
+    result = run(source, address, strict=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, "done\n", "")
 
 

@@ -70,7 +70,7 @@ logged = []
 logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
 def lose(key):
     seen = []
-    lock = client.acquire(key, lease=0.2, on_lost=lambda _: seen.append(client.status()))
+    lock = client.acquire(key, lease=0.5, on_lost=lambda _: seen.append(client.status()))
     assert lock.wait_lost() == "expired"
     until(lambda: seen and key in logged)
 if (pid := os.fork()) == 0:

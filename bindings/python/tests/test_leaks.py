@@ -8,13 +8,8 @@ import pathlib
 import threading
 from collections.abc import Callable
 
-import pytest
-
 import fairlock
 from conftest import until
-
-# The memory tests make enough calls to exceed the default timeout on a loaded machine.
-pytestmark = pytest.mark.timeout(300)
 
 PAIRS = int(os.environ.get("FAIRLOCK_TEST_PAIRS", "20000"))
 

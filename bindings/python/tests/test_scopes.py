@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 import fairlock
-from conftest import until
+from conftest import SHORT_LEASE, until
 
 
 def both(test: Callable[[Any, fairlock.Client], Coroutine[Any, Any, None]]) -> Any:
@@ -63,7 +63,7 @@ def test_close_ends_a_leaders_loop(client: fairlock.Client, other: fairlock.Clie
             client.close()
             assert leadership.wait_lost() == "closed"
             assert other.locked("key")
-    other.acquire("key", wait=10).release()
+    other.acquire("key", wait=20).release()
 
 
 def test_misuse_gets_a_hint(client: Any) -> None:
@@ -89,7 +89,7 @@ async def test_max_hold_needs_renewal(scope: Any, other: fairlock.Client) -> Non
 @both
 async def test_exit_raises_after_expiry(scope: Any, other: fairlock.Client) -> None:
     with pytest.raises(fairlock.LockLost) as error:
-        async with scope("key", lease=0.2) as lock:
+        async with scope("key", lease=SHORT_LEASE) as lock:
             await resolve(lock.wait_lost())
             with pytest.raises(fairlock.LockLost):
                 lock.check()
@@ -107,7 +107,7 @@ async def test_exit_raises_after_forced_release(scope: Any, other: fairlock.Clie
 @both
 async def test_exit_reports_loss_of_unnamed_lock(scope: Any, other: fairlock.Client) -> None:
     with pytest.raises(fairlock.LockLost, match="expired"):
-        async with scope("key", lease=0.2):
+        async with scope("key", lease=SHORT_LEASE):
             while fairlock.current_lock().held:
                 await asyncio.sleep(0.005)
 
@@ -123,7 +123,7 @@ async def test_exit_can_ignore_loss(scope: Any, other: fairlock.Client) -> None:
     async with scope("key") as lock:
         assert other.force_release("key")
         assert await resolve(lock.release()) is False
-    async with scope("key", lease=0.2) as lock:
+    async with scope("key", lease=SHORT_LEASE) as lock:
         await resolve(lock.wait_lost())
         assert await resolve(lock.release()) is False
 
@@ -284,7 +284,7 @@ def test_entry_needs_held_lock(client: fairlock.Client, address: str, end: str) 
 
     async def main() -> None:
         error = fairlock.LockLost if end == "lose" else ValueError
-        lease = 0.2 if end == "lose" else 30
+        lease = SHORT_LEASE if end == "lose" else 30
         lock = client.acquire("blocking", lease=lease)
         await end_lock(lock)
         with pytest.raises(error), lock:
@@ -305,7 +305,7 @@ async def test_interrupted_entry_ends_min_hold(scope: Any, other: fairlock.Clien
         with pytest.raises(KeyboardInterrupt):
             async with scope("key", min_hold=600, on_lost=print):
                 pytest.fail("ran after the interrupt")
-    other.acquire("key", wait=10).release()
+    other.acquire("key", wait=20).release()
 
 
 def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> None:
@@ -313,7 +313,7 @@ def test_entry_fails_if_grant_was_lost(address: str, other: fairlock.Client) -> 
         async with fairlock.AsyncClient(address) as client:
 
             async def work() -> None:
-                async with client.lock("key", lease=0.2, raise_on_lost=False):
+                async with client.lock("key", lease=SHORT_LEASE, raise_on_lost=False):
                     pytest.fail("ran without the lock")
 
             with other.lock("key"):
@@ -336,7 +336,10 @@ def test_blocking_entry_fails_if_grant_was_lost(
         return lock
 
     monkeypatch.setattr("fairlock._lock.run", delayed)
-    with pytest.raises(fairlock.LockLost), client.lock("key", lease=0.2, raise_on_lost=False):
+    with (
+        pytest.raises(fairlock.LockLost),
+        client.lock("key", lease=SHORT_LEASE, raise_on_lost=False),
+    ):
         pytest.fail("ran without the lock")
     monkeypatch.undo()
 

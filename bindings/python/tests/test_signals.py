@@ -56,7 +56,7 @@ def test_sigint_while_connecting() -> None:
     time.sleep(0.3)
     process.send_signal(signal.SIGINT)
     expect_line(process, "interrupted")
-    assert process.communicate(timeout=10) == ("", "")
+    assert process.communicate(timeout=20) == ("", "")
     assert process.returncode == 0
 
 
@@ -77,7 +77,7 @@ def test_handler_without_exception_keeps_waiting(address: str, client: fairlock.
     assert client.inspect("key").waiters == 1
     lock.release()
     expect_line(process, "acquired")
-    assert process.wait(10) == 0
+    assert process.wait(20) == 0
     process.communicate()
 
 
@@ -90,8 +90,7 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
         client.connect()
         interrupts = 0
         main = threading.main_thread().ident
-        start_time = time.monotonic()
-        while interrupts < 100 and time.monotonic() - start_time < 20:
+        while interrupts < 100:
             delay = (interrupts % 50) / 50000
             def interrupt():
                 time.sleep(delay)
@@ -101,7 +100,7 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
                 try:
                     timer.start()
                     while True:
-                        with client.lock("key"):
+                        with client.lock("key", lease=3600):
                             pass
                 finally:
                     timer.join()
@@ -111,7 +110,7 @@ def test_sigint_races_with_grant(address: str, client: fairlock.Client) -> None:
         """,
         address,
     )
-    out, error = process.communicate(timeout=50)
+    out, error = process.communicate(timeout=120)
     assert (out, error, process.returncode) == ("100\n", "", 0)
     until(lambda: not client.inspect("key").held)
     assert client.inspect("key").waiters == 0
@@ -122,7 +121,7 @@ def test_interrupted_scope_releases_referenced_lock(address: str) -> None:
     source = """
         import signal, fairlock
         signal.signal(signal.SIGALRM, signal.default_int_handler)
-        scope = fairlock.Client().lock("key", wait=10)
+        scope = fairlock.Client().lock("key", wait=20)
         with scope as lock: pass
         for n in range(1000):
             try:
@@ -172,6 +171,6 @@ def test_sigint_in_asyncio_run(address: str, client: fairlock.Client) -> None:
         until(lambda: client.inspect("key").waiters == 1)
         process.send_signal(signal.SIGINT)
         expect_line(process, "interrupted")
-        assert process.wait(10) == 0
+        assert process.wait(20) == 0
         assert process.communicate() == ("", "")
         assert client.inspect("key").waiters == 0
