@@ -4,11 +4,13 @@ import assert from 'node:assert/strict'
 import { getEventListeners } from 'node:events'
 import test from 'node:test'
 import {
+  block,
   eventually,
   mockServer,
   newClient,
   newKey,
   rejection,
+  SHORT_LEASE_MS,
   sleep,
   startServer,
   waiterCount,
@@ -164,11 +166,10 @@ test('abort after the grant has no effect', async (t) => {
 
 test('a loss aborts an acquire that is granted in the same batch', async (t) => {
   const client = newClient(t, server)
-  const outer = await client.acquire(newKey(), { leaseMs: 500 })
+  const outer = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
   const key = newKey()
   const inner = rejection(client.acquire(key, { signal: outer.lostSignal, leaseMs: 600_000 }))
   // Block the event loop until the grant and the loss are both queued.
-  const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
   while (outer.held) block(10)
   block(100)
   assert.equal(await inner, outer.lostSignal.reason)

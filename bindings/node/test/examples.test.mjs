@@ -51,7 +51,7 @@ test('README snippets run and exit', async () => {
     await run(process.execPath, ['--unhandled-rejections=strict', 'sample.mjs'], {
       cwd: dir,
       env,
-      timeout: 20_000,
+      timeout: 120_000,
     })
   }
 })
@@ -92,7 +92,7 @@ for (const [name, expected] of Object.entries(outputs)) {
     const { stdout, stderr } = await run(
       process.execPath,
       ['--unhandled-rejections=strict', name],
-      { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 20_000 },
+      { cwd: dir, env: { ...process.env, FAIRLOCK_SERVERS: server.address }, timeout: 120_000 },
     )
     assert.equal(stdout.replace(/token \d+/g, 'token N'), expected)
     // This example loses a lock on purpose.

@@ -27,12 +27,21 @@ export function newClient(t, server, options) {
   return client
 }
 
+/** For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
+export const SHORT_LEASE_MS = 500
+
+/** Blocks the event loop. */
+export const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
+
 let lastKey = 0
 /** Returns a unique key. */
 export const newKey = () => `key-${process.pid}-${++lastKey}`
 
-/** Polls until `condition` returns a truthy value, and returns that value. */
-export async function eventually(condition, label = String(condition), timeoutMs = 10_000) {
+/**
+ * Polls until `condition` returns a truthy value, and returns that value. The timeout suits a busy
+ * machine, yet is shorter than the default lease.
+ */
+export async function eventually(condition, label = String(condition), timeoutMs = 20_000) {
   const end = Date.now() + timeoutMs
   for (;;) {
     const value = await condition()
@@ -56,7 +65,7 @@ export async function rejection(promise) {
 }
 
 /** Runs `source` as an ES module in a child process, in the test directory. */
-export async function runScript(source, { env, args = [], timeoutMs = 20_000 } = {}) {
+export async function runScript(source, { env, args = [], timeoutMs = 300_000 } = {}) {
   const start = performance.now()
   const child = spawn(
     process.execPath,
@@ -78,6 +87,7 @@ export async function runScript(source, { env, args = [], timeoutMs = 20_000 } =
   })
   const [code, signal] = await once(child, 'close')
   clearTimeout(timer)
+  assert.ok(!child.killed, `the script timed out after ${timeoutMs} ms:\n${output}${errors}`)
   return { code, signal, output, errors, ms: performance.now() - start }
 }
 

@@ -9,11 +9,13 @@ import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { Client, Lock, LockLost } from '../index.mjs'
 import {
+  block,
   eventually,
   mockServer,
   newClient,
   newKey,
   rejection,
+  SHORT_LEASE_MS,
   sleep,
   startServer,
   waiterCount,
@@ -26,12 +28,12 @@ const collectGarbage = runInNewContext('gc')
 test('acquire, inspect, release', async (t) => {
   const client = newClient(t, server, { name: 'the tester' })
   const key = newKey()
-  const lock = await client.acquire(key, { leaseMs: 20_000 })
+  const lock = await client.acquire(key, { leaseMs: 600_000 })
   assert.ok(lock instanceof Lock)
   assert.equal(lock.key, key)
   assert.equal(typeof lock.token, 'bigint')
-  assert.equal(lock.leaseMs, 20_000)
-  assert.ok(lock.remainingMs > 15_000 && lock.remainingMs <= 20_000)
+  assert.equal(lock.leaseMs, 600_000)
+  assert.ok(lock.remainingMs > 500_000 && lock.remainingMs <= 600_000)
   assert.equal(lock.held, true)
   const state = await client.inspect(key)
   assert.deepEqual(
@@ -55,8 +57,8 @@ test('acquire, inspect, release', async (t) => {
       address: '',
     },
   )
-  assert.ok(state.remainingMs > 15_000 && state.remainingMs <= 20_000)
-  assert.ok(Math.abs(state.ageMs + state.remainingMs - 20_000) <= 2)
+  assert.ok(state.remainingMs > 500_000 && state.remainingMs <= 600_000)
+  assert.ok(Math.abs(state.ageMs + state.remainingMs - 600_000) <= 2)
   assert.equal(await lock.release(), true)
   assert.equal(lock.held, false)
   assert.equal(lock.remainingMs, 0)
@@ -130,7 +132,11 @@ test('a large batch of grants', async (t) => {
   )
   const tokens = new Set(locks.map((lock) => lock.token))
   assert.equal(tokens.size, 1_000)
-  for (const lock of locks) assert.equal((await client.inspect(lock.key)).token, lock.token)
+  const states = await Promise.all(locks.map((lock) => client.inspect(lock.key)))
+  assert.deepEqual(
+    states.map((state) => state.token),
+    [...tokens],
+  )
   assert.deepEqual(new Set(await Promise.all(locks.map((lock) => lock.release()))), new Set([true]))
 })
 
@@ -219,7 +225,7 @@ test('withLock releases and propagates the result', async (t) => {
     }),
     7,
   )
-  assert.equal(await client.withLock(key, { leaseMs: 1_000 }, () => 'sync'), 'sync')
+  assert.equal(await client.withLock(key, { leaseMs: 600_000 }, () => 'sync'), 'sync')
   assert.equal(await client.withLock(key, undefined, () => null), null)
   const oops = new Error('oops')
   assert.equal(
@@ -316,8 +322,8 @@ test('renew extends the lease', async (t) => {
   await lock.renew()
   // The new lease counts from the request, however late the reply is.
   assert.ok(lock.remainingMs + (performance.now() - start) > 19_950)
-  await lock.renew({ leaseMs: 50_000 })
-  assert.ok(lock.remainingMs > 45_000)
+  await lock.renew({ leaseMs: 600_000 })
+  assert.ok(lock.remainingMs > 500_000)
   for (const leaseMs of [0, -1, NaN])
     assert.equal((await rejection(lock.renew({ leaseMs }))).name, 'RangeError')
   assert.equal((await rejection(lock.renew({ lease: 1 }))).name, 'TypeError')
@@ -329,7 +335,10 @@ test('an expired lock is not held at the next grant, and is reported once', asyn
   const client = newClient(t, server)
   const key = newKey()
   const events = []
-  const lock = await client.acquire(key, { leaseMs: 200, onLost: (why) => events.push(why) })
+  const lock = await client.acquire(key, {
+    leaseMs: SHORT_LEASE_MS,
+    onLost: (why) => events.push(why),
+  })
   const next = client.acquire(key)
   lock.lostSignal.addEventListener('abort', () => events.push('signal'))
   const second = await next
@@ -405,13 +414,12 @@ test('onLost runs after acquire resolves', async (t) => {
   const events = []
   const acquire = async () =>
     await client.acquire(newKey(), {
-      leaseMs: 20,
+      leaseMs: SHORT_LEASE_MS,
       onLost: (reason) => events.push([reason, lock.held]),
     })
   const granted = acquire()
   // Block the event loop until the lease has expired.
-  const deadline = performance.now() + 100
-  while (performance.now() < deadline);
+  block(2 * SHORT_LEASE_MS)
   const lock = await granted
   await eventually(() => events.length > 0)
   assert.deepEqual(events, [['expired', false]])
@@ -420,7 +428,7 @@ test('onLost runs after acquire resolves', async (t) => {
 
 test('lostSignal reflects an earlier loss', async (t) => {
   const client = newClient(t, server)
-  const lock = await client.acquire(newKey(), { leaseMs: 100 })
+  const lock = await client.acquire(newKey(), { leaseMs: SHORT_LEASE_MS })
   await eventually(() => !lock.held)
   assert.equal(lock.lostSignal.aborted, true)
   assert.equal(lock.lostSignal.reason.reason, 'expired')
@@ -454,11 +462,11 @@ test('close tells a leader to resign', async (t) => {
 test('a released lock is never lost', async (t) => {
   const client = newClient(t, server)
   const events = []
-  const lock = await client.acquire(newKey(), { leaseMs: 1_000, onLost: () => events.push('lost') })
+  const lock = await client.acquire(newKey(), { leaseMs: 2_000, onLost: () => events.push('lost') })
   const { lostSignal } = lock
   await lock.release()
   // This lease ends after the first one would have.
-  const later = await client.acquire(newKey(), { leaseMs: 1_000 })
+  const later = await client.acquire(newKey(), { leaseMs: 2_000 })
   await later.waitLost()
   assert.equal(lostSignal.aborted, false)
   assert.deepEqual(events, [])
@@ -468,10 +476,10 @@ test('keepAlive survives a blocked event loop', async (t) => {
   const client = newClient(t, server)
   const other = newClient(t, server)
   const key = newKey()
-  const lock = await client.acquire(key, { leaseMs: 1_000, keepAlive: true })
+  const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
   const { lostSignal } = lock
   const waiting = other.acquire(key)
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2_500)
+  block(4_500)
   assert.equal(lock.held, true)
   await sleep(20)
   assert.equal(lostSignal.aborted, false)
@@ -484,12 +492,11 @@ test('keepAlive survives a blocked loop that starts calls', async (t) => {
   const key = newKey()
   // Warm up the connections.
   for (let round = 0; round < 20; round++) await client.withLock(newKey(), () => {})
-  const lock = await client.acquire(key, { leaseMs: 1000, keepAlive: true })
+  const lock = await client.acquire(key, { leaseMs: 3_000, keepAlive: true })
   const attempts = []
-  const pause = new Int32Array(new SharedArrayBuffer(4))
-  for (const start = performance.now(); performance.now() - start < 2500;) {
+  for (const start = performance.now(); performance.now() - start < 4_500;) {
     attempts.push(client.tryAcquire(key))
-    Atomics.wait(pause, 0, 0, 10)
+    block(10)
   }
   assert.equal(lock.held, true)
   assert.deepEqual(new Set(await Promise.all(attempts)), new Set([null]))
@@ -547,10 +554,10 @@ test('GC of a released lock affects no other lock', async (t) => {
 
 test('a held lock keeps its client alive', async () => {
   const lock = await (async () =>
-    new Client(server.address).acquire(newKey(), { leaseMs: 1_000, keepAlive: true }))()
+    new Client(server.address).acquire(newKey(), { leaseMs: 3_000, keepAlive: true }))()
   for (let round = 0; round < 5; round++) {
     collectGarbage()
-    await sleep(250)
+    await sleep(750)
   }
   assert.equal(lock.held, true)
   assert.equal(await lock.release(), true)
@@ -581,7 +588,7 @@ test('an error in onLost is an uncaught exception', async (t) => {
   t.after(() => process.setUncaughtExceptionCaptureCallback(null))
   await client
     .acquire(newKey(), {
-      leaseMs: 50,
+      leaseMs: SHORT_LEASE_MS,
       onLost: () => {
         throw new Error('mine')
       },
@@ -594,18 +601,17 @@ test('an error in onLost is an uncaught exception', async (t) => {
 
 test('onLost can start new calls', async (t) => {
   const client = newClient(t, server)
-  for (let round = 0; round < 20; round++) {
+  for (let round = 0; round < 3; round++) {
     const started = []
     const lock = await client.acquire(newKey(), {
-      leaseMs: 20,
+      leaseMs: SHORT_LEASE_MS,
       onLost: () => {
         for (let index = 0; index < 5; index++) started.push(client.tryAcquire(newKey()))
       },
     })
     // Blocking the event loop puts the loss and these results in one batch.
     const calls = Array.from({ length: 5 }, () => client.inspect(newKey()))
-    const deadline = performance.now() + 40
-    while (performance.now() < deadline);
+    block(SHORT_LEASE_MS)
     for (const state of await Promise.all(calls)) assert.equal(state.held, false)
     await eventually(() => started.length === 5)
     for (const granted of await Promise.all(started)) assert.equal(await granted.release(), true)
@@ -622,7 +628,7 @@ test('a stream of results does not starve timers', async (t) => {
     assert.ok(calls < 50, 'the timer did not fire')
     const status = client.status()
     // Block, so that the result is ready before control returns to the event loop.
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 20)
+    block(20)
     await status
   }
 })

@@ -7,6 +7,7 @@ import {
   newClient,
   newKey,
   runScript,
+  SHORT_LEASE_MS,
   sleep,
   startServer,
   waiterCount,
@@ -191,7 +192,7 @@ test('an uncaught error is reported normally', async () => {
 
 test('a lost lock causes a warning, but no unhandled rejection', async () => {
   const result = await runScript(`${prelude}
-    const lock = await client.acquire('${newKey()}', { leaseMs: 50 })
+    const lock = await client.acquire('${newKey()}', { leaseMs: ${SHORT_LEASE_MS} })
     const { lostSignal } = lock
     while (!lostSignal.aborted) await new Promise((resolve) => setTimeout(resolve, 5))
     await client.close()`)

@@ -6,7 +6,7 @@ import { finished } from 'node:stream/promises'
 import test from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
-import { newClient, newKey, rejection, startServer } from './helpers.mjs'
+import { block, newClient, newKey, rejection, SHORT_LEASE_MS, startServer } from './helpers.mjs'
 
 const server = await startServer()
 const roundTrip = (value) => JSON.parse(JSON.stringify(value))
@@ -55,8 +55,10 @@ test('a scope reports the loss that aborted its body', async (t) => {
 test('a scope does not start with a lost lock', async (t) => {
   const client = newClient(t, server)
   await client.status()
-  const scope = client.withLock(newKey(), { leaseMs: 100 }, () => assert.fail('the body ran'))
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_000)
+  const scope = client.withLock(newKey(), { leaseMs: SHORT_LEASE_MS }, () =>
+    assert.fail('the body ran'),
+  )
+  block(6 * SHORT_LEASE_MS)
   await assert.rejects(scope, { name: 'LockLost', reason: 'expired' })
 })
 
@@ -67,7 +69,7 @@ test('an aborted attach does not release the lock', async (t) => {
   const abort = new AbortController()
   const attaching = client.attach(key, token, { signal: abort.signal })
   // The result arrives, but cannot be delivered.
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200)
+  block(200)
   abort.abort()
   await assert.rejects(attaching, { name: 'AbortError' })
   await client.status()

@@ -82,8 +82,8 @@ test('the outcome is that of the acquire record', async (t) => {
     ['not_acquired', () => client.tryAcquire(key)],
     ['timeout', () => rejection(client.acquire(key, { waitMs: 1 }))],
     ['not_acquired', () => rejection(client.acquire(key, { deadline: 0 }))],
-    ['timeout', () => rejection(client.acquire(key, { deadline: performance.now() + 200 }))],
-    ['timeout', () => rejection(client.acquireAll([key, 'a'], { waitMs: 200 }))],
+    ['timeout', () => rejection(client.acquire(key, { deadline: performance.now() + 1_000 }))],
+    ['timeout', () => rejection(client.acquireAll([key, 'a'], { waitMs: 1_000 }))],
     ['cancelled', () => abort(null)],
     ['cancelled', () => abort(Object.assign(new LockLost(), { key: 'another' }))],
     ['cancelled', () => interrupt(closing, () => closing.close())],
@@ -186,15 +186,19 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
     let records = 0
     subscribe('fairlock:locks', () => records++)
     process.removeAllListeners('warning').on('warning', ({ code }) => console.log(code))
-    for (const sets of [1, 6]) {
+    let lastKey = 0
+    const keys = () => Array.from({ length: 20 }, () => 'burst-' + lastKey++)
+    for (const thousands of [1, 6]) {
       const client = new Client()
-      const keys = (set) => Array.from({ length: 1000 }, (_, key) => [sets, set, key].join())
       const locks = []
-      for (let set = 0; set < sets; set++) locks.push(await client.acquireAll(keys(set)))
+      // A set takes a round trip for each key, so acquire many small ones at once.
+      const acquire = () => client.acquireAll(keys(), { leaseMs: 600_000 })
+      for (let round = 0; round < thousands; round++)
+        locks.push(...(await Promise.all(Array.from({ length: 50 }, acquire))))
       // These records all arise before the event loop can publish one.
       for (const lock of locks) lock.detach()
       await client.close()
-      if (sets === 1) console.log(records)
+      if (thousands === 1) console.log(records)
     }`
   const { output } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
   assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')

@@ -86,7 +86,7 @@ test('the end of a worker releases no lock', async (t) => {
 
 test('the end of a worker stops renewal and closes its connections', async (t) => {
   const client = newClient(t, server)
-  for (const options of [{ leaseMs: 1_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
+  for (const options of [{ leaseMs: 3_000, keepAlive: true }, { releaseAfterDisconnectMs: 100 }]) {
     const key = newKey()
     const code = `globalThis.lock = await client.acquire(workerData.key, workerData.options)
       lock.lostSignal`
@@ -171,7 +171,7 @@ test('termination under load leaves no lock that is renewed', async (t) => {
   const client = newClient(t, server)
   const prefix = `${newKey()}/`
   const source = `
-    const options = { leaseMs: 2_000, keepAlive: true }
+    const options = { leaseMs: 5_000, keepAlive: true }
     const loop = async (key) => { for (;;) await client.withLock(key, options, (lock) => lock.lostSignal) }
     await client.status()
     for (let index = 0; index < 64; index++) loop(workerData.prefix + index)
