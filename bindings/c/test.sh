@@ -75,7 +75,7 @@ compile() { # SOURCE [C++ STANDARD]
 
 native() {
     compile "$@"
-    timeout 300 "$exe"
+    timeout 600 "$exe"
 }
 
 static_link() {

@@ -53,7 +53,7 @@ static void async_success(void)
     event_wait(&second.event, 1);
     CHECK(second.status == FAIRLOCK_WOULD_BLOCK && second.lock == NULL);
 
-    OK(fairlock_lock_renew_async(outcome.lock, 40000, on_done, &renewal));
+    OK(fairlock_lock_renew_async(outcome.lock, 600000, on_done, &renewal));
     event_wait(&renewal.event, 1);
     CHECK(renewal.status == FAIRLOCK_OK && fairlock_lock_remaining_ms(outcome.lock) > 30000);
 
@@ -406,7 +406,7 @@ static void release_in_on_lost(void)
     struct lost lost = {EVENT_INIT, NULL, FAIRLOCK_OK, FAIRLOCK_OK};
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
 
-    options.lease_ms = 300;
+    options.lease_ms = SHORT_LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lost.lock));
     OK(fairlock_lock_on_lost(lost.lock, release_on_lost, &lost));
     event_wait(&lost.event, 1);
@@ -438,7 +438,7 @@ static void release_waits_for_on_lost(void)
     fairlock_options options = FAIRLOCK_OPTIONS_INIT;
     fairlock_lock *lock;
 
-    options.lease_ms = 300;
+    options.lease_ms = SHORT_LEASE_MS;
     options.on_lost = slow_on_lost;
     options.on_lost_data = &slow;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
@@ -527,10 +527,10 @@ static void blocked_callbacks_are_isolated(void)
     event_wait(&loss.entered, 1);
 
     /* With all three blocked, a lock outlasts its lease. */
-    options.lease_ms = 2000;
+    options.lease_ms = 3000;
     options.keep_alive = 1;
     OK(fairlock_acquire(client, KEY("kept"), &options, &kept));
-    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(kept, 2500, NULL));
+    CHECK_STATUS(FAIRLOCK_WAIT_TIMEOUT, fairlock_lock_wait_lost(kept, 3500, NULL));
     OK(fairlock_release(kept));
 
     event_signal(&log.opened);

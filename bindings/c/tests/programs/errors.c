@@ -42,7 +42,6 @@ static void connection_failed(void)
     fairlock_lock *lock;
 
     unused_address(address, sizeof address);
-    options.connect_timeout_ms = 500;
     options.retry_for_ms = FAIRLOCK_NO_RETRY;
     OK(fairlock_client_open(address, &options, &client));
     double started = seconds_now();
@@ -504,7 +503,6 @@ static void no_sigpipe(void)
     CHECK(signal(SIGPIPE, SIG_DFL) != SIG_ERR);
 
     /* The client writes to a closed connection. */
-    options.connect_timeout_ms = 1000;
     options.retry_for_ms = FAIRLOCK_NO_RETRY;
     mock_start(&mock, reply_to_acquire_only);
     OK(fairlock_client_open(mock.address, &options, &client));

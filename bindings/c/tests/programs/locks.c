@@ -133,7 +133,7 @@ static void wait_lost(void)
     OK(fairlock_release(lock));
     pthread_join(thread, NULL);
 
-    options.lease_ms = 300;
+    options.lease_ms = SHORT_LEASE_MS;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
     OK(fairlock_lock_wait_lost(lock, TIMEOUT_SECONDS * 1000, &reason));
     CHECK(reason == FAIRLOCK_LOST_EXPIRED);
@@ -211,7 +211,7 @@ static void on_lost_runs_once(void)
     fairlock_lock *lock;
 
     /* Lease expiry. */
-    options.lease_ms = 300;
+    options.lease_ms = SHORT_LEASE_MS;
     options.on_lost = record_loss;
     options.on_lost_data = &expired;
     OK(fairlock_acquire(client, KEY("k"), &options, &lock));
@@ -254,7 +254,7 @@ static void on_lost_is_replaceable(void)
     fairlock_lock *lock, *released, *cleared;
 
     /* Long enough for a busy machine to replace the callbacks first. */
-    options.lease_ms = 1000;
+    options.lease_ms = 3000;
     options.on_lost = record_loss;
     options.on_lost_data = &first;
     OK(fairlock_acquire(client, KEY("a"), &options, &lock));

@@ -17,6 +17,9 @@
 /* Long enough for valgrind on a loaded machine. */
 #define TIMEOUT_SECONDS 60
 
+/* For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine. */
+#define SHORT_LEASE_MS 500
+
 #define CHECK(condition) check((condition) != 0, #condition, __FILE__, __LINE__)
 #define CHECK_STATUS(expected, call) check_status((expected), (call), #call, __FILE__, __LINE__)
 #define OK(call) CHECK_STATUS(FAIRLOCK_OK, call)

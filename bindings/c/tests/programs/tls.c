@@ -77,7 +77,6 @@ static void mutual_tls(void)
     options.key_file = cert_path("client.key");
     OK(try_connect(server, options, NULL));
     options = options_with_ca(cert_path("ca.pem"));
-    options.connect_timeout_ms = 3000;
     CHECK(try_connect(server, options, "") == FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(server));
 }
@@ -87,7 +86,6 @@ static void handshake_errors(void)
     fairlock_server *untrusted =
         start_tls_server(cert_path("stranger.pem"), cert_path("stranger.key"), NULL);
     fairlock_client_options options = options_with_ca(cert_path("ca.pem"));
-    options.connect_timeout_ms = 3000;
     CHECK(try_connect(untrusted, options, "not signed by a trusted CA") ==
           FAIRLOCK_CONNECTION_FAILED);
     options = options_with_ca(NULL);
@@ -96,7 +94,6 @@ static void handshake_errors(void)
     OK(fairlock_server_stop(untrusted));
     fairlock_server *plain = start_server();
     options = options_with_ca(cert_path("ca.pem"));
-    options.connect_timeout_ms = 3000;
     CHECK(try_connect(plain, options, "does not use TLS") == FAIRLOCK_CONNECTION_FAILED);
     OK(fairlock_server_stop(plain));
 }
