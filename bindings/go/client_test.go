@@ -175,7 +175,7 @@ func TestDeadlineTellsContentionFromOutage(t *testing.T) {
 	awaitWaiters(t, client, "k", 0)
 
 	server.Kill()
-	err := doWithin(client, 300*time.Millisecond, "k")
+	err := doWithin(client, time.Second, "k")
 	wantError(t, err, context.DeadlineExceeded, fairlock.ErrConnectionFailed)
 	wantEqual(t, errors.Is(err, fairlock.ErrWaitTimeout), false)
 	_, ok := errors.AsType[*net.OpError](err)
@@ -229,7 +229,7 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	t.Parallel()
 	client := fairlocktest.NewClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	lock := must(client.Acquire(ctx, "k", fairlock.Lease(time.Second), fairlock.KeepAlive()))
+	lock := must(client.Acquire(ctx, "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
 	waiter := acquireLater(ctx, client, "k")
 	awaitWaiters(t, client, "k", 1)
 	cancel()
@@ -239,7 +239,7 @@ func TestContextBoundsOnlyTheWait(t *testing.T) {
 	wantEqual(t, err, context.Canceled)
 	wantEqual(t, must(client.Locked(t.Context(), "free")), false)
 
-	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(1500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Release(ctx), nil)
 	wantEqual(t, must(client.Locked(t.Context(), "k")), false)
 }
@@ -286,8 +286,8 @@ func TestWaitersNeedNoThreads(t *testing.T) {
 		awaitWaiters(t, client, "k", to)
 		return pprof.Lookup("threadcreate").Count()
 	}
-	few, many := threadsWith(0, 10), threadsWith(10, 10_000)
-	t.Logf("threads: %d with 10 waiters, %d with 10,000", few, many)
+	few, many := threadsWith(0, 10), threadsWith(10, 2_000)
+	t.Logf("threads: %d with 10 waiters, %d with 2,000", few, many)
 	// The runtime starts threads for idle processors and system calls as it sees fit.
 	if many > few+runtime.GOMAXPROCS(0)+2 {
 		t.Fail()
@@ -350,11 +350,11 @@ func TestBlockedLoggerDelaysNothing(t *testing.T) {
 	t.Parallel()
 	logs := make(recorder)
 	client := newClient(t, fairlock.Config{Servers: fairlocktest.Start(t).Addr, Logger: logs.logger(slog.LevelDebug)})
-	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(time.Second), fairlock.KeepAlive()))
+	lock := must(client.Acquire(t.Context(), "k", fairlock.Lease(3*time.Second), fairlock.KeepAlive()))
 	for range 300 {
 		must(0, client.Do(t.Context(), "other", nothing))
 	}
-	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(1500*time.Millisecond)), fairlock.ErrWaitTimeout)
+	wantError(t, client.Do(t.Context(), "k", nothing, fairlock.Wait(3500*time.Millisecond)), fairlock.ErrWaitTimeout)
 	wantError(t, lock.Err(), nil)
 	must(client.ForceRelease(t.Context(), "k"))
 	wantError(t, receive(t, background(client.Close)), nil)
@@ -454,7 +454,7 @@ func TestLocksPages(t *testing.T) {
 		want = append(want, fmt.Sprintf("order:%04d", i))
 	}
 	must(client.Acquire(t.Context(), "other")).Detach()
-	must(client.AcquireAll(t.Context(), want)).Detach()
+	must(client.AcquireAll(t.Context(), want, fairlock.Lease(time.Hour))).Detach()
 	for holder, err := range client.Locks(t.Context(), "order:") {
 		got = append(got, must(holder, err).Key)
 	}

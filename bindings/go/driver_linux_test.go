@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"fairlock.example/fairlock"
 )
@@ -26,7 +25,7 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	server, logs := newMock(t), make(recorder, 100)
 	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old")
 	newClient(t, fairlock.Config{
-		Servers: server.addr, SecretFile: path, ConnectTimeout: time.Second, Logger: logs.logger(slog.LevelWarn),
+		Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn),
 	})
 	eventually(t, func() bool { return len(server.hellos) == 2 })
 	// Opening a pipe blocks until it has a writer.

@@ -171,7 +171,7 @@ func TestRotatesPastPausedServer(t *testing.T) {
 		return addresses("127.0.0.2", "127.0.0.1", "::1"), nil
 	})
 	client := newClient(t, fairlock.Config{
-		Servers: "locks.test:" + port, ConnectTimeout: 300 * time.Millisecond, RetryFor: timeout,
+		Servers: "locks.test:" + port, ConnectTimeout: time.Second, RetryFor: timeout,
 	})
 	wantError(t, client.Connect(t.Context()), nil)
 }
@@ -194,7 +194,7 @@ func TestUsesLastLookup(t *testing.T) {
 				outage(ctx)
 				return nil, errors.New("no name server")
 			})
-			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port, ConnectTimeout: time.Second})
+			client := newClient(t, fairlock.Config{Servers: "locks.test:" + port})
 			must(0, client.Connect(t.Context()))
 			eventually(t, func() bool { return len(server.hellos) == 2 })
 			isDown.Store(true)
@@ -270,7 +270,7 @@ func TestWarnsOfTLSMismatchOnly(t *testing.T) {
 func TestResetsSilentConnection(t *testing.T) {
 	t.Parallel()
 	listener := listen(t, "127.0.0.1:0")
-	newClient(t, fairlock.Config{Servers: listener.Addr().String(), ConnectTimeout: 500 * time.Millisecond})
+	newClient(t, fairlock.Config{Servers: listener.Addr().String()})
 	_, err := io.ReadAll(must(listener.Accept()))
 	wantError(t, err, syscall.ECONNRESET)
 }

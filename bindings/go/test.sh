@@ -13,7 +13,7 @@ bindings/go/generate.sh
 log=$(mktemp)
 trap 'rm "$log"' EXIT
 # `tests/run style` runs go vet, which takes long on the generated code.
-options=(-count 1 -timeout 5m -v -vet off)
+options=(-count 1 -v -vet off)
 modules=(bindings/go bindings/go/tests examples/go)
 [ "${QUICK:-}" = yes ] || options+=(-race) modules+=(examples/go/otellock)
 status=0

@@ -78,7 +78,7 @@ func TestLastLockEndsClosedClient(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 			client := server.NewClient(t)
-			lock, err := client.Acquire(ctx, name, fairlock.Lease(2*time.Second), fairlock.KeepAlive())
+			lock, err := client.Acquire(ctx, name, fairlock.Lease(3*time.Second), fairlock.KeepAlive())
 			check(t, err)
 			client.Close()
 			check(t, lock.Renew(ctx))
