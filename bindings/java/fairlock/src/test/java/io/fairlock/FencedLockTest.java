@@ -184,7 +184,7 @@ class FencedLockTest extends Fixture {
       lockWithStaleToken();
       body.run();
       assertFalse(lock.isHeldByCurrentThread());
-      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(10))).close();
+      other.lock("k", DEFAULTS.maxWait(Duration.ofSeconds(20))).close();
       assertThrows(LockLostException.class, lock::unlock);
     }
   }

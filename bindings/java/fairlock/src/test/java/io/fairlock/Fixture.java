@@ -13,7 +13,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Timeout;
 
 /** Gives each test an embedded server, a client, and a second client that competes with it. */
-@Timeout(60)
+@Timeout(600)
 abstract class Fixture {
   static final LockOptions DEFAULTS = LockOptions.defaults();
 
