@@ -135,7 +135,8 @@ job() { # NAME COMMAND...
     while [ "$(jobs -rp | wc -l)" -ge "${JOBS:-2}" ]; do wait -n; done
     names+=("$1")
     (
-        set -e
+        set -eE
+        trap 'echo "exit status $?: $BASH_COMMAND" >&2' ERR
         exe=$tmp/$1
         "${@:2}"
         touch "$exe.passed"
@@ -159,7 +160,7 @@ done
 job example-leader_election compile ../../examples/c/leader_election.c
 wait
 
-passed=0 failed=0
+passed=0 failures=()
 for name in "${names[@]}"; do
     log=$tmp/$name.log
     # The library catches panics, so they may not affect the exit status.
@@ -168,10 +169,15 @@ for name in "${names[@]}"; do
         passed=$((passed + count))
         echo "ok   $name ($count)"
     else
-        failed=$((failed + 1))
-        echo "FAIL $name"
-        head -n 100 "$log"
+        failures+=("$name")
     fi
+done
+failed=${#failures[@]}
+[ "$failed" = 0 ] || echo "failures:"
+for name in "${failures[@]}"; do
+    echo "FAIL $name"
+    # Omit the tests that passed and printed nothing.
+    sed '/^running /{N;/\nok /d}' "$tmp/$name.log" | head -n 100
 done
 echo "c: $passed passed, $failed failed"
 [ "$failed" = 0 ] && [ "$passed" -gt 0 ]

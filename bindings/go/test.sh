@@ -21,5 +21,17 @@ for module in "${modules[@]}"; do
     go -C "$module" test "${options[@]}" "$@" ./... 2>&1 | tee -a "$log" |
         grep -v '^=== ' || status=1
 done
+if [ $status != 0 ]; then
+    echo "failures:"
+    # Counting needs -v, which mixes the output of all tests. Print what `go test` would without it.
+    awk '
+        /^=== / { name = $3; next }
+        /^ *--- FAIL/ { printf "%s\n%s", $0, output[$3]; next }
+        /^ *--- |^(ok|\?) |^PASS$/ { name = ""; next }
+        /^(panic|fatal error): |^FAIL/ { name = "" }
+        name != "" { output[name] = output[name] $0 "\n"; next }
+        { print }
+    ' "$log"
+fi
 echo "go: $(grep -c -- '--- PASS' "$log") passed, $(grep -c -- '--- FAIL' "$log") failed"
 exit $status

@@ -21,4 +21,4 @@ if [ $# -eq 0 ]; then
     [ "${QUICK:-}" != yes ] || GLOBIGNORE='*/memory.*:*/package.*:*/types.*:*/deno.*'
     set -- test/*.test.mjs
 fi
-exec node --unhandled-rejections=strict --test --test-concurrency=2 "$@"
+exec node --unhandled-rejections=strict --test --test-reporter=spec --test-concurrency=2 "$@"

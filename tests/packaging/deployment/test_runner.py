@@ -41,6 +41,32 @@ def test_failure_is_reported(tmp_path, monkeypatch, body):
     assert result.returncode == 1 and "broken: go\n" in result.stdout
 
 
+REPORTS = {
+    "nextest": "  Summary [1s] 2 tests run: 1 passed, 1 failed\n{}\nerror: test run failed",
+    "cargo": "failures:\n{}\ntest result: FAILED. 1 passed; 1 failed",
+    "pytest": "=== FAILURES ===\n{}\n=== 1 failed, 1 passed in 0.1s ===",
+    "maven": "[ERROR] Failures:\n[ERROR] {}\n[INFO] noise\njava: 1 passed, 1 failed",
+    "conformance": "✗ {}\nconformance: 1 passed, 1 failed",
+    "check": "sizes: 1 passed, 0 failed\n{}\nclippy: 0 passed, 1 failed",
+}
+
+
+@pytest.mark.parametrize("runner", REPORTS)
+def test_run_ends_with_the_failures(tmp_path, monkeypatch, runner):
+    noise = "yes noise | head -n 200"
+    body = f"{noise}; echo '{REPORTS[runner].format('the message')}'; {noise}"
+    result = run_stubs(tmp_path, monkeypatch, "go style", go=body, style=PASSES)
+    _, report = result.stdout.split("failures of go\n")
+    for text in "the message", "/go.log", "tests/run go", "test.sh -run NAME":
+        assert text in report
+    assert "noise" not in report and report.endswith("\n2 passed, 1 failed\n")
+
+
+def test_failure_without_a_report_shows_the_end_of_the_log(tmp_path, monkeypatch):
+    result = run_stubs(tmp_path, monkeypatch, "go", go=f"echo cannot build; {PASSES}; false")
+    assert "failures of go\ncannot build\n" in result.stdout
+
+
 def test_repeated_suite_does_not_hide_a_failure(tmp_path, monkeypatch):
     fails_once = f'{PASSES}; ! mkdir "$LOGS/first"'
     assert run_stubs(tmp_path, monkeypatch, "style style", style=fails_once).returncode == 1
