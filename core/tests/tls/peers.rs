@@ -17,7 +17,9 @@ fn addresses() -> [String; 2] {
 }
 
 fn node(fixture: &Fixture, addresses: &[String; 2], own: usize, identity: &str) -> Server {
-    node_with(Settings::default(), fixture, addresses, own, identity)
+    let mut settings = Settings::default();
+    settings.discovery_timeout = DISCOVERY;
+    node_with(settings, fixture, addresses, own, identity)
 }
 
 fn node_with(
@@ -31,7 +33,8 @@ fn node_with(
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = settings.data_dir.is_none();
     settings.cluster_secret = Some(Secret::new("sixteen-byte-key"));
-    settings.discovery_timeout = DISCOVERY;
+    // This also limits the dials, and a dev build needs much CPU time for a TLS handshake.
+    settings.failure_timeout = Duration::from_secs(4);
     let [certificate, key] = fixture.identity(identity);
     Server::builder()
         .settings(settings)
@@ -45,6 +48,8 @@ fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
     let [certificate, key] = fixture.identity("client");
     let client = Client::builder()
         .servers(address)
+        .connect_timeout(TIMEOUT)
+        .retry_for(TIMEOUT)
         .ca_file(fixture.dir.join(ca))
         .cert_file(certificate)
         .key_file(key);
@@ -55,10 +60,10 @@ fn client(fixture: &Fixture, address: &str, ca: &str) -> Client {
 fn replicates_and_hands_off() {
     let fixture = Fixture::new();
     let addresses = addresses();
-    let first = node(&fixture, &addresses, 0, "server");
-    let second = node(&fixture, &addresses, 1, "server");
+    let [first, second] =
+        [0, 1].map(|own| node_with(Settings::default(), &fixture, &addresses, own, "server"));
     let client = client(&fixture, &addresses.join(","), "ca.pem");
-    let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
+    let lock = client.acquire("k").block().unwrap();
     let direct = self::client(&fixture, &addresses[0], "ca.pem");
     eventually("a synced standby", || {
         let status = direct.status().block().unwrap();
@@ -190,7 +195,7 @@ fn raft_commits() {
         node_with(settings, &fixture, &addresses, own, "server")
     });
     let client = client(&fixture, &addresses.join(","), "ca.pem");
-    let lock = client.acquire("k").wait(TIMEOUT).block().unwrap();
+    let lock = client.acquire("k").block().unwrap();
     assert_eq!(lock.release().block(), Ok(true));
     assert_eq!(client.status().block().unwrap().voters, Some(2));
 }

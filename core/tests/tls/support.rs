@@ -49,6 +49,7 @@ impl Fixture {
         Client::builder()
             .servers(server.address().to_string())
             .ca_file(self.dir.join("ca.pem"))
+            .connect_timeout(TIMEOUT)
     }
 
     pub(crate) fn client(&self, server: &Server) -> Client {

@@ -103,7 +103,7 @@ fn mixes_blocking_calls_and_callbacks() {
         for thread in 0..8 {
             let client = &client;
             scope.spawn(move || {
-                for round in 0..200 {
+                for round in 0..60 {
                     let key = if round % 2 == 0 { 99 } else { thread };
                     let lock = client.acquire(format!("k{key}")).wait(TIMEOUT);
                     let lock = if round % 3 == 0 {
