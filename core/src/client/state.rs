@@ -463,7 +463,9 @@ mod tests {
         shared.with(|state, now| {
             let completion: Completion = Box::new(|result| _ = complete.send(result.is_ok()));
             state.submit(Command::Connect, completion, now);
-            *state.dials.values_mut().next().unwrap() = Box::pin(async { panic!("broken dial") });
+            // Unlike `panic!`, this prints no backtrace, which can outlast the connect timeout.
+            let dial = async { std::panic::resume_unwind(Box::new("broken dial")) };
+            *state.dials.values_mut().next().unwrap() = Box::pin(dial);
         });
         tokio::spawn(driver::run(shared));
         assert_eq!(tokio::time::timeout(TIMEOUT, connected).await, Ok(Ok(true)));
