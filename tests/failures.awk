@@ -21,6 +21,10 @@ function end_runner(failed) {
     delete line[NR - TAIL]
 }
 
+# With --nocapture, a panic comes before cargo's report, which then has only the names.
+/^thread .* panicked at / && !in_report { panicked_at = NR }
+/^failures:$/ && !in_report && panicked_at > previous_end { print_tail() }
+
 /^ *Summary \[.*(failed|timed out)/ ||  # nextest
 /^failures:$/ ||                        # cargo test, and test.sh of C and Go
 /^=+ (ERRORS|FAILURES) =+$/ ||          # pytest

@@ -323,14 +323,13 @@ def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
     async def use() -> None:
         # After a missed wake-up, each call would hang, or wait a second or more for a ping.
-        async with timeout():
-            for _ in range(20):
-                async with client.lock("key"):
-                    pass
+        for _ in range(20):
+            async with client.lock("key"):
+                pass
 
     client = run_loop(make())
     for _ in range(2):
-        run_loop(use())
+        run_loop(asyncio.wait_for(use(), 20))
     run_loop(client.close())
 
 
@@ -371,7 +370,8 @@ def test_corked_release_is_sent_while_loop_blocks(
             _native.cork()
             release = lock.release()
             release.send(None)
-            assert acquired.wait(20)  # Blocks the loop.
+            # This blocks the loop. After 5 s, a ping would flush the release anyway.
+            assert acquired.wait(3)
             thread.join()
             release.close()
             _native.uncork()

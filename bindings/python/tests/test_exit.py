@@ -161,8 +161,8 @@ def test_exit_is_prompt_and_clean(address: str, client: fairlock.Client, scenari
         ):
             assert (result.returncode, unexpected(result.stderr)) == (0, [])
             durations.append(float(result.stdout))
-    # A busy machine delays some exits, whereas the exit timeout of 1 s would delay them all.
-    assert min(durations) < 1, durations
+    # The exit timeout is 1 s. The median tolerates outliers on a busy machine.
+    assert sorted(durations)[len(durations) // 2] < 1, durations
 
 
 # Runs a script and prints the time from its last statement to its exit.

@@ -365,7 +365,7 @@ client = fairlock.Client()
 
 def count(path):
     for _ in range(20):
-        with client.lock("counter"):
+        with client.lock("counter", lease=3600):
             with open(path) as file: number = int(file.read())
             with open(path, "w") as file: file.write(str(number + 1))
 

@@ -192,10 +192,10 @@ fn blocking_call_is_interruptible() {
         .acquire("k")
         .block_interruptible(Duration::from_millis(20), || {
             checks += 1;
-            checks < 3
+            checks < 40
         });
     let error = result.unwrap_err();
-    assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 3));
+    assert_eq!((error.kind(), checks), (&ErrorKind::Cancelled, 40));
     assert!(start.elapsed() < TIMEOUT);
     eventually("an empty queue", || waiters(&client, "k") == 0);
     let panics = std::panic::catch_unwind(|| {

@@ -11,6 +11,8 @@ use std::fs;
 use std::time::Duration;
 
 const DISCOVERY: Duration = Duration::from_millis(500);
+/// This also limits the dials, and a dev build needs much CPU time for a TLS handshake.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn addresses() -> [String; 2] {
     [(); 2].map(|()| Server::free_address().unwrap().to_string())
@@ -33,8 +35,7 @@ fn node_with(
     settings.node = Some(addresses[own].clone());
     settings.ephemeral = settings.data_dir.is_none();
     settings.cluster_secret = Some(Secret::new("sixteen-byte-key"));
-    // This also limits the dials, and a dev build needs much CPU time for a TLS handshake.
-    settings.failure_timeout = Duration::from_secs(4);
+    settings.failure_timeout = FAILURE_TIMEOUT;
     let [certificate, key] = fixture.identity(identity);
     Server::builder()
         .settings(settings)
@@ -93,7 +94,8 @@ fn untrusted_peer_does_not_serve() {
     serves_alone(&first_client);
     let _second = node(&fixture, &addresses, 1, "stranger");
     let second_client = client(&fixture, &addresses[1], "other-ca.pem");
-    let asked = second_client.acquire("k").wait(3 * DISCOVERY).block();
+    let election = FAILURE_TIMEOUT + 3 * DISCOVERY;
+    let asked = second_client.acquire("k").wait(election).block();
     assert!(asked.is_err(), "both nodes grant");
     serves_alone(&first_client);
     first.stop_blocking().unwrap();

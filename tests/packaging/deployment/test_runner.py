@@ -44,6 +44,7 @@ def test_failure_is_reported(tmp_path, monkeypatch, body):
 REPORTS = {
     "nextest": "  Summary [1s] 2 tests run: 1 passed, 1 failed\n{}\nerror: test run failed",
     "cargo": "failures:\n{}\ntest result: FAILED. 1 passed; 1 failed",
+    "nocapture": "a: 1 passed, 0 failed\nthread t panicked at f\n{}\nfailures:\n0 passed, 1 failed",
     "pytest": "=== FAILURES ===\n{}\n=== 1 failed, 1 passed in 0.1s ===",
     "maven": "[ERROR] Failures:\n[ERROR] {}\n[INFO] noise\njava: 1 passed, 1 failed",
     "conformance": "✗ {}\nconformance: 1 passed, 1 failed",
