@@ -64,8 +64,11 @@ export async function rejection(promise) {
   assert.fail(`resolved with ${String(value)} instead of being rejected`)
 }
 
+/** Shorter than the default lease, so that an expiry cannot hide a leaked lock. */
+const SCRIPT_TIMEOUT_MS = 28_000
+
 /** Runs `source` as an ES module in a child process, in the test directory. */
-export async function runScript(source, { env, args = [], timeoutMs = 300_000 } = {}) {
+export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIMEOUT_MS } = {}) {
   const start = performance.now()
   const child = spawn(
     process.execPath,

@@ -200,6 +200,7 @@ test('a burst of records is kept, and a larger one causes a warning', async () =
       await client.close()
       if (thousands === 1) console.log(records)
     }`
-  const { output } = await runScript(source, { env: { FAIRLOCK_SERVERS: server.address } })
+  const env = { FAIRLOCK_SERVERS: server.address }
+  const { output } = await runScript(source, { env, timeoutMs: 300_000 })
   assert.equal(output, '2000\nFAIRLOCK_LOG_DROPPED\n')
 })

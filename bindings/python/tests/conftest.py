@@ -33,6 +33,8 @@ logging.getLogger("asyncio").addFilter(lambda record: not record.msg.startswith(
 
 # For tests that wait for an expiry. A lease must exceed a round trip, even on a busy machine.
 SHORT_LEASE = 0.5
+# Shorter than the default lease, so that an expiry cannot hide a leaked lock.
+SCRIPT_TIMEOUT = 28
 
 _scripts: "list[subprocess.Popen[str]]" = []
 
@@ -76,7 +78,7 @@ def run(
     source: str,
     address: str = "",
     *arguments: str,
-    timeout: float = 120,
+    timeout: float = SCRIPT_TIMEOUT,
     strict: bool = True,
 ) -> subprocess.CompletedProcess[str]:
     """Run a script in a subprocess. `strict` turns warnings into errors."""

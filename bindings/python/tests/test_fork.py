@@ -10,7 +10,7 @@ import sys
 import pytest
 
 import fairlock
-from conftest import expect_line, run, start, until
+from conftest import SCRIPT_TIMEOUT, expect_line, run, start, until
 
 PREAMBLE = """
 import asyncio, gc, logging, multiprocessing, os, sys, threading, time, warnings
@@ -60,7 +60,7 @@ def raises(error, call):
 """
 
 
-def check(source: str, address: str, timeout: float = 120) -> None:
+def check(source: str, address: str, timeout: float = SCRIPT_TIMEOUT) -> None:
     result = run(PREAMBLE + source + "\nprint('done')\n", address, timeout=timeout, strict=False)
     assert (result.returncode, result.stderr) == (0, ""), result.stderr
     assert result.stdout.endswith("done\n")
@@ -243,7 +243,7 @@ for thread in threads: thread.join()
 assert client.locks().locks == []
 """,
         address,
-        timeout=300,
+        timeout=240,
     )
 
 
