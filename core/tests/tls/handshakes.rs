@@ -12,7 +12,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 /// A connection that the server closes sooner than this has not merely timed out.
-const STEP_TIMEOUT: Duration = Duration::from_millis(4500);
+const EARLIEST_TIMEOUT: Duration = Duration::from_millis(4500);
 
 #[test]
 fn handshake_limit_evicts_oldest() {
@@ -38,7 +38,7 @@ fn handshake_limit_evicts_oldest() {
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
     };
     ends(&mut first[0]);
-    assert!(begin.elapsed() < STEP_TIMEOUT);
+    assert!(begin.elapsed() < EARLIEST_TIMEOUT);
     for socket in first[1..].iter_mut().chain([&mut fourth]) {
         socket.set_nonblocking(true).unwrap();
         let error = socket.read(&mut [0; 10]).unwrap_err();
@@ -208,7 +208,7 @@ fn stalled_handshake_times_out() {
     let answered = std::thread::spawn(move || time_until_closed(answered, begin));
     for thread in stalled.into_iter().chain([answered]) {
         let after = thread.join().unwrap();
-        assert!(after >= STEP_TIMEOUT, "{after:?}");
+        assert!(after >= EARLIEST_TIMEOUT, "{after:?}");
     }
     fixture.client(&server).connected().block().unwrap();
 }
@@ -223,7 +223,7 @@ fn malformed_handshake_closes_connection() {
         .write_all(b"\x16\x03\x01\x00\x05hello, hello, hello")
         .unwrap();
     let after = time_until_closed(socket, begin);
-    assert!(after < STEP_TIMEOUT, "{after:?}");
+    assert!(after < EARLIEST_TIMEOUT, "{after:?}");
     fixture.client(&server).connected().block().unwrap();
 }
 
