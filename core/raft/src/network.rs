@@ -46,7 +46,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FRAME_BYTES: usize = 1 << 30;
 const MIN_READ_BYTES: usize = 1 << 10;
 const MAX_READ_BYTES: usize = 1 << 20;
-const PROGRESS: u8 = 0;
+pub(crate) const PROGRESS: u8 = 0;
 /// How long a new commit index waits for entries to travel with.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 

@@ -6,7 +6,7 @@
 
 use super::disk::MemoryDisk;
 use crate::files::Files;
-use crate::network::{PeerMessage, RaftCall};
+use crate::network::{PROGRESS, PeerMessage, RaftCall};
 use crate::storage::{LogContents, RecoveredMachine};
 use crate::types::{LogId, SnapshotMeta, Types, Vote, decode};
 use crate::wire;
@@ -135,6 +135,11 @@ impl CheckedStream {
                 "a response does not follow exactly one request",
             ));
         };
+        let Ok((response, [])) = decode_frame(response) else {
+            return Err(io::Error::other(
+                "the first write of a response is not one whole frame",
+            ));
+        };
         match Acknowledgement::parse(request, response)? {
             Some(acknowledgement) => acknowledgement.check(&Durable::read(&self.disk)?),
             None => Ok(()),
@@ -162,11 +167,8 @@ impl AsyncWrite for CheckedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        // The first write of a response offers its whole frame.
-        if poll.is_ready()
-            && let Ok((response, _)) = decode_frame(bytes)
-            && let Err(error) = self.check(response)
-        {
+        let begins_response = poll.is_ready() && !self.request.is_empty() && bytes != [PROGRESS];
+        if begins_response && let Err(error) = self.check(bytes) {
             let _ = self.violation.set(error);
         }
         poll
