@@ -167,8 +167,12 @@ impl AsyncWrite for CheckedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        let begins_response = poll.is_ready() && !self.request.is_empty() && bytes != [PROGRESS];
-        if begins_response && let Err(error) = self.check(bytes) {
+        // Either sign of a response suffices, so that no change of framing can disable the check.
+        let follows_request = !self.request.is_empty() && bytes != [PROGRESS];
+        if poll.is_ready()
+            && (follows_request || decode_frame(bytes).is_ok())
+            && let Err(error) = self.check(bytes)
+        {
             let _ = self.violation.set(error);
         }
         poll
