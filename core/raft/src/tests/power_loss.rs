@@ -238,6 +238,8 @@ async fn losing_the_deferred_mark_is_safe_for_a_voter() {
     }
 }
 
+/// Fails if an update of openraft lets a restarted node resume its term, either from its own vote
+/// or from the marked vote in a peer's response.
 #[tokio::test(start_paused = true)]
 async fn losing_the_deferred_mark_is_safe_for_the_winner() {
     let mut world = cluster(3).await;
