@@ -113,12 +113,23 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
         }
         None => (None, None, content),
     };
+    let action = action(rest)?;
+    let expects_event = matches!(
+        action,
+        Action::Expect { .. }
+            | Action::Receive { .. }
+            | Action::Disconnected { .. }
+            | Action::Connects { .. }
+    );
+    if when.is_some() && !expects_event {
+        return Err("only an expected event can have a time window".to_owned());
+    }
     Ok(Step {
         line,
         text: content.to_owned(),
         when,
         since,
-        action: action(rest)?,
+        action,
     })
 }
 
@@ -383,6 +394,7 @@ mod tests {
     fn errors_include_location() {
         for (text, location) in [
             ("do 1 acquire k", "f:1: "),
+            ("== a\ncovers Locks\n+1s a.x > T k", "f:3: "),
             ("== a\ncovers Clients\nb jumps", "f:3: "),
             ("== a\ncovers Clients\na.x ! z", "f:3: "),
             ("== a\nnode a", "f: a has no `covers` line"),
