@@ -19,15 +19,16 @@ impl RawClient {
         RawClient::over_tcp(TcpStream::connect(address).expect("connect"))
     }
 
-    /// Connects so that about 200 KB of unread replies block the server, instead of 4 MB.
+    /// Connects so that about 100 KB of unread replies block the server, instead of 4 MB.
     #[must_use]
     pub fn with_small_buffers(address: SocketAddr) -> RawClient {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None);
         let socket = socket.expect("create socket");
+        // Linux derives the size of the server's send buffer from the number of segments in flight
+        // and from their size, so both must be small.
         socket
-            .set_recv_buffer_size(64 << 10)
+            .set_recv_buffer_size(4 << 10)
             .expect("set socket option");
-        // Linux derives the size of the server's send buffer from the segment size.
         #[cfg(target_os = "linux")]
         socket.set_tcp_mss(1000).expect("set socket option");
         socket.connect(&address.into()).expect("connect");
