@@ -176,6 +176,7 @@ def test_renew(client: fairlock.Client) -> None:
     lock.renew()
     remaining = client.inspect("key").remaining
     assert remaining is not None and remaining > 500
+    lock.release()
 
 
 def test_try_acquire(client: fairlock.Client, other: fairlock.Client) -> None:

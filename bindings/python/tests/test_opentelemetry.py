@@ -210,18 +210,22 @@ def test_histograms_do_not_change_the_log(
     caplog.set_level(level)
     caplog.handler.setLevel(logging.NOTSET)
     sdk.instrument()  # A second call counts nothing twice.
-    with client.lock("key"):
+    with client.lock("measured"):
         time.sleep(0.05)
-    until(lambda: sdk.counts("fairlock.client.hold") == {"released": 1})
+    # Locks that earlier tests left held may expire meanwhile, and their clients still log.
+    until(lambda: sdk.counts("fairlock.client.hold").get("released") == 1)
     assert sdk.counts("fairlock.client.wait") == {"granted": 1} and len(sdk.spans()) == 1
     hold = sdk.metrics()["fairlock.client.hold"]
-    [point] = hold.data.data_points
-    assert hold.unit == "s" and 0.05 <= point.sum < 30 and list(point.attributes) == ["outcome"]
+    [point] = [p for p in hold.data.data_points if p.attributes == {"outcome": "released"}]
+    assert hold.unit == "s" and 0.05 <= point.sum < 30
     assert point.explicit_bounds[:2] == (0.001, 0.005)
 
     def events() -> list[str]:
-        names = [getattr(record, "fairlock_event", record.name) for record in caplog.records]
-        return [name for name in names if name != "connected"]
+        return [
+            getattr(record, "fairlock_event", record.name)
+            for record in caplog.records
+            if record.name != "fairlock" or vars(record)["fairlock_key"] == "measured"
+        ]
 
     until(lambda: events() == (["acquire", "release"] if level == logging.DEBUG else []))
 
