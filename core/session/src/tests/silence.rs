@@ -514,3 +514,27 @@ fn lease_shorter_than_round_trip_is_named() {
         assert!(error.to_string().contains("lease of 0.002s"), "{error}");
     }
 }
+
+#[test]
+fn replacing_a_silent_connection_verifies_locks() {
+    let mut h = Harness::new(&["a:1", "b:1"]);
+    h.accept_as(0, "active", "a:1", "a:1,b:1");
+    h.accept_as(1, "standby", "a:1", "a:1,b:1");
+    let lock = h.hold("k", 600_000, false).lock;
+    // The first connection loses `! ended`. This call makes the client dial a spare.
+    h.acquire("other", Wait::Forever);
+    for _ in 0..110 {
+        h.advance(100 * MS);
+        if h.sockets.get(&2).is_some_and(|spare| !spare.connected) {
+            h.accept_as(2, "active", "a:1", "a:1,b:1");
+        }
+        for (slot, line) in h.all_lines() {
+            match (slot, &line[..1]) {
+                (1 | 2, "P") => h.reply(slot, &line),
+                (2, "K") => h.reply(slot, &format!("K k stale {}", tag(&line))),
+                _ => {}
+            }
+        }
+    }
+    assert_eq!(h.lost, [(lock, LostReason::Taken)]);
+}
