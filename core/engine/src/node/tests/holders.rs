@@ -35,6 +35,20 @@ fn ended_grant_is_sent_to_the_newest_connections_of_its_client_and_user() {
 }
 
 #[test]
+fn own_forced_release_is_notified_after_the_attach_that_it_overtakes() {
+    let mut server = Harness::new(Config::default(), Durability::Fsync);
+    server.advance(0);
+    let client = hello(&mut server, "");
+    let old = server.acquire(client, "A k 30 -");
+    let new = old + 1;
+    server.stalled = Some(DiskQueue::Sync);
+    let requests = format!("D k {old} 30\nR k {new} force=1");
+    assert_eq!(server.request(client, &requests), "R k ok");
+    server.resume_disk();
+    assert_eq!(server.read(client), format!("D k {new}\n! ended k {new}"));
+}
+
+#[test]
 fn own_release_expiry_and_anonymous_holders_get_no_notification() {
     let mut server = Harness::start(|_| {});
     let (first, second) = (hello(&mut server, ""), hello(&mut server, ""));

@@ -65,6 +65,7 @@ fn forced_releases_name_both_clients() {
         // Passing a token on within one user is routine.
         (cron, "R app0 TOKEN"),
         (cron, "R app1 TOKEN force=1"),
+        (operator, "R app6 TOKEN force=1"),
         (app, "R app2 TOKEN"),
         (app, "R app3 1 force=1"),
         (cron, "D app4 TOKEN 30"),
