@@ -340,3 +340,25 @@ fn close_during_a_compaction_fsyncs_both_segments() {
         assert_eq!(node.after_power_loss(seed), node.position);
     }
 }
+
+#[test]
+fn recovery_of_empty_table_does_not_extend_later_grants() {
+    let mut active = Harness::with_keys(Durability::Write, 0);
+    let after = |seconds: u32| Now {
+        time: START.time.after(Millis(1000 * u64::from(seconds))),
+        wall: START.wall + seconds,
+    };
+    let (granted, restarted) = (after(10).time, after(60));
+    let recovered = recover(active.config, restarted, &active.disk.files()).unwrap();
+    let mut standby = Engine::new(EngineConfig::default(), 1);
+    standby.install(recovered.table);
+
+    let key = KeyRef::parse(b"k").unwrap();
+    let engine = &mut active.engine;
+    let connection = engine.connect("client");
+    engine.acquire(granted, connection, key, LEASE, Wait::No, None);
+    let records = engine.take_records().unwrap();
+    standby.apply(granted, &records).unwrap();
+    let row = standby.table().inspect(restarted.time, key).unwrap();
+    assert_eq!(row.remaining, Millis(LEASE.0 - 50_000));
+}
