@@ -117,3 +117,23 @@ fn leader_stays_the_leader() {
     let leader = standby.engine.table().leader(key("k"));
     assert_eq!(leader.map(|leader| leader.token), new);
 }
+
+#[test]
+fn retry_ends_one_grant_although_attaches_reuse_its_tag() {
+    let (mut f, [a]) = setup();
+    let acquire = |f: &mut Fixture, tag| {
+        let options = GrantOptions {
+            min_hold: Millis(10_000),
+            mode: Mode::Shared,
+            ..Millis(LEASE).into()
+        };
+        granted(f.engine.acquire(f.now, a, key("k"), options, Wait::No, tag))
+    };
+    for _ in 0..10 {
+        let old = acquire(&mut f, None).token;
+        attach(&mut f, a, old, tag(1, 0)).unwrap();
+    }
+    f.advance(2000);
+    acquire(&mut f, tag(1, 0));
+    assert_eq!(f.row("k").holders, 10);
+}
