@@ -252,6 +252,11 @@ impl InboundReply<'_> {
         if exchange.opcode() != Opcode::Cancel {
             pool.record_reply(request, self.is_result());
         }
+        if matches!(reply, Reply::Redirect { .. }) {
+            exchange.redirected = true;
+        } else if current && self.is_result() {
+            exchange.redirected = false;
+        }
         match *reply {
             // A status request does not need an active node, so its errors are all final.
             Reply::Error { code, text, .. }
