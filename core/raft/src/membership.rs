@@ -4,24 +4,41 @@ use crate::network::NodeIdentity;
 use crate::node::RaftNode;
 use crate::replica::COMMIT_TIMEOUT_FACTOR;
 use crate::types::{ClusterIdentity, RaftMember, Types, lock};
-use fairlock_engine::cluster::ChangeError;
+use fairlock_engine::cluster::{ChangeError, DialFailure};
 use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftStatus};
 use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::{io, mem};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const MAX_MEMBERS: usize = 16;
 
 type Changes = ChangeMembers<u64, RaftMember>;
 
+/// Why no cluster can be formed yet.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error(transparent)]
+    Unreachable(#[from] DialFailure),
+    #[error("{0}")]
+    Conflict(String),
+}
+
 /// Returns once this node belongs to a cluster. The first peer forms one if all peers are empty.
 pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
     let config = node.config();
     let mut logged = String::new();
+    let report_at = Instant::now() + config.failure_timeout * DialFailure::DELAY_FACTOR;
     while !node.raft.is_initialized().await.map_err(io::Error::other)? {
-        match discover_members(node).await {
+        let discovered = discover_members(node).await;
+        *lock(&node.bootstrap_failure) = match &discovered {
+            Err(Obstacle::Unreachable(failure)) if Instant::now() >= report_at => {
+                Some(failure.clone())
+            }
+            _ => None,
+        };
+        match discovered.map_err(|obstacle| obstacle.to_string()) {
             Ok(members) => {
                 if config.peers.first() == Some(&config.address)
                     && node.join(ClusterIdentity::new(node.network.id)).await?
@@ -42,11 +59,12 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
         }
         sleep(config.heartbeat_interval).await;
     }
+    *lock(&node.bootstrap_failure) = None;
     Ok(())
 }
 
 /// Returns the members of a new cluster, or the reason not to form one.
-async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, String> {
+async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, Obstacle> {
     let config = node.config();
     let mut members = BTreeMap::new();
     for (rank, address) in (0..).zip(&config.peers) {
@@ -62,13 +80,14 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
         // node itself may have stopped between storing the ID and initializing.
         if cluster.is_some() && id != node.network.id {
             let own = &config.address;
-            return Err(format!(
+            return Err(Obstacle::Conflict(format!(
                 "{address} is in a cluster; run `fairlock member add {own}`, after \
                  `fairlock recover` if that cluster has lost its majority"
-            ));
+            )));
         }
         if peers != config.peers {
-            return Err(format!("{address} has other peers: {}", peers.join(",")));
+            let reason = format!("{address} has other peers: {}", peers.join(","));
+            return Err(Obstacle::Conflict(reason));
         }
         members.insert(
             id,
@@ -82,14 +101,17 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
     Ok(members)
 }
 
-async fn identify(node: &RaftNode, address: &str) -> Result<NodeIdentity, String> {
+async fn identify(node: &RaftNode, address: &str) -> Result<NodeIdentity, DialFailure> {
     let config = node.config();
     if address == config.address {
         return Ok(node.identity());
     }
     let timeout = config.failure_timeout * 2;
     let identity = node.network.identify(address, timeout).await;
-    identity.map_err(|error| format!("cannot reach {address}: {error}"))
+    identity.map_err(|error| DialFailure {
+        peer: address.to_owned(),
+        reason: error.to_string(),
+    })
 }
 
 /// Executes an administrator's change on the leader.
@@ -110,7 +132,9 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
         cluster,
         advertise,
         ..
-    } = identify(node, &address).await?;
+    } = identify(node, &address)
+        .await
+        .map_err(|failure| failure.to_string())?;
     if let (Some(other), Some(own)) = (cluster, node.network.cluster.get())
         && other != *own
     {

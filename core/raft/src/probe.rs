@@ -11,6 +11,7 @@ use crate::health::{Probe, ProbeReport};
 use crate::network::{PeerConnection, PeerMessage};
 use crate::node::RaftNode;
 use crate::types::{decode, encode, lock};
+use fairlock_engine::cluster::DialFailure;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -76,11 +77,16 @@ async fn announce_recovery(node: Arc<RaftNode>, address: String) {
 async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
     let mut logged_at: Option<Instant> = None;
     loop {
-        if let Err(error) = probe_until_error(&node, id, &address).await
-            && logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL)
-        {
-            logged_at = Some(Instant::now());
-            tracing::debug!(peer = address, error = error.to_string(), "probe failed");
+        if let Err(error) = probe_until_error(&node, id, &address).await {
+            let failure = DialFailure {
+                peer: address.clone(),
+                reason: error.to_string(),
+            };
+            if logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
+                logged_at = Some(Instant::now());
+                tracing::debug!(peer = address, error = failure.reason, "probe failed");
+            }
+            lock(&node.probes).mark_failed(id, failure);
         }
         sleep(node.config().heartbeat_interval).await;
     }

@@ -40,6 +40,54 @@ fn status_fails_on_two_active_nodes() {
 }
 
 #[test]
+fn status_and_log_name_a_node_that_cannot_be_dialed() {
+    for (mode, is_new) in [("priority", false), ("raft", false), ("raft", true)] {
+        let mut cluster = Cluster::stopped(3, &["--cluster-mode", mode]);
+        (0..2).for_each(|index| cluster.start_node(index));
+        if !is_new {
+            cluster.start_node(2);
+            cluster.until_synced(0);
+            cluster.stop(2);
+        }
+        let mut misplaced = cluster.command(2);
+        misplaced.args(["--listen", "127.0.0.1:0"]);
+        let misplaced = Node::spawn(misplaced);
+
+        let servers = cluster.servers();
+        let status = || outcome(fairlock(["status", "--servers", &servers[0]]));
+        let expected = format!(
+            "{} cannot connect to {} (connection refused)",
+            servers[0], servers[2]
+        );
+        cluster.until_logged(0, &expected);
+        eventually("status reports the dial", || {
+            let status = status();
+            status.code == 1 && status.err.contains(&expected)
+        });
+        drop(misplaced);
+        cluster.start_node(2);
+        eventually("the report ends", || status().code == 0);
+    }
+}
+
+#[test]
+fn shared_advertise_fails_status_and_handoff() {
+    for mode in ["--cluster-mode=priority", "--cluster-mode=raft"] {
+        let mut cluster = Cluster::stopped(2, &[mode, "--advertise=127.0.0.1:1"]);
+        (0..2).for_each(|index| cluster.start_node(index));
+        let servers = format!("--servers={}", cluster.list());
+        cluster.until_logged(0, "both advertise 127.0.0.1:1");
+        eventually("status reports the address", || {
+            let status = outcome(fairlock(["status", &servers]));
+            status.code == 1 && status.err.contains("both advertise 127.0.0.1:1")
+        });
+        cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
+        let handoff = outcome(fairlock(["handoff", "127.0.0.1:1", &servers]));
+        assert!(handoff.err.contains("is ambiguous"), "{handoff:?}");
+    }
+}
+
+#[test]
 fn status_and_run_report_a_node_that_rejects_the_login() {
     let healthy = Server::start();
     let rejecting = Server::start_with(&[], &[("FAIRLOCK_SECRET", "other")]);

@@ -2,7 +2,7 @@
 //!
 //! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
 
-use crate::cluster::{ChangeError, HandoffError};
+use crate::cluster::{ChangeError, DialFailure, HandoffError};
 use crate::locks::{Histogram, LockTable};
 use crate::time::Time;
 use bytes::Bytes;
@@ -99,6 +99,9 @@ pub struct RaftStatus {
     pub leader: Option<String>,
     /// The committed members in priority order. Empty until this node has joined.
     pub members: Vec<MemberStatus>,
+    /// The running members to which this node cannot connect or, until it has joined a cluster, the
+    /// first such peer, running or not.
+    pub dial_failures: Vec<DialFailure>,
     /// The time to write and fsync each group of log entries and votes.
     pub fsync_times: Box<Histogram>,
 }

@@ -23,6 +23,25 @@ async fn bootstrap_needs_every_peer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dial_failure_is_reported_only_while_the_peer_runs() {
+    let mut world = World::running(3, 0).await;
+    world.nodes.iter_mut().for_each(|node| node.app.idle = true);
+    let count = |world: &World| world.nodes[0].app.status.dial_failures.len();
+    world.kill(2).await;
+    lock(&world.network)
+        .dial_times
+        .insert(0, Duration::from_secs(60));
+    world.run_for(10_000).await;
+    assert_eq!(count(&world), 0);
+    world.start(2);
+    world.run_for(4000).await;
+    assert_eq!(count(&world), 0);
+    world.until(|world| count(world) == 1).await;
+    world.kill(2).await;
+    world.until(|world| count(world) == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_discards_proposals() {
     let mut world = World::running(3, 0).await;
     let epoch = world.nodes[0].app.epoch.unwrap();

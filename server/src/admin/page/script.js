@@ -451,6 +451,9 @@ function banners(now) {
       `Two nodes were active until about ${shortTime.format(when)}. Two clients may have held the same key. The incidents list the conflicting holders that remained.`,
     )
   }
+  if (now.peer_problem !== null) {
+    add('warning', 'Problem between nodes:', `${escapeText(now.peer_problem)}.`)
+  }
   if (now.raft && down.length > 0) {
     add(
       'warning',

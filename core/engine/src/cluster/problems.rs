@@ -1,0 +1,76 @@
+//! Faults between nodes that only an operator can repair (Misconfiguration 5).
+//!
+//! They are reported, but affect neither the election nor readiness: a node cannot tell whether it
+//! or its peer is at fault.
+
+use super::handshake::sanitize;
+use crate::log_rate_limited;
+use crate::time::Time;
+
+/// A peer to which this node cannot connect.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("cannot reach {peer}: {reason}")]
+pub struct DialFailure {
+    /// The peer's `node` setting.
+    pub peer: String,
+    /// The latest error.
+    pub reason: String,
+}
+
+impl DialFailure {
+    /// Dials must fail for this many failure timeouts, so that a peer's restart is not reported.
+    pub const DELAY_FACTOR: u32 = 5;
+}
+
+/// A node's `node` and `advertise` settings.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeAddresses<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) advertise: &'a str,
+}
+
+/// Describes the dials of the node `own` that fail, or else two nodes that clients would confuse.
+pub(crate) fn describe(
+    own: &str,
+    failures: &[DialFailure],
+    nodes: &[NodeAddresses<'_>],
+) -> Option<String> {
+    let text = describe_failures(own, failures).or_else(|| describe_duplicate(nodes))?;
+    Some(sanitize(&text))
+}
+
+fn describe_failures(own: &str, failures: &[DialFailure]) -> Option<String> {
+    (!failures.is_empty()).then(|| {
+        let describe = |failure: &DialFailure| format!("{} ({})", failure.peer, failure.reason);
+        let peers = Vec::from_iter(failures.iter().map(describe)).join(", ");
+        format!("{own} cannot connect to {peers}; check `listen`, DNS, firewalls and credentials")
+    })
+}
+
+fn describe_duplicate(nodes: &[NodeAddresses<'_>]) -> Option<String> {
+    nodes.iter().enumerate().find_map(|(index, first)| {
+        let mut others = nodes[index + 1..].iter();
+        let second = others.find(|other| other.advertise == first.advertise)?;
+        Some(format!(
+            "{} and {} both advertise {}; give each node its own `advertise`",
+            first.node, second.node, first.advertise
+        ))
+    })
+}
+
+/// Logs a problem when it begins, changes or ends.
+#[derive(Default)]
+pub(crate) struct ProblemLog(Option<String>);
+
+impl ProblemLog {
+    pub(crate) fn update(&mut self, now: Time, problem: Option<String>) {
+        if problem == self.0 {
+            return;
+        }
+        match &problem {
+            Some(reason) => log_rate_limited!(now, warn, reason, "problem between nodes"),
+            None => log_rate_limited!(now, info, "problem between nodes ended"),
+        }
+        self.0 = problem;
+    }
+}
