@@ -175,7 +175,7 @@ type Change = fn(&mut Settings);
 
 #[test]
 fn rejects_invalid_cluster() {
-    let cases: [(&str, &str, Change); 11] = [
+    let cases: [(&str, &str, Change); 13] = [
         ("node", "must be one of `peers`", |s| {
             s.node = Some("d:1".into())
         }),
@@ -186,6 +186,12 @@ fn rejects_invalid_cluster() {
         }),
         ("peers", "not an address", |s| {
             s.peers = Some("127.0.0.1:1,b".into())
+        }),
+        ("peers", "malformed IPv6", |s| {
+            s.peers = Some("127.0.0.1:1,[::1%1]:1".into())
+        }),
+        ("advertise", "malformed IPv6", |s| {
+            s.advertise = Some("[::1%1]:1".into())
         }),
         ("peers", "at most 16", |s| {
             let all: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
