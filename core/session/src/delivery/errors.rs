@@ -79,7 +79,7 @@ pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
 
 /// Lists each address with its last failure since `since`, or else with its state.
 pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
-    let failure_of = |connection: &'a Connection| connection.last_error(since);
+    let failure_of = |connection: &'a Connection| last_error(pool, connection, since);
     let detail = |connection: &'a Connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
@@ -120,7 +120,9 @@ pub(crate) fn release_unconfirmed(
     timeout: Micros,
 ) -> Error {
     let (key, timeout) = (quote_key(key), seconds(timeout));
-    let mut details = describe(pool, |c| c.last_error(since).map(AttemptError::to_string));
+    let mut details = describe(pool, |c| {
+        last_error(pool, c, since).map(AttemptError::to_string)
+    });
     if !details.is_empty() {
         details = format!(" ({details})");
     }
@@ -130,6 +132,16 @@ pub(crate) fn release_unconfirmed(
     );
     let error = Error::new(ErrorKind::ReleaseUnconfirmed, message);
     with_last_cause(error, pool, |c| transport_error(c.failure()))
+}
+
+/// Prefers a rejection by another node behind the same address, which may be the active one.
+fn last_error<'a>(
+    pool: &'a Pool,
+    connection: &'a Connection,
+    since: Timestamp,
+) -> Option<&'a AttemptError> {
+    let rejection = pool.rejection(&connection.address, since);
+    rejection.or(connection.last_error(since))
 }
 
 /// Formats `address: detail` once for each address that has a detail.
