@@ -29,14 +29,17 @@ pub(crate) struct NodeAddresses<'a> {
     pub(crate) advertise: &'a str,
 }
 
-/// Describes the dials of the node `own` that fail, or else two nodes that clients would confuse.
+/// Describes the dials of the node `own` that fail, and two nodes that clients would confuse.
 pub(crate) fn describe(
     own: &str,
     failures: &[DialFailure],
     nodes: &[NodeAddresses<'_>],
 ) -> Option<String> {
-    let text = describe_failures(own, failures).or_else(|| describe_duplicate(nodes))?;
-    Some(sanitize(&text))
+    let problems = describe_failures(own, failures)
+        .into_iter()
+        .chain(describe_duplicate(nodes));
+    let text = Vec::from_iter(problems).join("; ");
+    (!text.is_empty()).then(|| sanitize(&text))
 }
 
 fn describe_failures(own: &str, failures: &[DialFailure]) -> Option<String> {
@@ -68,8 +71,10 @@ impl ProblemLog {
             return;
         }
         match &problem {
+            Some(reason) if self.0.is_none() => tracing::warn!(reason, "problem between nodes"),
+            // The error can differ for every dial.
             Some(reason) => log_rate_limited!(now, warn, reason, "problem between nodes"),
-            None => log_rate_limited!(now, info, "problem between nodes ended"),
+            None => tracing::info!("problem between nodes ended"),
         }
         self.0 = problem;
     }
