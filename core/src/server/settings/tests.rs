@@ -175,7 +175,7 @@ type Change = fn(&mut Settings);
 
 #[test]
 fn rejects_invalid_cluster() {
-    let cases: [(&str, &str, Change); 13] = [
+    let cases: [(&str, &str, Change); 14] = [
         ("node", "must be one of `peers`", |s| {
             s.node = Some("d:1".into())
         }),
@@ -192,6 +192,9 @@ fn rejects_invalid_cluster() {
         }),
         ("advertise", "malformed IPv6", |s| {
             s.advertise = Some("[::1%1]:1".into())
+        }),
+        ("advertise", "255 bytes", |s| {
+            s.advertise = Some(format!("a:{:0300}", 1))
         }),
         ("peers", "at most 16", |s| {
             let all: Vec<String> = (1..=17).map(|port| format!("127.0.0.1:{port}")).collect();
