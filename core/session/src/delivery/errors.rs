@@ -134,14 +134,18 @@ pub(crate) fn release_unconfirmed(
     with_last_cause(error, pool, |c| transport_error(c.failure()))
 }
 
-/// Prefers a rejection by another node behind the same address, which may be the active one.
+/// If the connection works, prefers a rejection by another node behind its address, which may be
+/// the active one.
 fn last_error<'a>(
     pool: &'a Pool,
     connection: &'a Connection,
     since: Timestamp,
 ) -> Option<&'a AttemptError> {
     let rejection = pool.rejection(&connection.address, since);
-    rejection.or(connection.last_error(since))
+    connection
+        .failure()
+        .or(rejection)
+        .or(connection.last_error(since))
 }
 
 /// Formats `address: detail` once for each address that has a detail.
