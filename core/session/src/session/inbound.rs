@@ -253,9 +253,9 @@ impl InboundReply<'_> {
             pool.record_reply(request, self.is_result());
         }
         if matches!(reply, Reply::Redirect { .. }) {
-            exchange.redirected = true;
+            exchange.handed_off |= pool.has_reached_own(request);
         } else if current && self.is_result() {
-            exchange.redirected = false;
+            exchange.handed_off = false;
         }
         match *reply {
             // A status request does not need an active node, so its errors are all final.
