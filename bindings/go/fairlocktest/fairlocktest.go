@@ -1,6 +1,7 @@
 // Package fairlocktest starts fairlock servers for tests.
 //
-// It runs the fairlock command, from $FAIRLOCK_BIN or else from the PATH.
+// It runs the fairlock command, from $FAIRLOCK_BIN or else from the PATH. Its servers and clients
+// ignore the other FAIRLOCK_* variables.
 package fairlocktest
 
 import (
@@ -79,10 +80,11 @@ func Start(t testing.TB, args ...string) *Server {
 // that it still holds are released, so that tests can share a server.
 func (s *Server) NewClient(t testing.TB) *fairlock.Client {
 	t.Helper()
-	client, err := fairlock.New(fairlock.Config{Servers: s.Addr})
+	created, err := testhook.NewClient(s.Addr)
 	if err != nil {
 		t.Fatalf("fairlocktest: %v", err)
 	}
+	client := created.(*fairlock.Client)
 	t.Cleanup(func() {
 		// The first Close keeps waiters from getting the keys, and the second awaits the releases.
 		client.Close()

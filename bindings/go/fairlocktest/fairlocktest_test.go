@@ -29,6 +29,14 @@ func TestLeavesNoLockToNextTest(t *testing.T) {
 	}
 }
 
+func TestIgnoresEnvironment(t *testing.T) {
+	t.Setenv("FAIRLOCK_TLS", "true")
+	t.Setenv("FAIRLOCK_SECRET_FILE", "/no/such/file")
+	if err := NewClient(t).Connect(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestExplainsFailures(t *testing.T) {
 	check := func(want string, args ...string) {
 		tb := fatalTB{t, make(chan string, 1)}
