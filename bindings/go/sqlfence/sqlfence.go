@@ -102,7 +102,7 @@ func (d Dialect) Do(
 	// Unlike a single connection, the pool retries if an idle connection has been closed.
 	session, begin := execer(db), db.BeginTx
 	var autocommitOn, autocommitOff string
-	if d == MySQL {
+	if fence.Reset != "" { // MySQL, which the session also accepts as "mariadb".
 		conn, err := db.Conn(ctx)
 		if err != nil {
 			return err
