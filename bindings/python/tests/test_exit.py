@@ -275,3 +275,23 @@ def test_sigterm_ends_blocked_process(address: str, client: fairlock.Client) -> 
         assert process.wait(20) == -signal.SIGTERM
         process.communicate()
         until(lambda: client.inspect("key").waiters == 0)
+
+
+def test_failing_log_filter_drops_only_its_own_record(address: str) -> None:
+    script = """
+        import fairlock, logging, queue, threading
+        seen, finished = queue.Queue(), threading.Event()
+        def fail(record):
+            finished.wait()  # The other records form one batch.
+            seen.put(record.fairlock_event)
+            raise LookupError
+        logging.getLogger("fairlock").setLevel(logging.DEBUG)
+        logging.getLogger("fairlock").addFilter(fail)
+        threading.excepthook = lambda _: None
+        client = fairlock.Client()
+        for _ in range(5): client.acquire("key").release()
+        finished.set()
+        for _ in range(5):
+            while seen.get() != "release": pass
+    """
+    assert run(script, address).returncode == 0

@@ -123,3 +123,50 @@ def test_signal_handler_that_raises_loses_no_wakeup(address: str, library: str) 
     result = run(PATCH[library] + CLIENT + INTERRUPTED, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "False False\n"), result.stderr
     assert "raised by a signal handler" in result.stderr
+
+
+ASYNCIO = """
+import asyncio, fairlock, socket
+from fairlock._event_loop import get_dispatcher
+
+async def main():
+    async with fairlock.AsyncClient() as client, client.lock("key"):
+        # Windows' proactor loop makes this check.
+        print(isinstance(get_dispatcher(asyncio.get_running_loop()).wakeup_rx, socket.socket))
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.slow
+def test_asyncio_api_loads_after_patching(address: str, library: str) -> None:
+    result = run(PATCH[library] + ASYNCIO, address, strict=False)
+    assert (result.returncode, result.stdout) == (0, "True\n"), result.stderr
+
+
+POOL = {
+    "gevent": "in_pool = green.get_hub().threadpool.apply\n",
+    "eventlet": "from eventlet.tpool import execute as in_pool\n",
+}
+POOL_JOB = """
+import fairlock, logging, sys
+
+client = in_pool(fairlock.Client) if sys.argv[1] == "pool" else fairlock.Client()
+in_pool(lambda: client.acquire("first", on_lost=print).release())
+
+lost, logged = [], []
+logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
+locks = [client.acquire("main", on_lost=lost.append)]
+locks.append(in_pool(lambda: client.acquire("pool", on_lost=lost.append)))
+for lock in locks: fairlock.Client().force_release(lock.key)
+while len(lost) < 2 or not {"main", "pool"} <= set(logged): green.sleep(0.002)
+print(*lost)
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.parametrize("created_in", ["main", "pool"])
+@pytest.mark.slow
+def test_pool_job_silences_no_later_loss(address: str, library: str, created_in: str) -> None:
+    result = run(PATCH[library] + POOL[library] + POOL_JOB, address, created_in, strict=False)
+    assert (result.returncode, result.stdout) == (0, "taken taken\n"), result.stderr
