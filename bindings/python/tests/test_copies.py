@@ -77,9 +77,20 @@ def test_async_copies(address: str) -> None:
 
 def test_copy_reads_the_current_environment(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with fairlock.Client(address) as original, copy_of(original) as earlier:
-        monkeypatch.setenv("FAIRLOCK_NAMESPACE", "app:")
-        with copy_of(original) as later, later.lock("key"):
-            assert earlier.locked("app:key")
+        monkeypatch.setenv("FAIRLOCK_TLS", "invalid")
+        with pytest.raises(ValueError, match="FAIRLOCK_TLS"):
+            copy_of(earlier)
+
+
+@pytest.mark.parametrize(("sender", "receiver"), [("app:", ""), ("", "app:")])
+def test_copy_keeps_the_namespace(
+    address: str, sender: str, receiver: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FAIRLOCK_NAMESPACE", sender)
+    with fairlock.Client(address) as original, original.lock("key"):
+        monkeypatch.setenv("FAIRLOCK_NAMESPACE", receiver)
+        with copy_of(original) as copy:
+            assert copy.locked("key")
 
 
 @pytest.mark.parametrize("secret_file", ["login", None], ids=["argument", "environment"])
