@@ -1,6 +1,7 @@
 """Failover in an embedded cluster."""
 
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -62,6 +63,26 @@ def test_restarted_node_preempts() -> None:
         cluster.start(first)
         until(lambda: cluster.settle() == first)
         assert lock.release()
+
+
+def test_cluster_accepts_a_secret_and_a_data_dir(tmp_path: Path) -> None:
+    with (
+        Cluster(2, secret="sesame", data_dir=tmp_path) as cluster,
+        fairlock.Client(cluster.addresses, secret="sesame") as client,
+    ):
+        token = client.acquire("key", lease=600).detach()
+        for step in cluster.stop, cluster.start:
+            for address in reversed(cluster.addresses):
+                step(address)
+        cluster.settle()
+        assert client.inspect("key").token == token
+
+
+def test_cluster_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FAIRLOCK_TLS", "true")
+    monkeypatch.setenv("FAIRLOCK_SECRET_FILE", "missing")
+    with Cluster(2) as cluster:
+        assert cluster.active() == cluster.addresses[0]
 
 
 def test_free_addresses_are_unique_and_closed() -> None:

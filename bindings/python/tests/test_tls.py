@@ -10,6 +10,7 @@ import pytest
 import trustme
 
 import fairlock
+from fairlock.testing import Cluster
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +63,12 @@ def test_mutual_tls(files: Path) -> None:
             pytest.raises(fairlock.ConnectionFailed, match="requires a client certificate"),
         ):
             client.connect()
+
+
+def test_cluster_with_mutual_tls(files: Path) -> None:
+    cert, key, ca = files / "server.pem", files / "server.key", files / "ca.pem"
+    with Cluster(2, tls_cert=cert, tls_key=key, tls_client_ca=ca, secret="s" * 16) as cluster:
+        assert cluster.active() == cluster.addresses[0]
 
 
 def test_untrusted_or_plaintext_server(files: Path) -> None:

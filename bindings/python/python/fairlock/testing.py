@@ -7,6 +7,7 @@ Example:
         assert lock.release()
 """
 
+import os
 import time
 from typing import Any
 
@@ -23,7 +24,9 @@ class Cluster:
 
     Args:
         size: Number of nodes.
-        settings: Settings for every node, as in `Server`.
+        settings: Settings for every node, as in `Server`. Each gets a subdirectory of `data_dir`.
+            To query the nodes, the cluster logs in with their `secret` and `tls_cert`, so set a
+            secret beside a `users_file`.
     """
 
     def __init__(self, size: int = 3, **settings: Any) -> None:
@@ -43,7 +46,10 @@ class Cluster:
         """Start a stopped node. Raise `ValueError` if it runs, or `ServerError` if it fails."""
         if address in self._nodes:
             raise ValueError(f"node {address} is already running")
-        self._nodes[address] = Server(peers=self.addresses, node=address, **self._settings)
+        settings = dict(self._settings)
+        if root := settings.get("data_dir"):
+            settings["data_dir"] = os.path.join(root, str(self.addresses.index(address)))
+        self._nodes[address] = Server(peers=self.addresses, node=address, **settings)
 
     def stop(self, address: str) -> None:
         """Shut a node down gracefully. An active node hands off first."""
@@ -66,12 +72,30 @@ class Cluster:
         while self._nodes:
             self._nodes.popitem()[1].kill()
 
+    def _client(self, address: str) -> Client:
+        """Return a client with explicit options, so that no `FAIRLOCK_*` variable applies."""
+        setting = self._settings.get
+        tls = setting("tls_cert") is not None
+        return Client(
+            address,
+            follow_redirects="listed",
+            retry_for=0,
+            namespace="",
+            secret=None if setting("secret_file") else setting("secret") or "unused",
+            secret_file=setting("secret_file"),
+            tls=tls,
+            ca_file=setting("tls_ca") or setting("tls_client_ca"),
+            cert_file=setting("tls_cert"),
+            key_file=setting("tls_key"),
+            server_name=address.rpartition(":")[0] if tls else None,
+        )
+
     def _wait(self, standbys: int, timeout: float) -> str:
         deadline = time.monotonic() + timeout
         while time.monotonic() < deadline:
             for address in self._nodes:
                 try:
-                    with Client(address, follow_redirects="listed", retry_for=0) as client:
+                    with self._client(address) as client:
                         status = client.status()
                 except ConnectionFailed:
                     continue
