@@ -437,3 +437,57 @@ def test_nested_semaphore_hint(client: fairlock.Client) -> None:
     scope = client.semaphore("key", 2)
     with scope, pytest.raises(fairlock.WouldDeadlock, match="weight="), scope:
         pass
+
+
+def test_nested_campaign_does_not_advise_reentry(client: fairlock.Client) -> None:
+    scope = client.election("key").campaign("me")
+    with scope, pytest.raises(fairlock.WouldDeadlock, match="a campaign cannot"), scope:
+        pass
+
+
+@pytest.mark.parametrize("state", ["held", "queued"])
+@pytest.mark.parametrize("mode", [{}, {"limit": 1}], ids=["exclusive", "permit"])
+def test_second_client_does_not_freeze_a_task(
+    address: str, client: fairlock.Client, state: str, mode: Any
+) -> None:
+    async def main() -> None:
+        entered, done = asyncio.Event(), asyncio.Event()
+
+        async def hold() -> None:
+            async with tasks.lock("key", **mode):
+                entered.set()
+                await done.wait()
+
+        async with fairlock.AsyncClient(address) as tasks:
+            blocker = await tasks.acquire("key", **mode)
+            task = asyncio.create_task(hold())
+            while not (await tasks.inspect("key")).waiters:
+                pass
+            if state == "held":
+                await blocker.release()
+                await entered.wait()
+            with pytest.raises(fairlock.WouldDeadlock, match="loop"), client.lock("key", **mode):
+                pass
+            with pytest.raises(fairlock.WaitTimeout), client.lock("key", blocking=False, **mode):
+                pass
+            with fairlock.Client(address, namespace="other:") as other, other.lock("key"):
+                pass
+            await blocker.release()
+            done.set()
+            await task
+            with client.lock("key"):
+                pass
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("mode", [{"shared": True}, {"limit": 2}], ids=["shared", "permit"])
+def test_second_client_can_hold_beside_a_task(
+    address: str, client: fairlock.Client, mode: Any
+) -> None:
+    async def main() -> None:
+        async with fairlock.AsyncClient(address) as tasks, tasks.lock("key", **mode):
+            with client.lock("key", **mode):
+                assert client.holders("key").count == 2
+
+    asyncio.run(main())
