@@ -2,10 +2,13 @@
 
 import sqlite3
 from contextlib import closing
+from typing import Any
 
 import pytest
+import sqlalchemy
 
 import fairlock
+import fairlock.sqlalchemy
 from conftest import SHORT_LEASE
 from fairlock.dbapi import fenced
 
@@ -33,3 +36,36 @@ def test_fence_sql_rejects_a_stale_holder(client: fairlock.Client, other: fairlo
         assert current.reset is None and lock.fence_sql("mariadb").reset
         with pytest.raises(ValueError, match="dialect"):
             lock.fence_sql("oracle")  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("failure", [sqlite3.OperationalError, KeyboardInterrupt])
+def test_failed_rollback_closes_the_connection(
+    client: fairlock.Client, failure: type[BaseException]
+) -> None:
+    class Connection(sqlite3.Connection):
+        def cursor(self, *args: Any) -> Any:
+            if failures:
+                raise failures.pop()
+            return super().cursor(*args)
+
+    failures: list[type[BaseException]] = []
+    with closing(Connection(":memory:", isolation_level=None)) as db, client.lock("key") as lock:
+        db.execute(lock.fence_sql("sqlite").table)
+        with pytest.raises((LookupError, KeyboardInterrupt)), fenced(db, lock):
+            failures.append(failure)
+            raise LookupError
+        with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+            db.execute("CREATE TABLE never_committed (name text)")
+
+
+def test_failed_rollback_invalidates_sqlalchemys_connection(client: fairlock.Client) -> None:
+    def deny_rollback(_action: int, argument: str | None, *_: object) -> int:
+        return sqlite3.SQLITE_DENY if argument == "ROLLBACK" else sqlite3.SQLITE_OK
+
+    engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
+    with engine.connect() as db, client.lock("key") as lock:
+        db.connection.execute(lock.fence_sql("sqlite").table)
+        with pytest.raises(sqlite3.DatabaseError), fairlock.sqlalchemy.fenced(db, lock):
+            db.connection.set_authorizer(deny_rollback)
+            db.commit()
+        assert db.invalidated
