@@ -2,7 +2,7 @@
 # Builds the addon and runs the tests. Arguments are passed to `node --test`.
 #
 # FAIRLOCK_PROFILE  cargo profile of the addon: dev (default) or release
-# QUICK=yes         omit the tests of memory, packaging, types and Deno, and their tools
+# QUICK=yes         omit the tests of memory, packaging, types, Deno and Jest, and their tools
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=packaging/common.sh
@@ -18,7 +18,7 @@ node scripts/build.js --from "$BUILD_DIR"
 export FAIRLOCK_TEST_CERTIFICATES="$CARGO_TARGET_DIR/debug/examples/test_certificates"
 
 if [ $# -eq 0 ]; then
-    [ "${QUICK:-}" != yes ] || GLOBIGNORE='*/memory.*:*/package.*:*/types.*:*/deno.*'
+    [ "${QUICK:-}" != yes ] || GLOBIGNORE='*/memory.*:*/package.*:*/types.*:*/deno.*:*/jest.*'
     set -- test/*.test.mjs
 fi
 exec node --unhandled-rejections=strict --test --test-reporter=spec --test-concurrency=2 "$@"
