@@ -36,6 +36,11 @@ function bytes(value, name) {
   else if (!isUint8Array(value)) throw invalidType(value, name, 'a string or a Uint8Array')
 }
 
+/** JSON turns the cursor of a page into an array of bytes. */
+function cursor(value, name) {
+  if (!Array.isArray(value) || !value.every(Number.isInteger)) bytes(value, name)
+}
+
 /** Returns the keys of a lock set as a plain array. */
 function keys(value) {
   if (!Array.isArray(value)) throw invalidType(value, 'keys', 'an array')
@@ -131,6 +136,7 @@ module.exports = {
   boolean: ofType('boolean'),
   bytes,
   callback: ofType('function'),
+  cursor,
   key,
   keys,
   number: ofType('number'),
