@@ -196,6 +196,23 @@ test('a connection that cannot roll back leaves the pool', async (t) => {
   assert.equal(impatient.totalCount, 0)
 })
 
+test('a client that cannot roll back is closed', async (t) => {
+  const db = await connect(t)
+  const hang = () => {
+    db.connectionParameters.query_timeout = 50
+    return db.query('SELECT pg_sleep(2)')
+  }
+  await assert.rejects(fenced(db, lock, hang), /timeout/)
+  db.connectionParameters.query_timeout = 0
+  await assert.rejects(insert(db), /not queryable/)
+})
+
+test('the body cannot return its open transaction to the pool', async () => {
+  const body = (db) => insert(db).then(() => db.release())
+  await assert.rejects(fenced(pool, lock, body), /must not release/)
+  assert.equal(await count(), 0)
+})
+
 test('StaleToken has the key of a set that was claimed, without the namespace', async () => {
   const scope = client.withLockAll(['b', 'a'], async (set) => {
     await pool.query("INSERT INTO fairlock_fence VALUES ('node/b', $1)", [set.tokenFor('b') + 1n])
