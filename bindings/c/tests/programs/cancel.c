@@ -177,7 +177,11 @@ static void *use_library_while_cancelled(void *finished)
     if (child == 0)
         execlp("true", "true", (char *)NULL), _exit(1);
 
+    /* Releasing the last handle waits for the background threads. */
+    OK(fairlock_acquire(client, KEY("d"), NULL, &lock));
     fairlock_client_close(client);
+    OK(fairlock_release(lock));
+    fairlock_client_close(open_client(server));
     OK(fairlock_server_stop(server));
     *(pid_t *)finished = child;
     pthread_testcancel();
