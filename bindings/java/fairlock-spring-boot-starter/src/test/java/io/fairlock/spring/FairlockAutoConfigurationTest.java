@@ -31,11 +31,13 @@ import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.boot.health.contributor.Status;
 import org.springframework.context.ApplicationContext;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.support.GenericApplicationContext;
+import org.springframework.core.env.StandardEnvironment;
 import org.springframework.integration.support.locks.DefaultLockRegistry;
 import org.springframework.integration.support.locks.LockRegistry;
 
@@ -75,6 +77,36 @@ class FairlockAutoConfigurationTest {
           assertFalse(context.getBean(FairlockProperties.class).toString().contains(secret));
         }
       }
+    }
+  }
+
+  /** Runs in another JVM, because Java cannot change its own environment. */
+  static class Connect {
+    public static void main(String[] arguments) {
+      var builder = FairlockClient.builder().tls(false);
+      Binder.get(new StandardEnvironment())
+          .bindOrCreate("fairlock", FairlockProperties.class)
+          .applyTo(builder);
+      try (var client = builder.build()) {
+        client.connected();
+      }
+    }
+  }
+
+  @Test
+  void variablesFollowTheRulesOfTheClient() throws Exception {
+    try (var secured = Server.builder().set("secret", "correct-horse-battery").start()) {
+      String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+      var command =
+          new ProcessBuilder(
+              java, "-cp", System.getProperty("java.class.path"), Connect.class.getName());
+      command.environment().put("FAIRLOCK_SERVERS", secured.address());
+      command.environment().put("FAIRLOCK_SECRET", "correct-horse-battery\n");
+      command.environment().put("FAIRLOCK_SECRET_FILE", "./no//such/file");
+      command.environment().put("FAIRLOCK_CA_FILE", "/no/such/file");
+      Process process = command.redirectErrorStream(true).start();
+      List<String> output = process.inputReader().lines().toList();
+      assertEquals(0, process.waitFor(), String.join("\n", output));
     }
   }
 
