@@ -87,6 +87,18 @@ def test_java_reports_the_rollback_after_a_swallowed_error(db, workers, name, ke
 
 
 @pytest.mark.dialects("postgresql")
+def test_spring_allows_rollback_only_after_an_error(db, workers, key):
+    worker = workers("java-spring")
+    worker.lock(key)
+    worker.begin()
+    with pytest.raises(WorkerError):
+        worker.sql("SELECT 1 / 0")
+    worker.call("rollback-only")
+    worker.commit()
+    worker.release()
+
+
+@pytest.mark.dialects("postgresql")
 @pytest.mark.parametrize("name", ["java-jdbc", "java-spring"])
 def test_java_refuses_a_nested_call(db, workers, name, key):
     """The pool has one connection, so the call must not wait for another."""

@@ -18,6 +18,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
@@ -31,6 +32,7 @@ class Worker {
   final URI url;
   HikariDataSource pool;
   TransactionTemplate plain;
+  TransactionStatus transaction;
   LockHandle lock;
   CompletableFuture<String> lockEnd;
   CompletableFuture<Void> cancellation;
@@ -103,7 +105,11 @@ class Worker {
       }
       case "release" -> lock.release();
       case "begin" -> {
-        TransactionCallback<String> body = status -> body(DataSourceUtils.getConnection(pool));
+        TransactionCallback<String> body =
+            status -> {
+              transaction = status;
+              return body(DataSourceUtils.getConnection(pool));
+            };
         if (words.length > 1) {
           plain.execute(body);
         } else if (spring) {
@@ -112,6 +118,7 @@ class Worker {
           FencedTransaction.of(lock).execute(pool, this::body);
         }
       }
+      case "rollback-only" -> transaction.setRollbackOnly();
       case "pool" -> {
         // Replaces the pool with one that has no autocommit, and has the given property.
         var properties = new Properties();

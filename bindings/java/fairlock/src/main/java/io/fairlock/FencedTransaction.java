@@ -83,7 +83,8 @@ public final class FencedTransaction {
   /**
    * Runs {@code body} in a new transaction, commits and returns its result. A grant's first call on
    * a connection claims the lock's keys. The transaction has the connection's isolation level. The
-   * database closes the connection if it is idle for a whole lease, except in SQLite.
+   * database closes the connection if it is idle for a whole lease, except in SQLite. If a rollback
+   * fails, this method closes the connection.
    *
    * @throws StaleTokenException if the table has another token for a key; nothing is written
    * @throws IllegalArgumentException if the connection has an open transaction, the call is nested
@@ -178,6 +179,19 @@ public final class FencedTransaction {
       }
     }
 
+    /** Rolls back, or else closes the connection so that nothing can join the transaction. */
+    public void rollBack(Connection target) throws SQLException {
+      try {
+        target.rollback();
+      } catch (SQLException e) {
+        // A pool would reuse a connection that is only closed, and SQLite ignores an abort.
+        try (target;
+            Undo abort = () -> target.abort(Runnable::run)) {
+          throw e;
+        }
+      }
+    }
+
     /** Restores the connection's idle limit, after the commit or rollback. */
     public void reset(Connection target) throws SQLException {
       if (sql.reset() != null) {
@@ -201,7 +215,7 @@ public final class FencedTransaction {
         connection.commit();
       } catch (Throwable e) {
         try {
-          connection.rollback();
+          rollBack(connection);
           // This would commit if the rollback had failed.
           connection.setAutoCommit(autoCommit);
           reset(connection);
