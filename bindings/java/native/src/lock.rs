@@ -40,6 +40,11 @@ fn unreleased(lock: Option<Lock>) -> Result<Lock> {
     lock.ok_or_else(|| Failure::argument("lock was released or detached".to_owned()))
 }
 
+fn is_released(lock: &Lock) -> bool {
+    lock.check()
+        .is_err_and(|error| error.lost_reason().is_none())
+}
+
 fn check(lock: Option<&Lock>) -> Result<()> {
     match lock.map(Lock::check) {
         Some(Ok(())) => Ok(()),
@@ -66,11 +71,11 @@ pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -
             queue::submit(id, lock.wait_for_end(reason));
         }
         ("wait_lost", None) => queue::complete(id, Outcome::of(None::<()>)),
-        ("renew", Some(lock)) => match request.flag() {
+        ("renew", Some(lock)) if !is_released(&lock) => match request.flag() {
             true => queue::submit(id, lock.renew_for(request.duration())),
             false => queue::submit(id, lock.renew()),
         },
-        ("renew", None) => return Err(Failure::released()),
+        ("renew", _) => return Err(Failure::released()),
         _ => unreachable!("unknown method {method}"),
     }
     Ok(())

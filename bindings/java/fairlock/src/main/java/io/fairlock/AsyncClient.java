@@ -6,6 +6,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
@@ -218,7 +219,9 @@ public final class AsyncClient {
               if (failure == null) {
                 result.complete(value);
               } else {
-                result.completeExceptionally(failure);
+                boolean wrapped =
+                    failure instanceof CompletionException && failure.getCause() != null;
+                result.completeExceptionally(wrapped ? failure.getCause() : failure);
               }
             });
     return result;
@@ -233,6 +236,8 @@ public final class AsyncClient {
       lock.discard();
       throw new CancellationException();
     }
+    // A tracer may have blocked since the grant.
+    lock.checkOrDiscard();
     CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
     // A failure of the body takes precedence over a lost lock.
     return work.handle(

@@ -60,6 +60,9 @@ public final class Election {
    * leader with a {@link java.util.concurrent.locks.Lock}. Unlocking it resigns. The server does
    * not report a leader as a stuck lock, however long the other candidates retry.
    *
+   * <p>Always unlock, even if {@link FencedLock#isHeldByCurrentThread} is false: after the client
+   * has closed, the leadership is reported as lost, but is renewed until then.
+   *
    * <p>Frameworks may discard errors, so {@code tryLock(time, unit)} also logs the first of
    * consecutive failures as a warning.
    *
@@ -126,7 +129,8 @@ public final class Election {
       CompletableFuture<Optional<Leader>> previous = last;
       last = null;
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
-        markDelivered(previous.join());
+        // The caller may have completed it with null, as with completeOnTimeout.
+        Optional.ofNullable(previous.join()).ifPresent(this::markDelivered);
       }
       return nextCall.get();
     }

@@ -41,7 +41,7 @@ public final class LockOptions {
   }
 
   /** Equal for options that request the same kind of grant. */
-  record GrantMode(boolean shared, @Nullable Long limit, @Nullable Long weight) {
+  record GrantMode(boolean shared, @Nullable Long limit, long weight) {
     Mode kind() {
       return limit != null ? Mode.PERMIT : shared ? Mode.SHARED : Mode.EXCLUSIVE;
     }
@@ -215,7 +215,7 @@ public final class LockOptions {
     return new GrantMode(
         values.containsKey(Option.SHARED),
         (Long) values.get(Option.LIMIT),
-        (Long) values.get(Option.WEIGHT));
+        (Long) values.getOrDefault(Option.WEIGHT, 1L));
   }
 
   Request addTo(Request request) {

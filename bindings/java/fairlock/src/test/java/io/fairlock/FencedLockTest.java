@@ -21,6 +21,16 @@ class FencedLockTest extends Fixture {
   private final FencedLock lock = client.reentrantLock("k");
 
   @Test
+  void defaultWeightIsTheSameModeAsOne() {
+    FencedLock outer = client.reentrantLock("k", DEFAULTS.limit(3));
+    FencedLock inner = client.reentrantLock("k", DEFAULTS.limit(3).weight(1));
+    outer.lock();
+    assertTrue(inner.tryLock());
+    inner.unlock();
+    outer.unlock();
+  }
+
+  @Test
   void instancesShareTheHoldOfAThread() {
     lock.lock();
     long token = lock.token();

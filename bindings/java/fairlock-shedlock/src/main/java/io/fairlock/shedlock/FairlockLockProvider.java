@@ -25,7 +25,8 @@ import net.javacrumbs.shedlock.support.LockException;
  *
  * <p>ShedLock cannot notify a task of a loss, so a lock is not renewed. Its lease is {@code
  * lockAtMostFor}, and its minimum hold is {@code lockAtLeastFor}. Extending a lock shortens
- * neither. A task can still unlock after the client has been closed.
+ * neither. A task can still unlock after the client has been closed, but a lock that it has
+ * extended may then stay held for {@code lockAtMostFor}.
  *
  * <p>A minimum hold cannot be lengthened. If an extension lengthens {@code lockAtLeastFor},
  * unlocking therefore replaces the lease with the rest of that time, and a failover can start it
