@@ -34,7 +34,7 @@ impl Admin {
         let Some(first) = addresses.first() else {
             return Ok(None);
         };
-        let listener = TcpListener::bind(&*addresses).map_err(|error| bind_error(first, &error))?;
+        let listener = bind_first(&addresses).map_err(|error| bind_error(first, &error))?;
         socket2::SockRef::from(&listener)
             .listen(BACKLOG)
             .and_then(|()| listener.set_nonblocking(true))
@@ -62,6 +62,16 @@ impl Admin {
     }
 }
 
+/// Like `TcpListener::bind`, except that an address in use ends the search.
+fn bind_first(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
+    match TcpListener::bind(addresses[0]) {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse && addresses.len() > 1 => {
+            bind_first(&addresses[1..])
+        }
+        result => result,
+    }
+}
+
 fn bind_error(address: &SocketAddr, error: &io::Error) -> Failure {
     let text = match error.kind() {
         io::ErrorKind::AddrInUse => {
@@ -71,4 +81,16 @@ fn bind_error(address: &SocketAddr, error: &io::Error) -> Failure {
     };
     let message = format!("cannot listen on {address} for the admin page: {text}");
     Failure::other(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skips_unavailable_address_but_not_one_in_use() {
+        let [foreign, free] = ["192.0.2.1:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
+        let first = bind_first(&[foreign, free]).unwrap();
+        assert!(bind_first(&[first.local_addr().unwrap(), free]).is_err());
+    }
 }
