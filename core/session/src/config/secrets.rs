@@ -21,9 +21,9 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     } else if lines.iter().any(|line| line.trim_start().starts_with('#')) {
         // A line that was meant as a comment must not become a secret that anyone can guess.
         Err("a line starts with `#`, but comments are not supported".to_owned())
-    } else if is_wrapped_base64(text) {
+    } else if is_wrapped(text) {
         Err(
-            "a short line looks like the end of a wrapped base64 value; join the lines, or put a \
+            "a short line looks like the end of a wrapped value; join the lines, or put a \
              blank line between two secrets"
                 .to_owned(),
         )
@@ -34,11 +34,11 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// `openssl` and `base64` wrap their output at 64 and 76 columns. A short last line, such as
-/// `Qw==`, would become a secret that anyone can guess.
-fn is_wrapped_base64(text: &str) -> bool {
+/// Tools such as `xxd`, `openssl` and `base64` wrap their output at 60 columns or more. A short
+/// last line, such as `Qw==`, would become a secret that anyone can guess.
+fn is_wrapped(text: &str) -> bool {
     let mut pairs = text.lines().zip(text.lines().skip(1));
-    pairs.any(|(line, next)| matches!((line.len(), next.len()), (64 | 76, 4 | 8 | 12)))
+    pairs.any(|(line, next)| line.len() >= 60 && (1..16).contains(&next.trim().len()))
 }
 
 #[cfg(test)]
@@ -57,8 +57,10 @@ mod tests {
             (b" \n", "between 1 and 512"),
             (&[b'x'; 513], "between 1 and 512"),
             (b"sesame\n# the old one", "comments"),
-            (&wrapped(64, "Qw==")[..], "wrapped base64"),
-            (&wrapped(76, "sesame00")[..], "wrapped base64"),
+            (&wrapped(64, "Qw==")[..], "wrapped"),
+            (&wrapped(76, "sesame00")[..], "wrapped"),
+            (&wrapped(60, "c0de")[..], "wrapped"),
+            (&wrapped(80, "sesame")[..], "wrapped"),
             (b"a\nb\nc\nd\nsesame", "more than 4"),
         ] {
             let error = read(contents).unwrap_err();
