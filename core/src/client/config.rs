@@ -7,6 +7,7 @@ use crate::net::Dialer;
 use crate::net::tls::{ClientFiles, ClientTls, Connector};
 use crate::reload::Loaded;
 use crate::secret_file::read_secrets;
+use crate::sys::fs::absolute;
 use fairlock_session::config::{ClientConfig, SecretSource, default_name};
 use fairlock_session::{Error, ErrorExt};
 use std::net::SocketAddr;
@@ -108,11 +109,6 @@ pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, Error> {
         Error::invalid_argument(message).with_source(error)
     })?;
     Ok(secrets.swap_remove(0).into_bytes())
-}
-
-/// Files are read again later, when the application may have changed its working directory.
-fn absolute(path: &Path) -> PathBuf {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 #[cfg(feature = "tls")]

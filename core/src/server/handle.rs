@@ -354,6 +354,7 @@ impl ServerThread {
         if builder.settings.listen.is_none() && builder.settings.node.is_none() {
             builder = builder.listen("127.0.0.1:0");
         }
+        builder.settings.make_paths_absolute();
         let (sender, commands) = mpsc::unbounded_channel();
         let (reload, reloads) = watch::channel(());
         let (exit, exited) = oneshot::channel();

@@ -1,8 +1,13 @@
-//! Detects changes to files without reading them.
+//! Resolves paths, and detects changes to files without reading them.
 
 use std::fs::{self, Metadata};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+
+/// Files are opened again later, when the application may have changed its working directory.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
 
 /// The metadata of a list of files. Two values differ if a file was modified, replaced or removed.
 #[derive(Clone, Debug, PartialEq, Eq)]

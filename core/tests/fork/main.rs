@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, unsafe_code)]
 
 mod blocked;
+mod chdir;
 mod client;
 mod permissions;
 mod signals;
