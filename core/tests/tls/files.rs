@@ -200,3 +200,27 @@ fn server_only_certificate_is_no_client_identity() {
         "{error}"
     );
 }
+
+#[test]
+fn version_1_certificate_is_valid_only_as_root() {
+    const VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBFzCBvwIUYe8bSxuoVrj2bPGQm9LX1P7SW4swCgYIKoZIzj0EAwIwDjEMMAoG
+A1UEAwwDb2xkMCAXDTI3MDEwMzE3NTMyM1oYDzIxMjYxMjEwMTc1MzIzWjAOMQww
+CgYDVQQDDANvbGQwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAASEo1VwKp/yahHN
+B2FTuburHGYLUC29MuwwDhr+TJkvmggBs+dqoF5+Hvw5zzs+aoK5AXWqHc2rblJg
+3x3G0GoTMAoGCCqGSM49BAMCA0cAMEQCIBgsZ1SYtTpcPLDLK0v3u0CinvdE5HNf
+0XBjwPAbN20sAiAI3zQGt+N//qI1rnn/kOMddx9aR5WPla+KjhevP64w6Q==
+-----END CERTIFICATE-----
+";
+    let fixture = Fixture::new();
+    let ca = fs::read_to_string(fixture.dir.join("ca.pem")).unwrap();
+    fixture.dir.write("ca.pem", &(ca + VERSION_1));
+    let server = fixture.server();
+    fixture.client(&server).connected().block().unwrap();
+
+    let [certificate, key] = fixture.identity("server");
+    fs::write(&certificate, VERSION_1).unwrap();
+    let (_, problem) = startup_error(&certificate, &key);
+    assert!(problem.contains("version 3"), "{problem}");
+}

@@ -93,6 +93,11 @@ pub(super) fn identity(
     usage: CertUsage,
 ) -> Result<CertifiedKey, ConfigError> {
     let chain = certificates(certificate)?;
+    // A chain may include its root, which need not meet the requirements for a leaf.
+    let (_, malformed) = RootCertStore::empty().add_parsable_certificates(chain.clone());
+    if malformed > 0 {
+        return Err(ConfigError::file(certificate, "malformed certificate"));
+    }
     check_leaf(&chain[0], usage).map_err(|problem| {
         ConfigError::file(certificate, format!("invalid certificate: {problem}"))
     })?;
@@ -149,10 +154,6 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     if certificates.is_empty() {
         let problem = "no certificate found (expected -----BEGIN CERTIFICATE-----)";
         return Err(ConfigError::file(path, problem));
-    }
-    for certificate in &certificates {
-        ParsedCertificate::try_from(certificate)
-            .map_err(|_| ConfigError::file(path, "malformed certificate"))?;
     }
     Ok(certificates)
 }
