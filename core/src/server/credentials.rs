@@ -4,7 +4,7 @@ use super::error::{ServerError, SettingError};
 use super::settings::Settings;
 use super::tls::{self, PeerAlpn};
 use super::users::{self, ServerSecrets};
-use crate::net::tls::{Acceptor, ConfigError, Connector};
+use crate::net::tls::{Acceptor, Connector};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
 use crate::secret_file::{read_secrets, read_text};
 use crate::sys;
@@ -109,7 +109,7 @@ impl Credentials {
             self.users.reload_in_background(force, timeout, read).await;
         }
         let this = self.clone();
-        let check = move || this.check_own_certificate();
+        let check = move || tls::check_own_certificate(&this.settings);
         if let Some(acceptor) = &self.acceptor {
             acceptor
                 .reload_in_background(force, timeout, check.clone())
@@ -117,16 +117,6 @@ impl Credentials {
         }
         if let Some(connector) = &self.connector {
             connector.reload_in_background(force, timeout, check).await;
-        }
-    }
-
-    fn check_own_certificate(&self) -> Result<(), ConfigError> {
-        // Without a status, one of the files is a pipe, which cannot be read again.
-        let acceptor = self.acceptor.as_ref().and_then(|tls| tls.status());
-        let connector = self.connector.as_ref().and_then(|tls| tls.status());
-        match acceptor.and(connector) {
-            Some(_) => tls::check_own_certificate(&self.settings),
-            None => Ok(()),
         }
     }
 

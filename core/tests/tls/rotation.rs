@@ -212,3 +212,31 @@ fn hung_reload_does_not_block_client() {
             .is_ok()
     });
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn pipe_is_read_once_while_other_files_reload() {
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
+    let pipe = |contents: &[u8]| {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(contents).unwrap();
+        (format!("/dev/fd/{}", reader.as_raw_fd()), reader)
+    };
+    let fixture = Fixture::new();
+    let [certificate, key] = fixture.identity("server");
+    let (key, _key_pipe) = pipe(&fs::read(key).unwrap());
+    let (secret, _secret_pipe) = pipe(b"sesame");
+    let trusted = fixture.dir.join("other-ca.pem");
+    let builder = fixture.builder("server").tls(certificate, key);
+    let server = start(builder.tls_client_ca(&trusted).secret_file(&secret)).unwrap();
+    fs::copy(fixture.dir.join("ca.pem"), trusted).unwrap();
+    server.reload();
+    let [certificate, key] = fixture.identity("client");
+    eventually("the new CA", || {
+        let options = fixture.options(&server).secret_file(&secret);
+        let client = options.cert_file(&certificate).key_file(&key).build();
+        client.unwrap().connected().block().is_ok()
+    });
+}

@@ -9,12 +9,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// A TLS configuration could not be loaded.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -176,12 +172,5 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(|error| ConfigError::file(path, error))?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(ConfigError::file(path, "too large for a PEM file"));
-    }
-    Ok(bytes)
+    crate::secret_file::read(path).map_err(|error| ConfigError::file(path, error))
 }
