@@ -104,7 +104,7 @@ impl Acquire<Lock> {
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.await?;
-        lock.check()?;
+        lock.check().inspect_err(|_| lock.discard())?;
         let result = body(&lock).await;
         let finished = lock.finish().await;
         let value = result?;

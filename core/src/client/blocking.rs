@@ -119,7 +119,7 @@ impl Client {
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.acquire_with(key, options)?;
-        lock.check()?;
+        lock.check().inspect_err(|_| lock.0.discard())?;
         let result = body(&lock);
         let finished = lock.finish();
         let value = result?;

@@ -389,7 +389,7 @@ impl Lock {
         self.0.token
     }
 
-    /// Disposes of a lock that the caller never received, because its call was cancelled.
+    /// Disposes of a lock under which no work started, and ends its minimum hold.
     #[doc(hidden)]
     pub fn discard(&self) {
         self.0.handle.discard_lock(self.0.id);

@@ -4,7 +4,7 @@ use crate::support::{client, server};
 use fairlock::__internal::queue::ClientGroup;
 use fairlock::__internal::{Block, ErrorExt};
 use fairlock::{Client, Error, ErrorKind, LostReason, blocking};
-use fairlock_test_support::{TIMEOUT, eventually};
+use fairlock_test_support::{RawClient, TIMEOUT, eventually, until};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -197,4 +197,25 @@ fn collected_lock_lasts_until_exit() {
     eventually("the release after the disconnect", || {
         client.locked("k").block() == Ok(false)
     });
+}
+
+#[test]
+fn body_that_never_starts_keeps_no_min_hold() {
+    let server = server();
+    let client = client(&server);
+    let mut other = RawClient::connect(server.address());
+    let token = other.acquire("A k 600 0");
+    let run = client
+        .acquire("k")
+        .lease(Duration::from_secs(1))
+        .min_hold(Duration::from_secs(600))
+        .run(async |_| Ok::<_, Error>(()));
+    // The task sends its request, and is not polled again until the lease has expired.
+    let mut run = std::pin::pin!(run);
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(run.as_mut().poll(&mut context).is_pending());
+    other.request(&format!("R k {token}"));
+    until(&mut other, "I k", |reply| reply.contains("state=expired"));
+    pollster::block_on(run).unwrap_err();
+    other.acquire("A k 30 0");
 }
