@@ -3,6 +3,7 @@
 use crate::exit::{self, Failure};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, IntoServers, Lock, Role, Server};
+use std::collections::HashMap;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -252,11 +253,11 @@ impl QueuedClient {
 }
 
 fn connect(servers: impl IntoServers, name: &str) -> Result<Client, Error> {
-    // Override FAIRLOCK_SECRET, which is meant for other servers.
+    // The FAIRLOCK_* variables are meant for other servers.
     Client::builder()
         .servers(servers)
         .name(name)
-        .secret("demo")
+        .environment(HashMap::new())
         .build()
 }
 

@@ -213,6 +213,7 @@ fn bench_times_out_on_paused_server() {
 fn demo_completes_all_steps() {
     let mut command = fairlock(["demo", "--fast"]);
     command.env("FAIRLOCK_SERVERS", "127.0.0.1:1");
+    command.env("FAIRLOCK_TLS", "true");
     let outcome = outcome(command);
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""), "{outcome:?}");
     let mut rest = outcome.out.as_str();
