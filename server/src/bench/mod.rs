@@ -63,9 +63,14 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     };
     let workloads = selected_workloads(arguments);
     let mut results = Vec::new();
+    let mut failure = None;
     for workload in &workloads {
-        results.push((workload, runner.run(*workload).await?));
-        if runner.interrupted_by.is_some() {
+        match runner.run(*workload).await {
+            Ok(measurements) => results.push((workload, measurements)),
+            Err(error) if results.is_empty() => return Err(error),
+            Err(error) => failure = Some(error),
+        }
+        if failure.is_some() || runner.interrupted_by.is_some() {
             break;
         }
     }
@@ -76,7 +81,8 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     } else {
         report::table(&mut out, &results)?;
     }
-    Ok(runner.interrupted_by.map_or(exit::OK, exit::signal_code))
+    let code = runner.interrupted_by.map_or(exit::OK, exit::signal_code);
+    failure.map_or(Ok(code), Err)
 }
 
 struct Runner {
@@ -113,10 +119,7 @@ impl Runner {
                 },
                 signal = self.signals.next() => {
                     shared.stop();
-                    // A second signal skips the cleanup.
-                    if self.interrupted_by.replace(signal).is_some() {
-                        break;
-                    }
+                    self.interrupted_by = Some(signal);
                 }
                 () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
             }
@@ -140,7 +143,7 @@ impl Runner {
         let mut stats = shared.stats.replace(Measurements::new());
         stats.noise = noise.finish();
         stats.interrupted = self.interrupted_by.is_some();
-        Ok(stats)
+        shared.refusal.take().map_or(Ok(stats), Err)
     }
 }
 

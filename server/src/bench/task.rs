@@ -24,6 +24,8 @@ pub(super) struct WorkloadState {
     pub(super) stats: RefCell<Measurements>,
     /// When the latest reply arrived on any connection.
     pub(super) last_reply: Cell<Instant>,
+    /// The first refusal, which stops the workload. The tasks still release their locks.
+    pub(super) refusal: RefCell<Option<Failure>>,
     workload: Workload,
     schedule: Option<Schedule>,
     server: Option<Process>,
@@ -45,6 +47,7 @@ impl WorkloadState {
         WorkloadState {
             stats: RefCell::new(Measurements::new()),
             last_reply: Cell::new(Instant::now()),
+            refusal: RefCell::new(None),
             workload,
             schedule: workload.rate.map(Schedule::new),
             server,
@@ -154,6 +157,10 @@ impl<C: LockConnection> LoadTask<C> {
         let mut keys_used = workers.len();
         while in_flight > 0 {
             let (response, now) = self.recv().await?;
+            if let LockReply::Refused { .. } = response {
+                in_flight -= 1;
+                continue;
+            }
             let (LockReply::Granted { id, .. } | LockReply::Released { id }) = response else {
                 return Err(unexpected_reply());
             };
@@ -219,7 +226,7 @@ impl<C: LockConnection> LoadTask<C> {
                     self.shared.record_latency(now - *planned);
                     self.connection.release(id, key, token);
                 }
-                LockReply::Released { id } if id < slots.len() => {
+                LockReply::Released { id } | LockReply::Refused { id, .. } if id < slots.len() => {
                     self.shared.count_pair();
                     free.push(id);
                 }
@@ -233,20 +240,21 @@ impl<C: LockConnection> LoadTask<C> {
     pub(super) async fn hold(&mut self) -> Result<Vec<(usize, Token)>, Failure> {
         let count = self.share_of(self.shared.workload.count);
         let mut locks = Vec::new();
-        let mut sent = 0;
+        let (mut sent, mut refused) = (0, 0);
         loop {
             while sent < count.min(locks.len() + self.depth()) && self.shared.is_running() {
                 self.connection
                     .acquire(sent, &self.key(sent), LONG_LEASE, Wait::No);
                 sent += 1;
             }
-            if locks.len() == sent {
+            if locks.len() + refused == sent {
                 break;
             }
-            let (LockReply::Granted { id, token }, _) = self.recv().await? else {
-                return Err(unexpected_reply());
-            };
-            locks.push((id, token));
+            match self.recv().await?.0 {
+                LockReply::Granted { id, token } => locks.push((id, token)),
+                LockReply::Refused { .. } => refused += 1,
+                _ => return Err(unexpected_reply()),
+            }
             self.shared.count_pair();
         }
         if self.shared.barrier.wait().await.is_leader() {
@@ -268,8 +276,12 @@ impl<C: LockConnection> LoadTask<C> {
         // The pong confirms that the server has queued all preceding requests.
         self.connection.ping();
         let mut holder = None;
-        while let (LockReply::Granted { id, token }, _) = self.recv().await? {
-            holder = Some((id, token));
+        loop {
+            match self.recv().await?.0 {
+                LockReply::Granted { id, token } => holder = Some((id, token)),
+                LockReply::Refused { .. } => remaining -= 1,
+                _ => break,
+            }
         }
         self.shared.barrier.wait().await;
         if let Some((id, token)) = holder {
@@ -285,7 +297,7 @@ impl<C: LockConnection> LoadTask<C> {
                     self.shared.count_pair();
                     self.connection.release(id, &key, token);
                 }
-                (LockReply::Released { .. }, _) => remaining -= 1,
+                (LockReply::Released { .. } | LockReply::Refused { .. }, _) => remaining -= 1,
                 (LockReply::Pong, _) => return Err(unexpected_reply()),
             }
         }
@@ -298,7 +310,7 @@ impl<C: LockConnection> LoadTask<C> {
         // Each lease starts between these two times.
         let (mut sent_at, mut granted_at) = (Vec::new(), vec![None; count]);
         let mut locks = Vec::new();
-        let (mut sent, mut granted) = (0, 0);
+        let (mut sent, mut granted, mut refused) = (0, 0, 0);
         loop {
             while sent < count.min(granted + self.depth()) && self.shared.is_running() {
                 // Holders use ids below `count`, and waiters the rest.
@@ -309,13 +321,22 @@ impl<C: LockConnection> LoadTask<C> {
                     .acquire(count + sent, &key, LONG_LEASE, Wait::Forever);
                 sent += 1;
             }
-            if locks.len() == sent {
+            if locks.len() + refused == sent {
                 break;
             }
-            let (LockReply::Granted { id, token }, now) = self.recv().await? else {
-                return Err(unexpected_reply());
+            let (id, token, now) = match self.recv().await? {
+                (LockReply::Granted { id, token }, now) => (id, token, now),
+                (LockReply::Refused { id, .. }, _) => {
+                    refused += usize::from(id >= count);
+                    continue;
+                }
+                _ => return Err(unexpected_reply()),
             };
             if let Some(id) = id.checked_sub(count) {
+                locks.push((id, token));
+                if self.shared.refusal.borrow().is_some() {
+                    continue;
+                }
                 let granted_at = granted_at.get(id).copied().flatten();
                 let expiry = granted_at.ok_or_else(unexpected_reply)? + SHORT_LEASE.duration();
                 let early = now < sent_at[id] + SHORT_LEASE.duration();
@@ -323,7 +344,6 @@ impl<C: LockConnection> LoadTask<C> {
                 self.shared
                     .record_latency(now.saturating_duration_since(expiry));
                 self.shared.count_pair();
-                locks.push((id, token));
             } else {
                 granted_at[id] = Some(now);
                 granted += 1;
@@ -351,6 +371,11 @@ impl<C: LockConnection> LoadTask<C> {
         let response = self.connection.recv().await?;
         let now = Instant::now();
         self.shared.last_reply.set(now);
+        if let LockReply::Refused { failure, .. } = &response {
+            let mut refusal = self.shared.refusal.borrow_mut();
+            refusal.get_or_insert_with(|| failure.clone());
+            self.shared.stop();
+        }
         Ok((response, now))
     }
 

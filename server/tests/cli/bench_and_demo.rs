@@ -201,6 +201,39 @@ fn interrupted_bench_prints_results() {
 }
 
 #[test]
+fn refused_bench_releases_its_locks() {
+    for options in [
+        "--workload=held",
+        "--workload=queue",
+        "--workload=expiry",
+        "--connections=4 --depth=2000 --seconds=30",
+    ] {
+        let server = Server::start_with(&["--max-memory=1MiB"], &[]);
+        let mut command = server.fairlock(["bench", "--count=10000"]);
+        command.args(options.split(' '));
+        let outcome = outcome(command);
+        assert_eq!(outcome.code, 77, "{options}: {outcome:?}");
+        // `expiry` leaves its short leases to expire.
+        fairlock_test_support::eventually(options, || {
+            !server.run(&["locks"]).out.contains("bench:")
+        });
+    }
+}
+
+#[test]
+fn failed_bench_prints_earlier_results() {
+    let server = Server::start_with(&["--max-lease=5m"], &[]);
+    let outcome = server.run(&[
+        "bench",
+        "--seconds=0.1",
+        "--workload=single",
+        "--workload=held",
+    ]);
+    assert_eq!(outcome.code, 77, "{outcome:?}");
+    assert!(outcome.out.contains("single"), "{outcome:?}");
+}
+
+#[test]
 fn bench_times_out_on_paused_server() {
     let server = Server::start();
     server.signal(Signal::STOP);

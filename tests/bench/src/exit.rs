@@ -7,6 +7,7 @@ pub(crate) const UNREACHABLE: u8 = 69;
 pub(crate) const LOST: u8 = 74;
 const REFUSED: u8 = 77;
 
+#[derive(Clone)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
     pub(crate) message: String,

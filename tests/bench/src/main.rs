@@ -192,6 +192,7 @@ impl Load {
         // The last requests face less competition, so they would flatter the percentiles.
         let latency = self.shared.stats.borrow().latency.clone();
         self.run_until(|_| false).await?;
+        self.shared.refusal.take().map_or(Ok(()), Err)?;
 
         let stats = self.shared.stats.borrow();
         let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1000.0;
