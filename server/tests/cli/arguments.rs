@@ -162,6 +162,8 @@ fn rejects_invalid_arguments() {
         invalid(&["--max-lease", value], "--max-lease");
         invalid(&["serve", "--max-connections", value], "--max-connections");
     }
+    invalid(&["locks", "--prefix", "--json"], "a value is required");
+    invalid(&["--data-dir", "--secret-file=x"], "a value is required");
     invalid(&["--listen", "nowhere"], "--listen");
     invalid(&["--listen", "0.0.0.0:0", "--ephemeral"], "--listen");
     invalid(&["--ephemeral=perhaps"], "--ephemeral");
