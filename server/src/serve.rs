@@ -1,7 +1,7 @@
 //! `fairlock serve`: runs a node, with logging, signal handling and systemd notification.
 
 use crate::admin::Admin;
-use crate::exit::{self, Failure, report};
+use crate::exit::{self, Failure};
 use crate::settings::Given;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
@@ -61,15 +61,8 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
         }
     }
     notify_systemd("STOPPING=1");
-    tokio::select! {
-        stopped = server.stop() => Ok(stopped.map(|()| exit::OK)?),
-        signal = stop.next() => {
-            report("received a second signal, exiting immediately");
-            stderr::flush();
-            // Returning would wait for the node's thread.
-            std::process::exit(exit::signal_code(signal).into());
-        }
-    }
+    server.stop().await?;
+    Ok(exit::OK)
 }
 
 /// Converts the peer list to a `--servers` value, which is empty for a single node.

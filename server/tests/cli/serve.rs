@@ -54,7 +54,7 @@ fn signals_shut_down_gracefully() {
 }
 
 #[test]
-fn second_signal_exits_immediately() {
+fn second_signal_does_not_abort_shutdown() {
     let server = Server::start_with(&["--drain-timeout", "60"], &[]);
     let mut client = RawClient::connect(&server.address);
     client.leave_replies_unread();
@@ -62,9 +62,9 @@ fn second_signal_exits_immediately() {
     process.signal(Signal::TERM);
     process.wait_for_stderr("leaving");
     process.signal(Signal::INT);
+    drop(client);
     let outcome = process.wait();
-    assert_eq!(outcome.code, 130, "{outcome:?}");
-    assert!(outcome.err.contains("exiting immediately"), "{outcome:?}");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
 }
 
 /// The implausible `seen` value makes the server write a log line.
