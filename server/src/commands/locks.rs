@@ -79,7 +79,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
     first_error.map_or(Ok(exit::OK), |error| Err(error.into()))
 }
 
-/// Returns the oldest grant of each held key with `prefix`, sorted by key.
+/// Returns one grant of each held key with `prefix`, sorted by key.
 fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
     let mut locks = Vec::new();
     let mut after = None;
@@ -104,19 +104,22 @@ fn grants(
 ) -> Result<Vec<HeldLock>, Error> {
     let selected = |grant: &HeldLock| user.is_none() || grant.user.as_deref() == user;
     let mut grants = Vec::new();
-    for oldest in keys {
+    for listed in keys {
+        if listed.holders <= 1 {
+            grants.extend(Some(listed).filter(selected));
+            continue;
+        }
+        // The listed grant is not the oldest if that is outranked, so start from the beginning.
         // Stopping at the listed number of holders ends the scan even if new ones keep arriving.
-        let (mut after, mut remaining) = (oldest.token, oldest.holders.saturating_sub(1));
-        let key = oldest.key_bytes.clone();
-        grants.extend(Some(oldest).filter(selected));
+        let (mut after, mut remaining) = (None, listed.holders);
         while remaining > 0 {
             let limit = remaining.min(DEFAULT_ROWS.into()) as u32;
             let page = client
-                .holders_after(&key, Some(after), limit)
+                .holders_after(&listed.key_bytes, after, limit)
                 .block()?
                 .first;
             let Some(last) = page.last() else { break };
-            after = last.token;
+            after = Some(last.token);
             remaining = remaining.saturating_sub(page.len() as u64);
             grants.extend(page.into_iter().filter(selected));
         }

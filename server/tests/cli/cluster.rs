@@ -37,6 +37,32 @@ fn status_fails_on_two_active_nodes() {
         let status = outcome(fairlock(["status", "--servers", &cluster.list()]));
         status.code == 1 && status.err.contains("split brain: multiple active nodes")
     });
+    let mut unread = fairlock(["status", "--servers", &cluster.list()]);
+    unread.stdout(std::io::pipe().expect("a pipe").1);
+    assert_eq!(outcome(unread).code, 1);
+}
+
+#[test]
+fn bulk_release_includes_outranked_grants() {
+    let mut cluster = Cluster::stopped(2, &["--discovery-timeout=0.5"]);
+    // Each node grants the key while the other one is down.
+    for index in [1, 0] {
+        cluster.start_node(index);
+        let servers = format!("--servers={}", cluster.address(index));
+        run(
+            &cluster,
+            &["acquire", &servers, "--retry-for=30", "--lease=1h", "job"],
+        );
+        if index == 1 {
+            cluster.node(1).pause();
+        }
+    }
+    cluster.node(1).resume();
+    eventually("the conflict", || {
+        run(&cluster, &["inspect", "job"]).contains("outranked")
+    });
+    let released = run(&cluster, &["release", "--force", "--prefix=j", "--yes"]);
+    assert_eq!(released, "released 2 of 2 locks");
 }
 
 #[test]
