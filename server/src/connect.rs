@@ -93,7 +93,9 @@ impl ConnectionOptions {
     }
 
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let mut builder = Client::builder().on_log(connection_reporter());
+        let mut builder = Client::builder()
+            .group(&exit::CLIENTS)
+            .on_log(connection_reporter());
         if let Some(servers) = self.servers()? {
             builder = builder.servers(servers);
         }

@@ -1,9 +1,11 @@
 //! Exit codes and error reporting.
 
 use crate::{stderr, text};
+use fairlock::__internal::queue::ClientGroup;
 use fairlock::{Error, ErrorCode, ErrorKind, ServerError};
 use std::fmt::Display;
 use std::io;
+use std::sync::LazyLock;
 
 pub(crate) const OK: u8 = 0;
 /// Any error without a more specific code.
@@ -24,6 +26,21 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 /// Termination by signal N is reported as `SIGNAL + N`.
 pub(crate) const SIGNAL: u8 = 128;
+
+/// The clients that [`finish`] waits for.
+pub(crate) static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
+
+/// Precedes every exit. Waits up to one second for releases and cancellations in flight.
+pub(crate) fn finish() {
+    CLIENTS.exit();
+    stderr::flush();
+}
+
+/// Ends the process with a signal that it has caught. It may return, as on Windows.
+pub(crate) fn reraise(number: i32) {
+    finish();
+    crate::sys::signal::reraise(number);
+}
 
 /// The exit code and error message of a failed command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         }
         failure.code
     });
-    stderr::flush();
+    exit::finish();
     code.into()
 }
 

@@ -5,8 +5,7 @@ use crate::connect;
 use crate::exit::{self, Failure};
 use crate::inbox::{Inbox, Received};
 use crate::sys::signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
-use fairlock::__internal::Block;
-use fairlock::{CancelHandle, Client, Error, Lock};
+use fairlock::{CancelHandle, Error, Lock};
 use std::io::{self, Write};
 use std::time::Instant;
 
@@ -35,12 +34,9 @@ pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
             Ok(exit::OK)
         }
         Err(error) => {
-            let cleanup = match lock.release().block() {
-                Ok(_) => "the lock was released".to_owned(),
-                Err(error) => error.to_string(),
-            };
+            lock.discard();
             Err(Failure::other(format_args!(
-                "cannot print the token: {error}; {cleanup}"
+                "cannot print the token: {error}; releasing the lock"
             )))
         }
     }
@@ -69,14 +65,14 @@ fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Res
                 }
             }
             Some(Received::Signal(signal)) => {
-                cancel(&client, &pending, inbox);
+                cancel(&pending, inbox);
                 if matches!(signal.number, SIGINT | SIGTERM) {
-                    signal::reraise(signal.number);
+                    exit::reraise(signal.number);
                 }
                 return Err(Failure::signal(signal.number));
             }
             Some(Received::Message(Message::Deadlock(failure))) => {
-                cancel(&client, &pending, inbox);
+                cancel(&pending, inbox);
                 return Err(failure);
             }
             Some(Received::Message(Message::Acquired(result))) => return Ok(result?),
@@ -84,7 +80,7 @@ fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Res
     }
 }
 
-fn cancel(client: &Client, pending: &CancelHandle, inbox: &Inbox<Message>) {
+fn cancel(pending: &CancelHandle, inbox: &Inbox<Message>) {
     pending.cancel();
     // The grant may have raced with the cancellation.
     loop {
@@ -92,6 +88,4 @@ fn cancel(client: &Client, pending: &CancelHandle, inbox: &Inbox<Message>) {
             break result.iter().for_each(Lock::discard);
         }
     }
-    // Waits up to one second for the server.
-    let _ = client.close().block();
 }

@@ -10,9 +10,8 @@ use super::{MAX_POLL_TIMEOUT, now};
 use crate::arguments::{OnLost, Renewal, RunArgs};
 use crate::exit::{self, Failure, report};
 use crate::inbox::{Inbox, Received};
-use crate::sys::signal::{self, SIGINT, SIGTERM, Signal};
+use crate::sys::signal::{SIGINT, SIGTERM, Signal};
 use crate::{connect, stderr};
-use fairlock::__internal::Block;
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use std::time::Duration;
 
@@ -99,8 +98,7 @@ impl Supervisor {
             _ if self.received_sigterm && was_fatal(SIGTERM) => SIGTERM,
             _ => return code,
         };
-        stderr::flush();
-        signal::reraise(number);
+        exit::reraise(number);
         code
     }
 
@@ -226,19 +224,13 @@ impl Supervisor {
             }
             Err(error) => {
                 if matches!(error.kind(), ErrorKind::Cancelled) {
-                    return self.cancelled();
+                    return RunEvent::NotAcquired { code: exit::FAILED };
                 }
                 let failure = Failure::from(error);
                 self.arguments.acquire.report_failure(&failure);
                 RunEvent::NotAcquired { code: failure.code }
             }
         }
-    }
-
-    /// Waits up to one second for the cancellation to reach the server.
-    fn cancelled(&self) -> RunEvent {
-        let _ = self.client.close().block();
-        RunEvent::NotAcquired { code: exit::FAILED }
     }
 
     fn lost(&mut self, reason: LostReason) -> RunEvent {
@@ -287,7 +279,7 @@ impl Supervisor {
             }
             RunAction::Discard => {
                 self.lock.take()?.discard();
-                return Some(self.cancelled());
+                return Some(RunEvent::NotAcquired { code: exit::FAILED });
             }
             RunAction::Start(deadlines) => return self.start(deadlines),
             RunAction::SetDeadlines(deadlines) => self.instruct(Instruction::Deadlines(deadlines)),

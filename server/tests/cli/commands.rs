@@ -162,7 +162,7 @@ fn acquire_releases_on_output_error() {
         .write(true)
         .open("/dev/full")
         .expect("open /dev/full");
-    let mut command = server.fairlock(["acquire", "k"]);
+    let mut command = server.fairlock(["acquire", "--min-hold=1h", "k"]);
     command.stdout(full);
     let outcome = outcome(command);
     assert_eq!(outcome.code, 1, "{outcome:?}");

@@ -75,12 +75,40 @@ fn spawn_failure_releases_lock() {
         (file.as_str(), 126),
         ("/", 126),
     ] {
-        let outcome = server.run(&["run", "k", "--", command]);
+        let outcome = server.run(&["run", "--min-hold=1h", "k", "--", command]);
         assert_eq!(outcome.code, code, "{outcome:?}");
         assert!(outcome.err.contains(command), "{outcome:?}");
         assert_eq!(outcome.err.lines().count(), 1, "{outcome:?}");
         assert_eq!(server.state("k"), (false, 0), "{command}");
     }
+}
+
+#[test]
+fn failed_set_is_released_before_exit() {
+    let server = Server::start();
+    server.run(&["acquire", "--lease=1h", "z"]);
+    // An exit that does not wait loses the releases only in some runs.
+    for round in 0..10 {
+        let mut command = server.fairlock(["run", "-n", "--lease=1h", "z"]);
+        command.args((0..900).map(|number| format!("--also=file:{round}:{number:0400}")));
+        command.args(["--", "true"]);
+        assert_eq!(outcome(command).code, 75);
+    }
+    eventually("the releases", || {
+        !server.run(&["locks"]).out.contains("file:")
+    });
+}
+
+#[test]
+fn forwards_signal_from_its_job() {
+    let server = Server::start();
+    // `timeout` leaves the process group of `run`, even if the tests have a terminal.
+    let text = "read run; timeout 100 sh -c \"kill $run; exec sleep 100\" & wait";
+    let mut command = server.fairlock(script(text));
+    command.stdin(Stdio::piped());
+    let mut process = Process::start(command);
+    process.input(&format!("{}\n", process.pid().as_raw_pid()));
+    assert_eq!(process.wait().code, -15);
 }
 
 #[test]
