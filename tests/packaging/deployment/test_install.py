@@ -57,6 +57,14 @@ def test_keeps_existing_configuration(installed):
     assert settings.read_text() == "max_connections = 5\n"
 
 
+def test_keeps_mode_of_existing_directory(installed):
+    (installed / "usr/bin").chmod(0o775)
+    succeed(
+        PACKAGING / "install.sh", "/usr", env={"DESTDIR": str(installed), "BINARY": str(BINARY)}
+    )
+    assert (installed / "usr/bin").stat().st_mode & 0o777 == 0o775
+
+
 def test_man_pages_cover_all_options(installed):
     directory = installed / "usr/share/man/man1"
     expected = {"fairlock.1", *(f"fairlock-{name}.1" for name in commands())}
