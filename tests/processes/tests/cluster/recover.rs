@@ -159,8 +159,10 @@ fn two_lost_disks() {
     assert_fails(&handoff, "a single node cannot hand off");
     for index in [0, 1] {
         cluster.until_logged(index, "is in a cluster; run `fairlock member add");
-        cluster.kill(index);
     }
+    // A node that cannot reach the other would log that instead.
+    cluster.kill(0);
+    cluster.kill(1);
     grow(&mut cluster, 2);
 
     // The new members have the locks too.
