@@ -14,6 +14,8 @@ pub(super) const DETECTION_TIME: Micros = 3500 * MS;
 /// This is an outage even if the node loses power during a handoff. Its successor then serves at
 /// once, but nothing redirects the clients to it.
 const MIN_SILENCE: Micros = 750 * MS;
+/// How long a slow path may delay a message: until a silent connection is replaced (Clients 4).
+const SLOW_PATH_DELAY: Micros = 16 * SECOND;
 
 #[derive(Clone, Default)]
 struct Client {
@@ -135,6 +137,13 @@ impl Service {
 
     pub(super) fn was_cut_off(&self, client: usize, node: usize, since: Micros) -> bool {
         self.clients[client].cut_off_at[node].is_some_and(|at| at >= since)
+    }
+
+    /// Returns how much of `period` is left after the client's outages and the delay of a slow path.
+    pub(super) fn uptime(&self, client: usize, period: Range<Micros>) -> Micros {
+        let delay = if self.has_outages { 0 } else { SLOW_PATH_DELAY };
+        let downtime = self.downtime(client, period.clone(), std::iter::empty());
+        (period.end - period.start).saturating_sub(downtime + delay)
     }
 
     /// Returns how much of `period` the client was without service, or else waited for `commits`.
