@@ -37,16 +37,29 @@ fn load_balancer_with_raft() {
     search(ClusterMode::Raft, Faults::Balancer, "--raft --balancer ");
 }
 
+#[test]
+fn calls_by_token_by_priority() {
+    search(ClusterMode::Priority, Faults::Tokens, "--tokens ");
+}
+
+#[test]
+fn calls_by_token_with_raft() {
+    search(ClusterMode::Raft, Faults::Tokens, "--raft --tokens ");
+}
+
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
         Faults::Mixed => 2500,
         Faults::Ordinary => 1000,
         Faults::Balancer => 300,
+        Faults::Tokens => 500,
     };
     let seeds = fairlock_test_seeds::seeds(0..default_seeds);
     let is_new = seeds.start >= default_seeds;
     let max_losses = match (mode, faults) {
-        (ClusterMode::Priority, Faults::Mixed) if is_new => seeds.clone().count() / SEEDS_PER_LOSS,
+        (ClusterMode::Priority, Faults::Mixed | Faults::Tokens) if is_new => {
+            seeds.clone().count() / SEEDS_PER_LOSS
+        }
         _ => 0,
     };
     let report = run_seeds(mode, faults, seeds.clone(), None, |_, report| {
@@ -87,6 +100,7 @@ fn runs_are_deterministic() {
             let faults = match seed % 8 {
                 0 | 4 => Faults::Ordinary,
                 1 => Faults::Balancer,
+                2 => Faults::Tokens,
                 _ => Faults::Mixed,
             };
             let digest = run_seed(mode, faults, seed).digest;

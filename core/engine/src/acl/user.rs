@@ -121,7 +121,7 @@ impl User {
 
     /// Maps a client ID into this user's namespace, so that sending another user's client ID gives
     /// no access to that user's requests (Authorization 6).
-    pub(crate) fn scope(&self, client: ClientId) -> ClientId {
+    pub fn scope(&self, client: ClientId) -> ClientId {
         let input = [&self.id.0.get().to_le_bytes()[..], &client.0].concat();
         ClientId(derive_id(&input))
     }

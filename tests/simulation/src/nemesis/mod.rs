@@ -9,9 +9,11 @@ use crate::network::{Host, Path};
 use crate::plan::{Profile, one_in, pick};
 use crate::run::check_fenced_work;
 use crate::time::{MS, Micros, SECOND};
+use crate::workload::is_long;
 use crate::world::World;
 use fairlock_engine::journal::Durability;
 use fairlock_engine::journal::Fault::{Full, ReadOnly, SyncFails};
+use fairlock_engine::time::Time;
 use fastrand::Rng;
 use std::ops::Range;
 
@@ -70,6 +72,9 @@ impl<'a> Nemesis<'a> {
                 Profile::Chaos => self.wait(0..max_gap)?,
                 _ => self.settle()?,
             }
+        }
+        if profile == Profile::SingleFaults && self.world.plan().calls_by_token {
+            self.lose_notifications()?;
         }
         if profile == Profile::Partitions && self.world.plan().has_synchronized_clocks() {
             self.power_off_one_side()?;
@@ -657,6 +662,37 @@ impl<'a> Nemesis<'a> {
                 }
             }
         }
+    }
+
+    /// Silences most client connections of the active node, and then forces the release of half of
+    /// the long leases. No automatic renewal reveals those losses.
+    fn lose_notifications(&mut self) -> Result {
+        let [active] = self.world.serving()[..] else {
+            return Ok(());
+        };
+        for socket in self.world.network().open_sockets() {
+            let (from, to) = self.world.network().route(socket);
+            if matches!(from, Host::Client(_))
+                && to == Host::Node(active)
+                && !one_in(&mut self.rng, 4)
+            {
+                self.world.inject(Fault::Silence(socket));
+            }
+        }
+        let node = self.world.node(active).expect("a serving node");
+        let mut grants = Vec::from_iter(node.engine().table().grants(Time(0)));
+        grants.retain(|grant| is_long(&grant.key) && self.rng.bool());
+        for grant in grants {
+            let line = format!(
+                "R {} {} force=1",
+                grant.key.encoded().escape_ascii(),
+                grant.token
+            );
+            let now = self.world.now();
+            self.world.checker().force_out(now, grant);
+            self.world.request(active, &line)?;
+        }
+        self.wait(2 * SECOND..4 * SECOND)
     }
 
     /// Stalls a connection, resets it, or does both so that the reset hits unsent data. A
