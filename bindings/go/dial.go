@@ -1,6 +1,7 @@
 package fairlock
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -74,6 +75,7 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 	for _, path := range []*string{&s.secretFile, &s.caFile, &s.certFile, &s.keyFile} {
 		if absolute, err := filepath.Abs(*path); *path != "" && err == nil {
 			*path = absolute
+			forgetReplacedPipe(absolute)
 		}
 	}
 	d = &dialer{
@@ -86,15 +88,13 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 		hosts:      make(map[string]*cached[[]netip.Addr]),
 	}
 	if s.secretFile != "" {
-		d.secretFile, err = loadFiles(func() ([]byte, error) { return readFile(s.secretFile) },
-			s.secretFile)
+		d.secretFile, err = loadFiles(func() ([]byte, error) { return readFile(s.secretFile) })
 		if err != nil {
 			return nil, invalidArgument("cannot read secret file: %w", err)
 		}
 	}
 	if s.tls {
-		d.tls, err = loadFiles(func() (*tls.Config, error) { return loadTLS(config.TLS, s) },
-			s.caFile, s.certFile, s.keyFile)
+		d.tls, err = loadFiles(func() (*tls.Config, error) { return loadTLS(config.TLS, s) })
 		if err != nil {
 			return nil, invalidArgument("invalid TLS configuration: %w", err)
 		}
@@ -102,20 +102,34 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 	return d, nil
 }
 
-// loadFiles calls load, and returns a cache that calls it again if the paths can be read twice.
-func loadFiles[T any](load func() (T, error), paths ...string) (*cached[T], error) {
+// loadFiles calls load, and returns a cache that calls it again.
+func loadFiles[T any](load func() (T, error)) (*cached[T], error) {
 	value, err := load()
-	isPipe := func(path string) bool {
-		info, err := os.Stat(path)
-		return err == nil && !info.Mode().IsRegular()
-	}
-	if slices.ContainsFunc(paths, isPipe) {
-		load = func() (T, error) { return value, nil }
-	}
 	return &cached[T]{load: load, value: value, hasValue: true}, err
 }
 
+// A drainedPipe keeps the contents of a file that yields them only once, like standard input.
+type drainedPipe struct {
+	info     os.FileInfo
+	contents []byte
+}
+
+// drainedPipes maps paths to drainedPipe values, for all clients of the process.
+var drainedPipes sync.Map
+
+// forgetReplacedPipe lets a new client read a path, such as /dev/fd/3, that names another file now.
+func forgetReplacedPipe(path string) {
+	if pipe, ok := drainedPipes.Load(path); ok {
+		if info, err := os.Stat(path); err != nil || !os.SameFile(info, pipe.(drainedPipe).info) {
+			drainedPipes.Delete(path)
+		}
+	}
+}
+
 func readFile(path string) ([]byte, error) {
+	if pipe, ok := drainedPipes.Load(path); ok {
+		return pipe.(drainedPipe).contents, nil
+	}
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -125,7 +139,19 @@ func readFile(path string) ([]byte, error) {
 	if len(contents) > maxFileBytes {
 		return nil, fmt.Errorf("%s exceeds 4 MiB", path)
 	}
+	if info, _ := file.Stat(); err == nil && len(contents) > 0 && info != nil && !info.Mode().IsRegular() {
+		drainedPipes.Store(path, drainedPipe{info, contents})
+	}
 	return contents, err
+}
+
+func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	certificate, certErr := readFile(certFile)
+	key, keyErr := readFile(keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(certificate, key)
 }
 
 // loadTLS fills the unset parts of base from the settings.
@@ -148,7 +174,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 		}
 	}
 	if s.certFile != "" && len(config.Certificates) == 0 && config.GetClientCertificate == nil {
-		certificate, err := tls.LoadX509KeyPair(s.certFile, s.keyFile)
+		certificate, err := loadKeyPair(s.certFile, s.keyFile)
 		if err != nil {
 			return nil, fmt.Errorf("%s and %s: %w", s.certFile, s.keyFile, err)
 		}

@@ -1,6 +1,7 @@
 package fairlock_test
 
 import (
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"os"
@@ -35,4 +36,27 @@ func TestConnectsWhileSecretFileHangs(t *testing.T) {
 	server.reconnect(t)
 	wantText(t, receive(t, server.hellos).fields, "auth=old")
 	wantText(t, logs.await(t, "reload_failed"), "timed out")
+}
+
+func TestPipeIsReadOnceWhileOtherFilesReload(t *testing.T) {
+	t.Parallel()
+	old, current := newCertificate(t), newCertificate(t)
+	server := serveMock(tls.NewListener(listen(t, "127.0.0.1:0"),
+		&tls.Config{Certificates: []tls.Certificate{current.Certificate}}))
+	reader, writer, err := os.Pipe()
+	must(0, err)
+	defer reader.Close()
+	must(writer.Write(must(os.ReadFile(current.keyFile))))
+	writer.Close()
+	config := fairlock.Config{
+		Servers: server.addr, TLS: &tls.Config{ServerName: "localhost"}, CAFile: old.file,
+		CertFile: current.file, KeyFile: fmt.Sprint("/dev/fd/", reader.Fd()),
+	}
+	newClient(t, config)
+	newClient(t, config)
+
+	writeFile(t, old.file, current.pem)
+	for range 4 {
+		receive(t, server.hellos)
+	}
 }
