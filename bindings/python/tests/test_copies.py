@@ -87,7 +87,7 @@ def test_copy_keeps_the_namespace(
     address: str, sender: str, receiver: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FAIRLOCK_NAMESPACE", sender)
-    with fairlock.Client(address) as original, original.lock("key"):
+    with fairlock.Client(address, namespace=None) as original, original.lock("key"):
         monkeypatch.setenv("FAIRLOCK_NAMESPACE", receiver)
         with copy_of(original) as copy:
             assert copy.locked("key")
@@ -120,3 +120,13 @@ def test_copies_with_different_trust_stores_share_nothing(
         monkeypatch.setenv(variable, "other")
         with copy_of(client) as later:
             assert later._handle is not earlier._handle
+
+
+class ServersOnly(fairlock.Client):
+    def __init__(self, servers: str) -> None:
+        super().__init__(servers)
+
+
+def test_copy_of_a_subclass_without_a_namespace_option(address: str) -> None:
+    with ServersOnly(address) as original, original.lock("key"), copy_of(original) as copy:
+        assert copy.locked("key")
