@@ -85,6 +85,21 @@ def test_cluster_ignores_the_environment(monkeypatch: pytest.MonkeyPatch) -> Non
         assert cluster.active() == cluster.addresses[0]
 
 
+def test_cluster_logs_in_as_a_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    digest = "tSnFE53Ja1y5T/yiEkeNZw$xasvPHOCg0mi8a94rDeU4vVO6CenRPXjmZfzTIXg1+k"
+    users = tmp_path / "users.toml"
+    users.write_text(f"""
+        [[user]]
+        name = "billing"
+        secret_hash = "$argon2id$v=19$m=19456,t=2,p=1${digest}"
+        key_prefixes = [""]
+        permissions = ["inspect"]
+    """)
+    monkeypatch.setenv("FAIRLOCK_SECRET", "billing:open sesame")
+    with Cluster(2, users_file=users, cluster_secret="s" * 16) as cluster:
+        assert cluster.active() == cluster.addresses[0]
+
+
 def test_free_addresses_are_unique_and_closed() -> None:
     addresses = {fairlock.Server.free_address() for _ in range(20)}
     assert len(addresses) == 20

@@ -25,8 +25,8 @@ class Cluster:
     Args:
         size: Number of nodes.
         settings: Settings for every node, as in `Server`. Each gets a subdirectory of `data_dir`.
-            To query the nodes, the cluster logs in with their `secret` and `tls_cert`, so set a
-            secret beside a `users_file`.
+            To query the nodes, the cluster logs in with their `secret` and `tls_cert`. With only a
+            `users_file`, it uses `FAIRLOCK_SECRET` or `FAIRLOCK_SECRET_FILE`.
     """
 
     def __init__(self, size: int = 3, **settings: Any) -> None:
@@ -73,15 +73,16 @@ class Cluster:
             self._nodes.popitem()[1].kill()
 
     def _client(self, address: str) -> Client:
-        """Return a client with explicit options, so that no `FAIRLOCK_*` variable applies."""
+        """Return a client that takes only a missing login or CA from `FAIRLOCK_*` variables."""
         setting = self._settings.get
         tls = setting("tls_cert") is not None
+        fallback = None if setting("users_file") else "unused"
         return Client(
             address,
             follow_redirects="listed",
             retry_for=0,
             namespace="",
-            secret=None if setting("secret_file") else setting("secret") or "unused",
+            secret=None if setting("secret_file") else setting("secret") or fallback,
             secret_file=setting("secret_file"),
             tls=tls,
             ca_file=setting("tls_ca") or setting("tls_client_ca"),
