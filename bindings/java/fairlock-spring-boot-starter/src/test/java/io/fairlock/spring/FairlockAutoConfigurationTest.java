@@ -82,6 +82,12 @@ class FairlockAutoConfigurationTest {
 
   /** Runs in another JVM, because Java cannot change its own environment. */
   static class Connect {
+    static ProcessBuilder command() {
+      String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+      return new ProcessBuilder(
+          java, "-cp", System.getProperty("java.class.path"), Connect.class.getName());
+    }
+
     public static void main(String[] arguments) {
       var builder = FairlockClient.builder().tls(false);
       Binder.get(new StandardEnvironment())
@@ -96,10 +102,7 @@ class FairlockAutoConfigurationTest {
   @Test
   void variablesFollowTheRulesOfTheClient() throws Exception {
     try (var secured = Server.builder().set("secret", "correct-horse-battery").start()) {
-      String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
-      var command =
-          new ProcessBuilder(
-              java, "-cp", System.getProperty("java.class.path"), Connect.class.getName());
+      var command = Connect.command();
       command.environment().put("FAIRLOCK_SERVERS", secured.address());
       command.environment().put("FAIRLOCK_SECRET", "correct-horse-battery\n");
       command.environment().put("FAIRLOCK_SECRET_FILE", "./no//such/file");
@@ -108,6 +111,17 @@ class FairlockAutoConfigurationTest {
       List<String> output = process.inputReader().lines().toList();
       assertEquals(0, process.waitFor(), String.join("\n", output));
     }
+  }
+
+  @Test
+  void certificatePropertyPairsWithTheKeyVariable() throws Exception {
+    var command = Connect.command();
+    command.command().addAll(1, List.of("-Dfairlock.tls=true", "-Dfairlock.cert-file=/no/cert"));
+    command.environment().put("FAIRLOCK_KEY_FILE", "/no/key");
+    Process process = command.redirectErrorStream(true).start();
+    String output = String.join("\n", process.inputReader().lines().toList());
+    // The client opens the files only if it has both paths.
+    assertTrue(output.contains("/no/"), output);
   }
 
   @Test
