@@ -55,10 +55,11 @@ def test_links(page):
 @pytest.mark.parametrize(
     "page", ["core", "server", "bindings/python", "bindings/node", "bindings/go", "bindings/java"]
 )
-def test_published_readme_has_no_relative_links(page):
+def test_published_readme_has_absolute_links(page):
     """A registry shows the README without the files around it."""
-    urls = map(urlsplit, links(ROOT / page / "README.md"))
+    urls = [urlsplit(link) for link in links(ROOT / page / "README.md")]
     assert [url.path for url in urls if url.path and not url.scheme] == []
+    assert any(url.path.endswith("/tree/main/docs") for url in urls), "no link to the guides"
 
 
 def test_c_readme_links_to_packaged_files():
