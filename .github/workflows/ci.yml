@@ -27,12 +27,13 @@ jobs:
         include:
           - suites: standard
           - suites: style docs busy simulation admin
-          - suites: sources variants
+          - suites: newest-python packages sources variants
           # Network namespaces and the image tests need root.
           - suites: processes chaos deployment recipes fencing
             root: true
     steps:
       - uses: actions/checkout@v7
+        with: { persist-credentials: false }
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.suites }}
@@ -63,6 +64,7 @@ jobs:
         runner: [macos-15, windows-2025, ubuntu-24.04-arm]
     steps:
       - uses: actions/checkout@v7
+        with: { persist-credentials: false }
       - uses: ./.github/actions/setup
         with:
           cache-key: ${{ matrix.runner }}

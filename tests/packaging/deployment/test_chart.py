@@ -65,7 +65,8 @@ def test_versions_match_binary():
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     _, version = succeed(BINARY, "--version").split()
     assert chart["version"] == chart["appVersion"] == version
-    assert container_of(render({}))["image"] == f"fairlock:{version}"
+    repository = yaml.safe_load((CHART / "values.yaml").read_text())["image"]["repository"]
+    assert container_of(render({}))["image"] == f"{repository}:{version}"
 
 
 def test_rollback_does_not_recover_again():

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 import yaml
 
 from conftest import PACKAGING, ROOT, run, succeed
@@ -22,6 +23,38 @@ def test_placeholders_stop_publication(tmp_path):
     done = check(f"{PLACEHOLDER}/fairlock")
     assert (done.returncode, done.stdout) == (1, f"go.mod:1:module {PLACEHOLDER}/fairlock\n")
     assert check("fairlock.test/fairlock").returncode == 0
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "The package is not published.",
+        "It is not yet released.",
+        "The package is not on PyPI yet.",
+        "No packages are published yet.",
+        "## 0.2.0 (unreleased)",
+    ],
+)
+def test_outdated_text_stops_publication(tmp_path, text):
+    succeed("git", "init", tmp_path)
+    (tmp_path / "README.md").write_text(f"{text}\n")
+    succeed("git", "add", ".", cwd=tmp_path)
+    done = run(PACKAGING / "check-placeholders", cwd=tmp_path)
+    assert (done.returncode, done.stdout) == (1, f"README.md:1:{text}\n")
+
+
+def test_only_the_approved_job_can_write():
+    writers = []
+    for path in (ROOT / ".github/workflows").iterdir():
+        workflow = yaml.safe_load(path.read_text())
+        for name, job in workflow["jobs"].items():
+            if "write" in job.get("permissions", workflow["permissions"]).values():
+                writers.append((path.name, name, job.get("environment")))
+                continue
+            for step in job["steps"]:
+                if step.get("uses", "").startswith("actions/checkout@"):
+                    assert step.get("with", {}).get("persist-credentials") is False, (path, name)
+    assert writers == [("release.yml", "publish", "release")]
 
 
 def test_workflows_run_every_suite():
