@@ -1,0 +1,278 @@
+"""Runs packaging/publish in a tagged clone, with registries in a private network namespace."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import time
+import urllib.request
+import zipfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from conftest import ROOT, only, run
+
+CLONE = Path(os.environ["RELEASE_CLONE"])
+VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
+PYPI, NPM, OCI = "http://127.0.0.1:8080", "http://127.0.0.1:4873", "127.0.0.1:5000"
+IMAGE = f"{OCI}/owner/fairlock"
+PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
+
+# No registry for Cargo or Maven runs locally, so these only record the uploads. An upload fails if
+# a file names it.
+RECORDERS = {
+    "cargo": """
+        [ "$1" != info ] || exec grep -qx "${2%@*}" "$WORK/uploads"
+        for name; do :; done
+        [ ! -e "$WORK/refuse-$name" ] && echo "$name" >>"$WORK/uploads"
+    """,
+    "curl": """
+        case $* in
+        */published*) ! grep -qx jars "$WORK/uploads" || echo '{"published":true}' ;;
+        */upload*USER_MANAGED*) cp "${8#bundle=@}" "$WORK" && echo ID ;;
+        */status*) [ -e "$WORK/refuse-jars" ] && echo '"FAILED"' || echo '"VALIDATED"' ;;
+        */deployment/ID*) echo jars >>"$WORK/uploads" ;;
+        *) exit 1 ;;
+        esac
+    """,
+}
+
+
+@pytest.fixture(scope="session", autouse=True)
+def private_network():
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "uploads need a private network"
+    run("ip", "link", "set", "lo", "up")
+
+
+def write_checksums(dist):
+    (dist / "SHA256SUMS").write_text(run("sh", "-c", "sha256sum -- *fairlock*", cwd=dist))
+
+
+def write_image(archive, architecture):
+    run("tar", "-cf", "layer.tar", "-C", ROOT, "LICENSE-MIT")
+    layer = "sha256:" + hashlib.sha256(Path("layer.tar").read_bytes()).hexdigest()
+    rootfs = {"type": "layers", "diff_ids": [layer]}
+    config = {"architecture": architecture, "os": "linux", "rootfs": rootfs}
+    Path("config.json").write_text(json.dumps(config))
+    manifest = {"Config": "config.json", "RepoTags": ["fairlock:test"], "Layers": ["layer.tar"]}
+    Path("manifest.json").write_text(json.dumps([manifest]))
+    run("tar", "-czf", archive, "manifest.json", "config.json", "layer.tar")
+
+
+@pytest.fixture(scope="session")
+def assembled(tmp_path_factory):
+    """The host's packages, the chart, and stand-ins for the images and the other npm platforms."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(tmp_path_factory.mktemp("assembled"))
+        dist = Path(shutil.copytree(CLONE / "dist", "dist")).absolute()
+        for name in ("", ".exe", "_node.dll"):
+            Path(f"fairlock{name}").touch()
+        for name in ("so", "dylib"):
+            Path(f"libfairlock_node.{name}").touch()
+        for platform in PLATFORMS:
+            if not (dist / f"fairlock-{platform}-{VERSION}.tgz").exists():
+                run("node", CLONE / "bindings/node/scripts/pack.js", dist, platform, ".")
+        write_image(dist / f"fairlock-image-{VERSION}-x86_64.tar.gz", "amd64")
+        write_image(dist / f"fairlock-image-{VERSION}-aarch64.tar.gz", "arm64")
+        run("helm", "package", CLONE / "packaging/helm")
+        shutil.move(f"fairlock-{VERSION}.tgz", dist / f"fairlock-chart-{VERSION}.tar.gz")
+    write_checksums(dist)
+    return dist
+
+
+@pytest.fixture
+def dist(assembled, tmp_path):
+    """A copy of the release, and a checkout of its tag whose remote is origin.git."""
+    run("git", "clone", "--bare", CLONE, "origin.git")
+    run("git", "clone", "origin.git", "checkout")
+    return shutil.copytree(assembled, tmp_path / "dist")
+
+
+@pytest.fixture(autouse=True)
+def home(assembled, empty_directory, tmp_path, monkeypatch):
+    """Replace the caller's credentials and registries."""
+    for name in list(os.environ):
+        if name.upper().startswith(("NPM_", "PIP_", "TWINE_", "XDG_", "GNUPG")):
+            monkeypatch.delenv(name)
+    variables = {
+        "CONTAINERS_STORAGE_CONF": tmp_path / "storage.conf",
+        "HOME": tmp_path,
+        "MAVEN_PORTAL": "unused",
+        "MAVEN_TOKEN": "unused",
+        "PIP_CONFIG_FILE": os.devnull,
+        "PIP_INDEX_URL": f"{PYPI}/simple",
+        "SSL_CERT_FILE": tmp_path / "cert.pem",
+        "TWINE_PASSWORD": "unused",
+        "TWINE_REPOSITORY_URL": PYPI,
+        "TWINE_USERNAME": "unused",
+        "WORK": tmp_path,
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(name, str(value))
+    Path(".npmrc").write_text(f"registry={NPM}\n{NPM[5:]}/:_authToken=unused\naudit=false\n")
+    Path(".gitconfig").write_text("[user]\nname = test\nemail = test@example.org\n")
+    Path("storage.conf").write_text(
+        f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
+    )
+    Path("uploads").touch()
+    Path("bin").mkdir()
+    for name, body in RECORDERS.items():
+        Path("bin", name).write_text(f"#!/bin/sh{body}")
+        Path("bin", name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin:{Path(sys.executable).parent}", prepend=":")
+    run("gpg", "--batch", "--passphrase=", "--quick-generate-key", "test@example.org", "ed25519")
+    yield
+    run("gpgconf", "--kill", "all")
+
+
+def wait_for_port(port):
+    deadline = time.monotonic() + 120
+    while True:
+        try:
+            return socket.create_connection(("127.0.0.1", port)).close()
+        except ConnectionRefusedError:
+            assert time.monotonic() < deadline, f"nothing listens on port {port}"
+            time.sleep(0.1)
+
+
+@pytest.fixture(autouse=True)
+def registries(home):
+    request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=test"
+    run("openssl", *request.split(), "-addext=subjectAltName=IP:127.0.0.1")
+    http = {"addr": OCI, "tls": {"certificate": "cert.pem", "key": "key.pem"}}
+    oci = {"version": "0.1", "storage": {"filesystem": {"rootdirectory": "oci"}}, "http": http}
+    Path("oci.yaml").write_text(json.dumps(oci))
+    packages = {"**": {"access": "$all", "publish": "$all"}}
+    npm = {"storage": "npm", "max_body_size": "200mb", "packages": packages}
+    Path("npm.yaml").write_text(json.dumps(npm))
+    Path("pypi").mkdir()
+    commands = {
+        # Python's registry accepts an identical file again.
+        8080: "pypi-server run -i 127.0.0.1 -a . -P . --overwrite --disable-fallback pypi",
+        4873: "verdaccio --config npm.yaml --listen 127.0.0.1:4873",
+        5000: "docker-registry serve oci.yaml",
+    }
+    with ExitStack() as stack:
+        for command in commands.values():
+            process = stack.enter_context(subprocess.Popen(command.split()))
+            stack.callback(process.kill)
+        for port in commands:
+            wait_for_port(port)
+        yield
+
+
+def publish(*steps, code=0):
+    return run(Path("checkout/packaging/publish").absolute(), "dist", *steps, code=code)
+
+
+def recorded():
+    return Path("uploads").read_text().split()
+
+
+def go_tag():
+    return run("git", "-C", "origin.git", "for-each-ref", "refs/tags/bindings")
+
+
+def npm_time(name):
+    with urllib.request.urlopen(f"{NPM}/{name}") as reply:
+        return json.load(reply)["time"][VERSION]
+
+
+def check_order_of_crates(dist, order):
+    assert sorted(f"{name}-{VERSION}" for name in order) == sorted(
+        crate.stem for crate in dist.glob("*.crate")
+    )
+    for index, name in enumerate(order):
+        stem = f"{name}-{VERSION}"
+        manifest = run("tar", "-xzOf", dist / f"{stem}.crate", f"{stem}/Cargo.toml")
+        dependencies = re.findall(r"^\[dependencies\.(fairlock.*)\]", manifest, re.M)
+        assert set(dependencies) <= set(order[:index]), name
+
+
+def check_bundle():
+    with zipfile.ZipFile("bundle.zip") as bundle:
+        bundle.extractall("bundle")
+    assert os.listdir("bundle") == ["io"]
+    files = [path for path in Path("bundle").rglob("*") if path.suffix in (".jar", ".pom")]
+    assert len(files) == 13
+    for file in files:
+        run("gpg", "--verify", f"{file}.asc", file)
+        assert Path(f"{file}.sha1").read_text() == hashlib.sha1(file.read_bytes()).hexdigest()
+
+
+def test_interrupted_release_continues(dist):
+    # A release that has stopped among the npm packages stops again among the crates.
+    run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
+    Path("refuse-fairlock-server").touch()
+    publish(code=1)
+    assert len(recorded()) == 5 and not go_tag() and not Path("oci").exists()
+
+    # The workflow's next attempt has a new checkout.
+    Path("refuse-fairlock-server").unlink()
+    shutil.rmtree("checkout")
+    run("git", "clone", "origin.git", "checkout")
+    assert "2 passed, 0 failed" in publish()
+    *crates, jars = uploads = recorded()
+    check_order_of_crates(dist, crates)
+    assert jars == "jars"
+    check_bundle()
+    assert set(os.listdir("pypi")) == {only(dist, "*.whl").name, f"fairlock-{VERSION}.tar.gz"}
+    assert npm_time("fairlock") > max(npm_time(f"@fairlock%2f{name}") for name in PLATFORMS)
+    manifests = json.loads(run("buildah", "manifest", "inspect", f"{IMAGE}:{VERSION}"))["manifests"]
+    assert {entry["platform"]["architecture"] for entry in manifests} == {"amd64", "arm64"}
+    chart = [f"oci://{OCI}/owner/charts/fairlock", "--version", VERSION]
+    pods = run("helm", "template", "test", *chart, "--set=auth.existingSecret=test")
+    assert f'image: "{IMAGE}:{VERSION}"' in pods
+    tag, core = go_tag(), f"bindings/go/v{VERSION}:bindings/go/internal/core/core.go"
+    run("git", "-C", "origin.git", "cat-file", "-e", core)
+
+    publish()
+    assert (recorded(), go_tag()) == (uploads, tag)
+
+
+def test_attestations_accompany_the_wheels(dist):
+    files = [only(dist, "*.whl"), dist / f"fairlock-{VERSION}.tar.gz"]
+    for file in files:
+        Path(f"{file}.publish.attestation").write_text("not JSON")
+    assert "invalid JSON in attestation" in " ".join(publish("wheels", code=1).split())
+    for file in files:
+        Path(f"{file}.publish.attestation").write_text("{}")
+    publish("wheels")
+    assert len(os.listdir("pypi")) == 2
+
+
+SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
+COMMIT = "git -C checkout commit --quiet --all --allow-empty --message=later"
+# Each command spoils the release, and the output must have the text.
+FAULTS = {
+    "text": ("echo 'It is not published.' >>checkout/README.md", "placeholders"),
+    "changes": ("touch checkout/core/src/new.rs", "not a clean checkout"),
+    "commit": (COMMIT, "not a clean checkout"),
+    "build": (f"{COMMIT} && git -C checkout tag -f v{VERSION}", "was not built from"),
+    "checksum": (f"echo >>dist/fairlock-go-{VERSION}.tar.gz", "FAILED"),
+    "platform": (f"rm dist/*darwin-x64* && {SUMS}", "lacks the platform darwin-x64"),
+    "key": ("gpgconf --kill all && rm -r .gnupg", "secret key"),
+    "jars": ("touch refuse-jars", "did not accept the jars"),
+    "image": (f"rm dist/*image*aarch64* && {SUMS}", "aarch64.tar.gz: No such file"),
+    "chart": (
+        "tar -xzf dist/*chart* && sed -i 's/^  repository: .*/  repository: other/' */values.yaml"
+        f" && tar -czf dist/*chart* fairlock && {SUMS}",
+        "the chart does not name",
+    ),
+    "remote": ("git -C checkout remote set-url --push origin missing", "'missing' does not appear"),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_failed_check_publishes_nothing(dist, fault):
+    command, text = FAULTS[fault]
+    run("sh", "-ec", command)
+    assert text in run("sh", "-c", "! checkout/packaging/publish dist")
+    assert not (os.listdir("pypi") or list(Path().glob("npm/**/*.tgz")) or Path("oci").exists())
+    assert not (recorded() or go_tag())
