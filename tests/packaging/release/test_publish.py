@@ -207,11 +207,11 @@ def check_bundle():
 
 
 def test_interrupted_release_continues(dist):
-    # A release that has stopped among the npm packages stops again among the crates.
-    run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
     Path("refuse-fairlock-server").touch()
     publish(code=1)
-    assert len(recorded()) == 5 and not go_tag() and not Path("oci").exists()
+    assert len(recorded()) == 5 and not (os.listdir("pypi") or go_tag())
+    # As if the next attempt had stopped among the npm packages.
+    run("npm", "publish", dist / f"fairlock-{PLATFORMS[1]}-{VERSION}.tgz")
 
     # The workflow's next attempt has a new checkout.
     Path("refuse-fairlock-server").unlink()
@@ -249,7 +249,7 @@ def test_attestations_accompany_the_wheels(dist):
 
 SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
 COMMIT = "git -C checkout commit --quiet --all --allow-empty --message=later"
-# Each command spoils the release, and the output must have the text.
+# Each command injects a fault, and the output must have the text.
 FAULTS = {
     "text": ("echo 'It is not published.' >>checkout/README.md", "placeholders"),
     "changes": ("touch checkout/core/src/new.rs", "not a clean checkout"),
