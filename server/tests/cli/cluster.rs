@@ -114,6 +114,25 @@ fn shared_advertise_fails_status_and_handoff() {
 }
 
 #[test]
+fn shared_advertise_hides_no_split_brain_after_a_restart() {
+    let mut cluster = Cluster::stopped(2, &["--advertise=127.0.0.1:1"]);
+    (0..2).for_each(|index| cluster.start_node(index));
+    cluster.until(0, |status| status.contains("standbys=127.0.0.1:1"));
+    (0..2).for_each(|index| cluster.kill(index));
+    // On other ports, the nodes never learn each other's `advertise`.
+    let nodes = [0, 1].map(|index| {
+        let mut command = cluster.command(index);
+        command.arg("--listen=127.0.0.1:0");
+        Node::spawn(command)
+    });
+    let servers = format!("--servers={},{}", nodes[0].address(), nodes[1].address());
+    eventually("status reports the split brain", || {
+        let status = outcome(fairlock(["status", &servers]));
+        status.code == 1 && status.err.contains("split brain: multiple active nodes")
+    });
+}
+
+#[test]
 fn status_and_run_report_a_node_that_rejects_the_login() {
     let healthy = Server::start();
     let rejecting = Server::start_with(&[], &[("FAIRLOCK_SECRET", "other")]);
