@@ -17,7 +17,7 @@ mod workload;
 
 use crate::arguments::BenchArgs;
 use crate::exit::{self, Failure};
-use crate::sys::signal::{SIGINT, SIGTERM, Signals};
+use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals, is_ignored};
 use clap::ValueEnum;
 use connection::{BenchConnection, LockConnection, unexpected_reply};
 use fairlock::__internal::net::Address;
@@ -54,11 +54,14 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
         secret,
         dialer,
     };
+    let mut signals = vec![SIGINT, SIGTERM];
+    // A closed terminal must not leave the keys held. `nohup` ignores the signal.
+    signals.extend(Some(SIGHUP).filter(|number| !is_ignored(*number)));
     let mut runner = Runner {
         server: Process::listening_on(target.address.as_str()),
         target,
         duration: arguments.seconds,
-        signals: Signals::new(&[SIGINT, SIGTERM])?,
+        signals: Signals::new(&signals)?,
         interrupted_by: None,
     };
     let workloads = selected_workloads(arguments);

@@ -148,7 +148,7 @@ mod imp {
         unsafe { libc::signal(number, libc::SIG_DFL) };
     }
 
-    fn is_ignored(number: i32) -> bool {
+    pub(crate) fn is_ignored(number: i32) -> bool {
         action(number).sa_sigaction == libc::SIG_IGN
     }
 
@@ -176,6 +176,10 @@ mod imp {
 
     /// Windows reports an interrupt with the exit code alone.
     pub(crate) fn reraise(_number: i32) {}
+
+    pub(crate) fn is_ignored(_number: i32) -> bool {
+        false
+    }
 
     macro_rules! source {
         ($stream:expr) => {{

@@ -201,6 +201,17 @@ fn interrupted_bench_prints_results() {
 }
 
 #[test]
+fn bench_releases_its_locks_after_a_hangup() {
+    let server = Server::start();
+    let bench = Process::start(server.fairlock(["bench", "--workload=held", "--count=100000"]));
+    let holds_locks = || server.run(&["locks"]).out.contains("bench:");
+    fairlock_test_support::eventually("the benchmark holds a lock", holds_locks);
+    bench.signal(Signal::HUP);
+    bench.wait();
+    assert!(!holds_locks());
+}
+
+#[test]
 fn refused_bench_releases_its_locks() {
     for options in [
         "--workload=held",
