@@ -170,3 +170,23 @@ print(*lost)
 def test_pool_job_silences_no_later_loss(address: str, library: str, created_in: str) -> None:
     result = run(PATCH[library] + POOL[library] + POOL_JOB, address, created_in, strict=False)
     assert (result.returncode, result.stdout) == (0, "taken taken\n"), result.stderr
+
+
+ONLY_POOL_THREADS = """
+import fairlock
+from gevent.threadpool import ThreadPool
+
+client, lost = ThreadPool(1).apply(fairlock.Client), []
+def job():
+    lock = client.acquire("key", on_lost=lost.append)
+    client.force_release(lock.key)
+    while not lost: green.sleep(0.002)
+ThreadPool(1).apply(job)
+print(*lost)
+"""
+
+
+@pytest.mark.slow
+def test_idle_pool_thread_silences_no_loss_in_another(address: str) -> None:
+    result = run(PATCH["gevent"] + ONLY_POOL_THREADS, address, strict=False)
+    assert (result.returncode, result.stdout) == (0, "taken\n"), result.stderr
