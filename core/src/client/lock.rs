@@ -143,7 +143,8 @@ impl Lock {
             .find_map(|(held, token)| (held == key.as_ref()).then_some(token))
     }
 
-    /// Returns the lease of the acquire. [`renew_for`](Self::renew_for) does not change it.
+    /// Returns the lease of the acquire, or zero once detached. [`renew_for`](Self::renew_for) does
+    /// not change it.
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.status().lease
