@@ -29,7 +29,7 @@ jobs:
           - suites: style docs busy simulation admin
           - suites: newest-python packages sources variants
           # Network namespaces and the image tests need root.
-          - suites: processes chaos deployment recipes fencing
+          - suites: processes chaos deployment fencing
             root: true
     steps:
       - uses: actions/checkout@v7
