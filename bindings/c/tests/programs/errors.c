@@ -3,6 +3,7 @@
 #define _XOPEN_SOURCE 700
 #include "mock_server.h"
 
+#include <fnmatch.h>
 #include <poll.h>
 
 static void wait_timeout(void)
@@ -590,32 +591,6 @@ static void status_strings(void)
     CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
 }
 
-static void disconnected_holder_is_reported_on_stderr(void)
-{
-    fairlock_server *server = start_server();
-    fairlock_client *holder = open_client(server), *waiter = open_client(server);
-    fairlock_lock *lock;
-    OK(fairlock_acquire(holder, KEY("orphan"), NULL, &lock));
-    fairlock_lock_detach(lock);
-    fairlock_client_close(holder);
-
-    int original = dup(STDERR_FILENO);
-    FILE *captured = tmpfile();
-    CHECK(captured != NULL && dup2(fileno(captured), STDERR_FILENO) >= 0);
-    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
-    options.wait_ms = 7000;
-    fairlock_status status = fairlock_acquire(waiter, KEY("orphan"), &options, &lock);
-    fairlock_client_close(waiter);
-    CHECK(dup2(original, STDERR_FILENO) >= 0 && close(original) == 0);
-
-    char line[512];
-    rewind(captured);
-    CHECK(status == FAIRLOCK_WAIT_TIMEOUT && fgets(line, sizeof line, captured) != NULL);
-    CHECK(strstr(line, "disconnected") && strstr(line, "orphan"));
-    fclose(captured);
-    OK(fairlock_server_stop(server));
-}
-
 /* Redirects stderr to a pipe. */
 struct capture {
     int original, pipe[2];
@@ -629,7 +604,7 @@ static struct capture capture_stderr(void)
 }
 
 /* Waits for one line, which can arrive in several writes, and restores stderr. */
-static void expect_line(struct capture capture, const char *text)
+static void expect_line(struct capture capture, const char *pattern)
 {
     char line[512] = "";
     struct pollfd output = {.fd = capture.pipe[0], .events = POLLIN};
@@ -639,7 +614,46 @@ static void expect_line(struct capture capture, const char *text)
     }
     CHECK(dup2(capture.original, STDERR_FILENO) >= 0 && close(capture.original) == 0);
     CHECK(close(capture.pipe[0]) == 0 && close(capture.pipe[1]) == 0);
-    CHECK(strstr(line, text) != NULL);
+    CHECK(fnmatch(pattern, line, 0) == 0);
+}
+
+struct orphan_waiter {
+    fairlock_client *client;
+    fairlock_cancel_token *token;
+};
+
+static void *wait_for_orphan(void *argument)
+{
+    struct orphan_waiter *waiter = argument;
+    fairlock_lock *lock;
+    fairlock_use_cancel_token(waiter->token);
+    CHECK_STATUS(FAIRLOCK_CANCELLED, fairlock_acquire(waiter->client, KEY("orphan"), NULL, &lock));
+    fairlock_use_cancel_token(NULL);
+    return NULL;
+}
+
+static void disconnected_holder_is_reported_on_stderr(void)
+{
+    fairlock_server *server = start_server();
+    fairlock_client *holder = open_client(server);
+    fairlock_options options = FAIRLOCK_OPTIONS_INIT;
+    options.lease_ms = TIMEOUT_SECONDS * 1000;
+    fairlock_lock *lock;
+    OK(fairlock_acquire(holder, KEY("orphan"), &options, &lock));
+    fairlock_lock_detach(lock);
+    fairlock_client_close(holder);
+
+    struct orphan_waiter waiter = {open_client(server), fairlock_cancel_token_new()};
+    struct capture capture = capture_stderr();
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, wait_for_orphan, &waiter) == 0);
+    expect_line(capture, "*disconnected*orphan*");
+
+    fairlock_cancel(waiter.token);
+    CHECK(pthread_join(thread, NULL) == 0);
+    fairlock_cancel_token_free(waiter.token);
+    fairlock_client_close(waiter.client);
+    OK(fairlock_server_stop(server));
 }
 
 static void rejected_login_is_reported_on_stderr(void)
@@ -649,7 +663,7 @@ static void rejected_login_is_reported_on_stderr(void)
     OK(fairlock_server_start(NULL, settings, &server));
     struct capture capture = capture_stderr();
     fairlock_client *client = open_client_at(fairlock_server_address(server));
-    expect_line(capture, "wrong or missing secret");
+    expect_line(capture, "*wrong or missing secret*");
     fairlock_client_close(client);
     OK(fairlock_server_stop(server));
 }
@@ -671,7 +685,7 @@ static void outage_of_campaign_is_reported_on_stderr(void)
     fairlock_cancel_token *token = fairlock_cancel_token_new();
     pthread_t thread;
     CHECK(pthread_create(&thread, NULL, campaign_without_server, token) == 0);
-    expect_line(capture, "127.0.0.1:1");
+    expect_line(capture, "*127.0.0.1:1*");
 
     fairlock_cancel(token);
     CHECK(pthread_join(thread, NULL) == 0);
