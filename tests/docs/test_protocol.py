@@ -54,3 +54,5 @@ def test_transcript(sandbox, block):
 
     issued = [int(tokens[documented]) for documented in sorted(tokens)]
     assert issued == sorted(set(issued))
+    # The documented tokens must be ones that a server could issue (Fencing tokens 1).
+    assert all(float(documented) == int(documented) for documented in tokens)

@@ -11,8 +11,8 @@ use std::fmt;
 /// has seen can therefore reject a previous holder whose lease has expired. See "Fencing tokens"
 /// in `docs/semantics.md` for the guarantees across failovers and network partitions.
 ///
-/// Tokens range from 1 to `i64::MAX` and are not consecutive. They fit in an SQL `BIGINT` but lose
-/// precision in a double, so send them as strings in JSON.
+/// Tokens range from 1 to `i64::MAX` and are not consecutive. They fit in an SQL `BIGINT`, but
+/// printing one as a double changes its digits, so send them as strings in JSON.
 ///
 /// # Examples
 ///

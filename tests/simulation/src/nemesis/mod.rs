@@ -603,7 +603,7 @@ impl<'a> Nemesis<'a> {
             ),
             (26, _) => Fault::Disk(node, DiskState::Stalled),
             (27..31, _) => Fault::Disk(node, DiskState::Healthy),
-            (31, _) => Fault::StepWallClock(node, pick(rng, &[-10_000_000, -1000, -2, 1000])),
+            (31, _) => Fault::StepWallClock(node, pick(rng, &[-50_000_000, -1000, -2, 1000])),
             (32..34, _) => self.client_fault(),
             (34..36, _) => return self.hand_off(),
             _ => return self.break_connection(),
