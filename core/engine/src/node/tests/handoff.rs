@@ -32,6 +32,25 @@ fn shutdown_keeps_lease_deadlines() {
 }
 
 #[test]
+fn listing_survives_handoff_in_priority_mode() {
+    let mut group = start();
+    let client = group.nodes[0].connect();
+    for key in 0..1000 {
+        group.nodes[0].acquire(client, &format!("A {key} 30 -"));
+    }
+    group.run(50);
+    group.nodes[0].set_window(client, Some(0));
+    group.nodes[0].request(client, "L - 1000");
+
+    group.nodes[0].input(Input::Shutdown);
+    group.run(50);
+    assert!(!group.nodes[0].node.engine().is_active());
+
+    group.nodes[0].set_window(client, None);
+    assert!(group.nodes[0].read(client).ends_with("\nL - 1000"));
+}
+
+#[test]
 fn shutdown_redirects_clients_and_ends_when_they_disconnect() {
     let mut group = start();
     let client = group.nodes[0].connect();
