@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-/// The reason why a server rejected a request. A rejected request has no effect.
+/// The reason why a request failed.
+///
+/// An error does not prove that the request had no effect. If a reply waits for an fsync or for
+/// replication, [`Unavailable`](Self::Unavailable) can replace it after the request was executed.
 ///
 /// `docs/protocol.md` lists the codes. See also "Limits" and "Authorization" in
 /// `docs/semantics.md`.
