@@ -1,0 +1,78 @@
+"""Runs the recipe for Redis, and checks what docs/fencing.md says about tokens in Lua."""
+
+import itertools
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+from examples.fencing.redis_fence import deposit, fenced
+from redis import ConnectionError, Redis, ResponseError
+
+from polling import wait_for
+from servers import reserve_port, spawn
+
+
+@pytest.fixture(scope="session")
+def redis(cleanup):
+    port = reserve_port(cleanup)
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    spawn(cleanup, command, stdout=subprocess.DEVNULL)
+    redis = cleanup.enter_context(Redis("127.0.0.1", port))
+    wait_for(redis.ping, "redis", timeout=120, ignore=ConnectionError)
+    return redis
+
+
+@pytest.fixture
+def tokens(client, key):
+    """The tokens of 100 successive grants."""
+
+    def grant():
+        with client.lock(key) as lock:
+            return lock.token
+
+    return [grant() for _ in range(100)]
+
+
+def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
+    paused = client.acquire(key, lease=60)
+    balance = int(fenced(redis, paused, "HGET", key, "balance") or 0)
+    assert client.force_release(key)
+    with client.lock(key) as successor:
+        deposit(redis, successor, key, 10)
+
+    with pytest.raises(ResponseError, match=f"stale fencing token {paused.token}"):
+        fenced(redis, paused, "HSET", key, "balance", balance + 1)
+    assert redis.hget(key, "balance") == b"10"
+    paused.release()
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later"),
+    [
+        pytest.param(2**57 + 1, 2**57 + 2, id="neighbours in the reserve of a term"),
+        pytest.param(10**18 - 128, 10**18, id="one more digit"),
+    ],
+)
+def test_read_rejects_earlier_holders(redis, key, earlier, later):
+    earlier = SimpleNamespace(token=earlier)
+    later = SimpleNamespace(token=later)
+    deposit(redis, earlier, key, 1)
+
+    assert fenced(redis, later, "HGET", key, "balance") == b"1"
+    with pytest.raises(ResponseError, match="stale fencing token"):
+        fenced(redis, earlier, "HSET", key, "balance", 2)
+
+
+def test_doubles_keep_the_order_of_tokens(redis, tokens, key):
+    is_lower = "return tonumber(ARGV[1]) < tonumber(ARGV[2])"
+    for earlier, later in itertools.pairwise(tokens):
+        assert redis.eval(is_lower, 0, earlier, later), (earlier, later)
+
+    redis.zadd(key, {token: token for token in tokens})
+    assert [int(score) for _, score in redis.zrange(key, 0, -1, withscores=True)] == tokens
+
+
+@pytest.mark.parametrize("function", ["tostring", "cjson.encode"])
+def test_printing_doubles_makes_tokens_equal(redis, tokens, function):
+    printed = {redis.eval(f"return {function}(tonumber(ARGV[1]))", 0, token) for token in tokens}
+    assert len(printed) < len(tokens)
