@@ -46,6 +46,14 @@ impl Timing {
         Millis(self.failure_timeout.0 * 3).min(self.discovery_timeout)
     }
 
+    /// Returns the shortest wait for a peer that accepts dials but sends nothing.
+    ///
+    /// Only the redial after each `failure_timeout` shows whether that peer is active
+    /// (Misconfiguration 3). A failover can begin just before the first, and end after the second.
+    pub(crate) fn silent_peer_timeout(&self) -> Millis {
+        Millis(self.failure_timeout.0 * 4)
+    }
+
     /// Returns how long a request waits for a node to become active.
     pub fn failover_wait_timeout(&self) -> Millis {
         Millis(self.failure_timeout.0 * 5)
