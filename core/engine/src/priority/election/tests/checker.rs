@@ -151,6 +151,8 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
         // A handoff to the serving node would suspend preemption, and with it convergence.
         let is_target = serving.first().is_some_and(|active| *active != index);
         add(is_target, Step::Node(Handoff, index));
+        let host = world.hosts[index];
+        add(!host.misconfigured, Step::Node(Misconfigure, index));
         let Some(node) = world.node(index) else {
             add(true, Step::Node(Start, index));
             add(true, Step::Node(StartWiped, index));
@@ -158,7 +160,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
         };
         let running = node.is_running();
         let leaving = matches!(node.election.mode(), ServingMode::Leave(_));
-        let healthy = world.hosts[index].disk == Disk::Healthy;
+        let healthy = host.disk == Disk::Healthy;
         add(true, Step::Node(Crash, index));
         add(true, Step::Node(Isolate, index));
         add(node.is_serving(), Step::Node(Grant, index));

@@ -32,6 +32,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             node.election.normalize(&n);
             n.deadlines(&mut node.sync_retry);
             n.ages(&mut node.paused_at, world.timing.failure_timeout);
+            n.ages(&mut node.rejected_at, world.timing.discovery_timeout);
             for (sequence, _) in &mut node.writes {
                 order.push((std::mem::take(sequence), from, from));
             }

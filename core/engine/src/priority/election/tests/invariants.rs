@@ -18,6 +18,7 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
     for new in &after.new_terms {
         check_term(before, after, new)?;
         check_no_witness(before, after, new)?;
+        check_not_rejected(after, new)?;
         if !after.split_allowed {
             check_replica(before, after, new)?;
         }
@@ -27,6 +28,12 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
         serving.len() <= 1 || after.split_allowed,
         "nodes {serving:?} serve at the same time"
     );
+    for (index, node) in after.up() {
+        ensure!(
+            !(node.is_serving() && node.election.is_excluded()),
+            "node {index} serves although it is excluded"
+        );
+    }
     if let Step::Tick(node) = step
         && let Some(deadline) = after.node(node).and_then(Node::deadline)
     {
@@ -101,6 +108,20 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
                 "unsynced node {node} is promoted instead of {other}"
             );
         }
+    }
+    Ok(())
+}
+
+/// A rejecting peer may have the locks, so an unsynced node gives it `discovery_timeout` to restart
+/// (Clustering 3). Without journals, that peer would return empty.
+fn check_not_rejected(after: &World, new: &NewTerm) -> Result<(), String> {
+    let node = new.node;
+    let rejected_at = after.node(node).and_then(|node| node.rejected_at);
+    if let Some(at) = rejected_at.filter(|_| after.journals && !new.replica.synced) {
+        ensure!(
+            after.now >= at.after(after.timing.discovery_timeout),
+            "node {node} is promoted soon after a rejection"
+        );
     }
     Ok(())
 }

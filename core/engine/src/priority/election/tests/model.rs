@@ -1,4 +1,4 @@
-//! Exhaustive checks of a three-node cluster.
+//! Exhaustive checks of small clusters.
 //!
 //! `FAIRLOCK_MODEL_FAULTS=n` adds `n` faults to every search, which takes far longer. Some
 //! combinations have infinitely many states and are left to the simulator: terms rise without bound
@@ -129,6 +129,35 @@ fn split_brain_across_a_standby() {
     let budget = Budget::faults(1)
         .node(1, &[Crash, Shutdown])
         .link(1, &[Reset, Lose]);
+    check(&world, budget.reorderings(0));
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn exclusion_and_failure() {
+    let exclusion = Budget::faults(2).node(1, &[Misconfigure]).reorderings(0);
+    check(&converged(), exclusion.node(1, &[Crash]));
+    check(&converged(), exclusion.node(1, &[Shutdown]));
+}
+
+#[test]
+#[ignore = "needs an optimized build; use `tests/run simulation`"]
+fn exclusion_of_a_new_node() {
+    // The full wait for a peer must exceed the shortened one of three failure timeouts.
+    let timing = Timing {
+        discovery_timeout: Millis(5500),
+        ..TIMING
+    };
+    let mut world = World::new(2, timing);
+    world.journals = true;
+    world.apply(Step::Node(Start, 0));
+    while world.serving().is_empty() {
+        world.apply(world.ready_steps()[0]);
+    }
+    world.apply(Step::Node(Misconfigure, 1));
+    world.apply(Step::Node(Start, 1));
+
+    let budget = Budget::faults(1).node(1, &[Crash, Shutdown, Start]);
     check(&world, budget.reorderings(0));
 }
 

@@ -13,7 +13,7 @@ pub(super) enum Step {
     Drained(usize),
     Resume(usize),
     RepairDisk(usize),
-    /// All partitions and stalls end.
+    /// All partitions, stalls and configuration conflicts end.
     Heal,
     Node(NodeAction, usize),
     Link(LinkFault, usize, usize),
@@ -31,6 +31,9 @@ pub(super) enum NodeAction {
     Handoff,
     Pause,
     Isolate,
+    /// The node's configuration conflicts with that of its peers, which reject it. An active peer
+    /// thereby excludes it.
+    Misconfigure,
     FailDisk,
 }
 
@@ -64,7 +67,10 @@ impl Step {
     pub(super) fn may_split(self) -> bool {
         match self {
             Step::Link(fault, ..) => !matches!(fault, LinkFault::Reset | LinkFault::Duplicate),
-            step => matches!(step, Step::Node(NodeAction::Isolate, _)),
+            Step::Node(action, _) => {
+                matches!(action, NodeAction::Isolate | NodeAction::Misconfigure)
+            }
+            _ => false,
         }
     }
 }
