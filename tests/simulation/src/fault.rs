@@ -47,14 +47,18 @@ pub enum Fault {
     SlowPath(usize, Path),
     /// Ends one `Cut` or `Slow`. The checkers assume a partition until `Heal`.
     HealLink(Host, Host),
-    /// Ends every `Cut`, `Slow` and `SlowPath`.
+    /// Ends every `Cut`, `Slow`, `SlowPath` and `BlockDials`.
     Heal,
+    /// Makes the dials from a host to a node fail. Open connections are not affected.
+    BlockDials(Host, usize, Firewall),
     /// Resets a connection.
     Reset(Socket),
     /// Blocks one direction of a connection for this long.
     Stall(Socket, Micros),
-    /// Drops all packets of a client's connection from now on, as when a firewall forgets it.
+    /// Drops all packets of a connection from now on, as when a firewall forgets it.
     Silence(Socket),
+    /// Like `Silence`, but resets this end, as a firewall does that rejects its packets.
+    Reject(Socket),
     /// Replaces a client with a new process.
     CrashClient(usize, Crash),
     /// Closes a client, and replaces it once its session has finished.
@@ -75,6 +79,15 @@ impl Fault {
                 | Self::Heal
         )
     }
+}
+
+/// How a blocked dial fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Firewall {
+    /// It gets no answer.
+    Drop,
+    /// It is refused, as if no process listened.
+    Reject,
 }
 
 /// How a process dies.

@@ -32,7 +32,7 @@ pub(crate) enum FaultEvent {
     DiskSlowed(usize, Micros),
     DiskReplaced(usize),
     WallClockStepped(usize),
-    /// A link between two nodes was cut or slowed down.
+    /// A link between two nodes was cut or slowed down, or one cannot dial the other.
     Partitioned,
     Healed,
     /// A Raft node starts an election although the leader may be healthy.

@@ -47,17 +47,23 @@ fn calls_by_token_with_raft() {
     search(ClusterMode::Raft, Faults::Tokens, "--raft --tokens ");
 }
 
+#[test]
+fn blocked_dials() {
+    search(ClusterMode::Priority, Faults::Dials, "--dials ");
+}
+
 fn search(mode: ClusterMode, faults: Faults, flags: &str) {
     let default_seeds = match faults {
         Faults::Mixed => 2500,
         Faults::Ordinary => 1000,
         Faults::Balancer => 300,
         Faults::Tokens => 500,
+        Faults::Dials => 500,
     };
     let seeds = fairlock_test_seeds::seeds(0..default_seeds);
     let is_new = seeds.start >= default_seeds;
     let max_losses = match (mode, faults) {
-        (ClusterMode::Priority, Faults::Mixed | Faults::Tokens) if is_new => {
+        (ClusterMode::Priority, Faults::Mixed | Faults::Tokens | Faults::Dials) if is_new => {
             seeds.clone().count() / SEEDS_PER_LOSS
         }
         _ => 0,
@@ -101,6 +107,7 @@ fn runs_are_deterministic() {
                 0 | 4 => Faults::Ordinary,
                 1 => Faults::Balancer,
                 2 => Faults::Tokens,
+                3 if mode == ClusterMode::Priority => Faults::Dials,
                 _ => Faults::Mixed,
             };
             let digest = run_seed(mode, faults, seed).digest;

@@ -1,11 +1,11 @@
 //! Faults behind a load balancer. The checkers excuse any client whose route is broken, so each
 //! fault has an expectation of its own (Clients 4 and 16).
 
-use super::{GRANT_TIME, Nemesis, Result};
+use super::{GRANT_TIME, Nemesis, Result, all_hold_free_keys};
 use crate::coverage::Case;
 use crate::fault::{Crash, Fault};
 use crate::network::{Host, Socket};
-use crate::time::{MS, Micros, SECOND};
+use crate::time::{MS, SECOND};
 use crate::world::World;
 
 impl Nemesis<'_> {
@@ -94,24 +94,4 @@ impl Nemesis<'_> {
         let serves = |world: &mut World| world.serving().iter().any(|node| *node != active);
         self.expect_within(GRANT_TIME, "no other node took over", serves)
     }
-
-    /// Checks that every client gets a free key within `limit`.
-    fn expect_grants(&mut self, limit: Micros, situation: &str) -> Result {
-        for client in 0..self.world.plan().clients {
-            let key = format!("free{client}-{}", self.world.now());
-            self.world.workload(client).hold_free_key(&key);
-        }
-        let problem = format!("a client got no free key {situation}");
-        self.expect_within(limit, &problem, all_hold_free_keys)
-    }
-
-    fn release_free_keys(&mut self) {
-        for client in 0..self.world.plan().clients {
-            self.world.workload(client).release_free_key();
-        }
-    }
-}
-
-fn all_hold_free_keys(world: &mut World) -> bool {
-    (0..world.plan().clients).all(|client| world.workload(client).holds_free_key())
 }

@@ -1,6 +1,7 @@
 //! The random fault schedule. It looks at the nodes only to aim its faults.
 
 mod balancer;
+mod dials;
 
 use crate::checker::{Property, Violation};
 use crate::coverage::Case;
@@ -49,6 +50,7 @@ impl<'a> Nemesis<'a> {
         let profile = self.world.plan().profile;
         let max_gap = pick(&mut self.rng, &[200 * MS, SECOND, 3 * SECOND]);
         let end = self.rng.u64(6 * SECOND..20 * SECOND);
+        let end = self.world.plan().scale(end);
         if profile != Profile::Chaos || !one_in(&mut self.rng, 4) {
             self.settle()?;
         }
@@ -66,6 +68,7 @@ impl<'a> Nemesis<'a> {
                 Profile::SlowPaths => self.slow_episode()?,
                 Profile::Ordinary => self.ordinary_operations()?,
                 Profile::Balancer => self.fault_behind_balancer()?,
+                Profile::Dials => self.blocked_dials()?,
             }
             match profile {
                 Profile::Chaos if one_in(&mut self.rng, 4) => self.wait_round_trips()?,
@@ -211,6 +214,22 @@ impl<'a> Nemesis<'a> {
             self.world.run_for(100 * MS)?;
         }
         Ok(())
+    }
+
+    /// Checks that every client gets a free key within `limit`.
+    fn expect_grants(&mut self, limit: Micros, situation: &str) -> Result {
+        for client in 0..self.world.plan().clients {
+            let key = format!("free{client}-{}", self.world.now());
+            self.world.workload(client).hold_free_key(&key);
+        }
+        let problem = format!("a client got no free key {situation}");
+        self.expect_within(limit, &problem, all_hold_free_keys)
+    }
+
+    fn release_free_keys(&mut self) {
+        for client in 0..self.world.plan().clients {
+            self.world.workload(client).release_free_key();
+        }
     }
 
     fn ordinary_operation(&mut self) -> Result {
@@ -729,12 +748,12 @@ impl<'a> Nemesis<'a> {
     /// Waits until all guarantees apply again.
     fn settle(&mut self) -> Result {
         let start = self.world.now();
-        let limit = if self.world.plan().is_ordinary() {
-            80
-        } else {
-            20
+        let limit = match self.world.plan().profile {
+            Profile::Ordinary => 80 * SECOND,
+            Profile::Dials => 30 * SECOND + self.world.plan().scale(20 * SECOND),
+            _ => 20 * SECOND,
         };
-        let deadline = start + limit * SECOND;
+        let deadline = start + limit;
         while !self.world.checker().is_settled() && self.world.now() < deadline {
             let running = (0..self.nodes).filter_map(|node| self.world.node(node));
             if running.count() < self.world.plan().quorum() {
@@ -780,4 +799,8 @@ impl<'a> Nemesis<'a> {
         self.rng.shuffle(&mut nodes);
         nodes
     }
+}
+
+fn all_hold_free_keys(world: &mut World) -> bool {
+    (0..world.plan().clients).all(|client| world.workload(client).holds_free_key())
 }

@@ -1,0 +1,229 @@
+//! Dials that fail in one direction, as behind a firewall.
+//!
+//! The checkers treat them as a partition. A node that starts behind a closed port has expectations
+//! of its own (Misconfiguration 3).
+
+use super::{GRANT_TIME, Nemesis, Result};
+use crate::checker::Property;
+use crate::coverage::Case;
+use crate::fault::{Fault, Firewall};
+use crate::network::Host;
+use crate::plan::{one_in, pick};
+use crate::time::{MS, Micros, SECOND};
+use std::ops::Range;
+
+/// The host that dials, and the node that it dials.
+type Dial = (Host, usize);
+
+impl Nemesis<'_> {
+    /// Blocks some dials, operates the cluster for a while, and repairs the dials.
+    pub(super) fn blocked_dials(&mut self) -> Result {
+        match self.rng.u8(..3) {
+            0 => self.start_behind_closed_port()?,
+            _ => self.operate_behind_firewall()?,
+        }
+
+        self.world.inject(Fault::Heal);
+        self.start_all()
+    }
+
+    /// Restarts a node that its peers cannot dial, and checks that it leaves the role to them.
+    fn start_behind_closed_port(&mut self) -> Result {
+        let closed = self.target();
+        self.crash(closed)?;
+        self.settle()?;
+
+        let dials = self.dials_to(closed);
+        let firewall = self.firewall();
+        self.block(&dials, firewall);
+        self.world.inject(Fault::Start(closed));
+        // The wait for the peers may end before or after the next fault.
+        let waited = self.rng.u64(..self.longest_discovery());
+        self.expect_not_serving(closed, waited)?;
+        self.world.hit(Case::ClosedNodeWaited);
+
+        if let [active] = self.world.serving()[..]
+            && self.nodes > 2
+        {
+            let crash = Fault::Crash(active, self.crash_kind());
+            let fault = pick(&mut self.rng, &[Fault::Stop(active), crash]);
+            self.world.inject(fault);
+            self.expect_not_serving(closed, self.longest_discovery())?;
+            self.world.hit(Case::ClosedNodePassedOver);
+        }
+
+        self.expect_grants(GRANT_TIME, "beside a closed port")?;
+        self.release_free_keys();
+        Ok(())
+    }
+
+    /// Returns a time that exceeds a starting node's wait for its peers (Clustering 3).
+    fn longest_discovery(&self) -> Micros {
+        let timing = self.world.plan().config.cluster.timing;
+        (timing.discovery_timeout.0 + 5 * timing.failure_timeout.0) * MS
+    }
+
+    fn expect_not_serving(&mut self, node: usize, duration: Micros) -> Result {
+        let end = self.world.now() + duration;
+        self.world.set_light_load(true);
+        while self.world.now() < end {
+            let now = self.world.now();
+            if self.world.serving().contains(&node) {
+                let message = format!("node {node} serves although its peers cannot dial it");
+                let checker = self.world.checker();
+                checker.fail(now, Property::SingleActive, message);
+            }
+            self.world.run_for(100 * MS)?;
+        }
+        self.world.set_light_load(false);
+        Ok(())
+    }
+
+    /// Blocks dials between running nodes, and then restarts, pauses or replaces some of them.
+    fn operate_behind_firewall(&mut self) -> Result {
+        let node = self.target();
+        let dials = match self.rng.u8(..3) {
+            0 => self.dials_to(node),
+            1 => self.dials_from(node),
+            _ => self.random_dials(),
+        };
+        match one_in(&mut self.rng, 5) {
+            true => self.heal_behind_firewall(&dials)?,
+            false => self.install_firewall(&dials),
+        }
+        self.wait_scaled(0..6 * SECOND)?;
+
+        for _ in 0..self.rng.u8(..3) {
+            self.operate_with_blocked_dials()?;
+            self.wait_scaled(0..6 * SECOND)?;
+        }
+        Ok(())
+    }
+
+    /// Partitions the nodes, and then heals every link, but leaves the dials blocked.
+    fn heal_behind_firewall(&mut self, dials: &[Dial]) -> Result {
+        self.partition();
+        self.wait_scaled(1500 * MS..4 * SECOND)?;
+        if self.world.serving().len() > 1 {
+            self.world.hit(Case::HealedOneWay);
+        }
+
+        self.install_firewall(dials);
+        for (from, to) in self.world.network().impaired_links() {
+            self.world.inject(Fault::HealLink(from, to));
+        }
+        Ok(())
+    }
+
+    /// Returns the peers' dials to a node, and sometimes those of the clients too.
+    fn dials_to(&mut self, node: usize) -> Vec<Dial> {
+        let peers = (0..self.nodes).filter(|peer| *peer != node);
+        let mut dials = Vec::from_iter(peers.map(|peer| (Host::Node(peer), node)));
+        if self.rng.bool() {
+            let clients = 0..self.world.plan().clients;
+            dials.extend(clients.map(|client| (Host::Client(client), node)));
+        }
+        dials
+    }
+
+    fn dials_from(&self, node: usize) -> Vec<Dial> {
+        let peers = (0..self.nodes).filter(|peer| *peer != node);
+        peers.map(|peer| (Host::Node(node), peer)).collect()
+    }
+
+    fn random_dials(&mut self) -> Vec<Dial> {
+        let mut dials = Vec::from_iter((0..self.nodes).flat_map(|node| self.dials_from(node)));
+        dials.retain(|_| one_in(&mut self.rng, 3));
+        dials
+    }
+
+    /// Blocks the dials, and usually ends their connections too.
+    fn install_firewall(&mut self, dials: &[Dial]) {
+        let firewall = self.firewall();
+        self.block(dials, firewall);
+
+        match one_in(&mut self.rng, 3) {
+            true => self.world.hit(Case::ConnectionsKept),
+            false => self.end_connections(dials, firewall),
+        }
+    }
+
+    fn firewall(&mut self) -> Firewall {
+        pick(&mut self.rng, &[Firewall::Drop, Firewall::Reject])
+    }
+
+    fn block(&mut self, dials: &[Dial], firewall: Firewall) {
+        for &(from, to) in dials {
+            self.world.inject(Fault::BlockDials(from, to, firewall));
+        }
+    }
+
+    /// Ends the connections that the dials have opened.
+    fn end_connections(&mut self, dials: &[Dial], firewall: Firewall) {
+        // A firewall notifies at most the dialer. An operator may also reset the peers' connections.
+        let resets_peers = self.rng.bool();
+        for socket in self.world.network().open_sockets() {
+            if let (from, Host::Node(to)) = self.world.network().route(socket)
+                && socket.is_dialer()
+                && dials.contains(&(from, to))
+            {
+                self.world.inject(match (from, firewall) {
+                    (Host::Node(_), _) if resets_peers => Fault::Reset(socket),
+                    (_, Firewall::Drop) => Fault::Silence(socket),
+                    (_, Firewall::Reject) => Fault::Reject(socket),
+                });
+            }
+        }
+    }
+
+    fn operate_with_blocked_dials(&mut self) -> Result {
+        let node = self.target();
+        match (self.rng.u8(..10), self.stopped_node()) {
+            (..7, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
+            (..3, _) => {
+                self.world.inject(Fault::Stop(node));
+                self.restart_soon(node)?;
+            }
+            (3..6, _) => {
+                self.crash(node)?;
+                self.restart_soon(node)?;
+            }
+            (6, _) => {
+                for node in self.shuffled_nodes() {
+                    self.crash(node)?;
+                }
+                self.start_all()?;
+            }
+            (7, _) => self.hand_off()?,
+            (8, _) => {
+                let longest = self.world.plan().scale(4 * SECOND);
+                let duration = self.rng.u64(100 * MS..longest);
+                self.world.inject(Fault::Pause(node, duration));
+            }
+            _ => self.break_connection()?,
+        }
+        Ok(())
+    }
+
+    /// Usually starts a node again within seconds of its exit.
+    fn restart_soon(&mut self, node: usize) -> Result {
+        if one_in(&mut self.rng, 4) {
+            return Ok(());
+        }
+
+        while self.world.node(node).is_some() {
+            self.world.run_for(100 * MS)?;
+        }
+        self.wait(0..3 * SECOND)?;
+        self.world.hit(Case::RestartedWithBlockedDials);
+        self.world.inject(Fault::Start(node));
+        Ok(())
+    }
+
+    /// Waits for a random multiple of `failure_timeout`, given as the time with the default one.
+    fn wait_scaled(&mut self, duration: Range<Micros>) -> Result {
+        let timeout = self.world.plan().config.cluster.timing.failure_timeout;
+        let duration = self.rng.u64(duration) * timeout.0 / 1000;
+        self.world.run_for(duration)
+    }
+}
