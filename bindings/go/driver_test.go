@@ -208,7 +208,7 @@ func TestUsesLastLookup(t *testing.T) {
 func TestReloadsSecretFile(t *testing.T) {
 	t.Parallel()
 	server, logs := newMock(t), make(recorder, 100)
-	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\nolder\n")
+	path := writeFile(t, filepath.Join(t.TempDir(), "secret"), "old\n\nolder\n")
 	newClient(t, fairlock.Config{Servers: server.addr, SecretFile: path, Logger: logs.logger(slog.LevelWarn)})
 	for _, step := range []struct{ want, next string }{
 		{"auth=old", "new\n"}, {"auth=new", "# invalid\n"}, {"auth=new", ""},

@@ -34,7 +34,7 @@ fn invalid_file_keeps_its_contents_and_holds_back_no_other() {
     });
     for (name, contents, expected) in [
         ("secret", "", "between 1 and 512"),
-        ("secret", "old\na:of-a", "login of user a"),
+        ("secret", "old\n\na:of-a", "login of user a"),
         ("users", " \n", "file is empty"),
         ("secret", " \n", "between 1 and 512"),
     ] {
@@ -79,7 +79,7 @@ fn hung_file_holds_back_no_other() {
 #[test]
 fn client_reads_its_file_for_each_connection() {
     let dir = TempDir::new("secret-files");
-    let (own, theirs) = (dir.write("client", "one\nx"), dir.write("server", "one"));
+    let (own, theirs) = (dir.write("client", "one\n\nx"), dir.write("server", "one"));
     let server = server_with(|settings| settings.secret_file = Some(theirs.into()));
     let (sender, logs) = mpsc::channel();
     let client = Client::builder()

@@ -164,7 +164,7 @@ fn refuses_a_short_peer_secret() {
     let short = || Some(Secret::new("fifteen-bytes-1"));
     assert_refused(refusal(&|s| s.secret = short()), "secret");
     assert_refused(refusal(&|s| s.cluster_secret = short()), "cluster_secret");
-    let both = "sixteen-byte-key\nfifteen-bytes-1";
+    let both = "sixteen-byte-key\n\nfifteen-bytes-1";
     let file = fixture.dir.write("peer-secrets", both);
     let use_file = |s: &mut Settings| {
         // Only clients use this one.

@@ -60,7 +60,7 @@ def test_credentials_reach_running_pods(cluster, mode):
 
     users = cluster.secrets["fairlock-users"]
     users["users.toml"] = users["users.toml"].replace('"one"', '"two"')
-    cluster.secrets["fairlock"] |= {"secret": "s1\ns2\n", "admin_secret": "a1\na2\n"}
+    cluster.secrets["fairlock"] |= {"secret": "s1\n\ns2\n", "admin_secret": "a1\n\na2\n"}
     cluster.update_secrets()
     wait_for(
         lambda: cluster.exec_as("app:two", "run", "app:2", "--", "true") == 0, "the new password"

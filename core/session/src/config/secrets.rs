@@ -6,6 +6,9 @@ use fairlock_protocol::limits::SECRET_BYTES;
 /// handshake is checked against each of them.
 pub const MAX_SECRETS: usize = 4;
 
+/// A shorter line of a file must be set apart by blank lines.
+const SHORT_LINE_BYTES: usize = 16;
+
 /// Returns the secrets in the text of a file or a variable: the lines that are not blank.
 pub fn secret_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|line| !line.trim().is_empty())
@@ -21,12 +24,11 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     } else if lines.iter().any(|line| line.trim_start().starts_with('#')) {
         // A line that was meant as a comment must not become a secret that anyone can guess.
         Err("a line starts with `#`, but comments are not supported".to_owned())
-    } else if is_wrapped(text) {
-        Err(
-            "a short line looks like the end of a wrapped value; join the lines, or put a \
-             blank line between two secrets"
-                .to_owned(),
-        )
+    } else if has_fragment(text) {
+        Err(format!(
+            "a line of under {SHORT_LINE_BYTES} bytes is next to another, as in a wrapped value, \
+             YAML or JSON; write each secret alone on one line, with a blank line between two"
+        ))
     } else if lines.len() > MAX_SECRETS {
         Err(format!("more than {MAX_SECRETS} secrets, one per line"))
     } else {
@@ -34,11 +36,12 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
-/// Tools such as `xxd`, `openssl` and `base64` wrap their output at 60 columns or more. A short
-/// last line, such as `Qw==`, would become a secret that anyone can guess.
-fn is_wrapped(text: &str) -> bool {
-    let mut pairs = text.lines().zip(text.lines().skip(1));
-    pairs.any(|(line, next)| line.len() >= 60 && (1..16).contains(&next.trim().len()))
+/// Returns whether a short line touches another line. It may be the end of a wrapped value, such as
+/// `Qw==`, or syntax, such as `---` or `{`, and would become a secret that anyone can guess.
+fn has_fragment(text: &str) -> bool {
+    let lengths = text.lines().map(|line| line.trim().len());
+    let mut pairs = lengths.clone().zip(lengths.skip(1));
+    pairs.any(|(line, next)| (1..SHORT_LINE_BYTES).contains(&line.min(next)))
 }
 
 #[cfg(test)]
@@ -49,22 +52,44 @@ mod tests {
     fn reads_one_secret_per_line() {
         let read = |contents: &[u8]| parse_secrets(str::from_utf8(contents).unwrap());
         assert_eq!(read(b"\na b#\r\n \nc").unwrap(), ["a b#", "c"]);
-        let wrapped = |len, rest: &str| format!("{}\n{rest}\n", "x".repeat(len)).into_bytes();
-        assert_eq!(read(&wrapped(64, "\npassword")).unwrap().len(), 2);
-        assert_eq!(read(&wrapped(64, &"y".repeat(64))).unwrap().len(), 2);
         for (contents, expected) in [
             (&b""[..], "between 1 and 512"),
             (b" \n", "between 1 and 512"),
             (&[b'x'; 513], "between 1 and 512"),
             (b"sesame\n# the old one", "comments"),
-            (&wrapped(64, "Qw==")[..], "wrapped"),
-            (&wrapped(76, "sesame00")[..], "wrapped"),
-            (&wrapped(60, "c0de")[..], "wrapped"),
-            (&wrapped(80, "sesame")[..], "wrapped"),
-            (b"a\nb\nc\nd\nsesame", "more than 4"),
+            (b"a\n\nb\n\nc\n\nd\n\nsesame", "more than 4"),
         ] {
             let error = read(contents).unwrap_err();
             assert!(error.contains(expected) && !error.contains("sesame"));
+        }
+    }
+
+    #[test]
+    fn short_line_must_not_touch_another() {
+        let line = |len| "x".repeat(len);
+        for text in [
+            format!("{}\nQw==\n", line(64)),
+            format!("{}\nsesame00\n", line(76)),
+            format!("{}\nc0de\n", line(60)),
+            format!("{}\nsesame\n", line(80)),
+            format!("{}\nsesame\n", line(40)),
+            format!("{}\r\n{}\r\n", line(15), line(16)),
+            format!("{}\n  {}  \n", line(16), line(15)),
+            format!("---\nsecret: {}\n", line(32)),
+            format!("{{\n  \"secret\": \"{}\"\n}}\n", line(32)),
+            "open\nsesame".to_owned(),
+        ] {
+            let error = parse_secrets(&text).expect_err(&text);
+            assert!(error.contains("blank line"), "{error}");
+            assert!(!error.contains("sesame"), "{error}");
+        }
+
+        for text in [
+            format!("{}\n{}\n", line(16), line(16)),
+            format!("{}\n\nsesame\n", line(64)),
+            format!("sesame\r\n \r\n{}\r\n", line(64)),
+        ] {
+            assert_eq!(parse_secrets(&text).unwrap().len(), 2, "{text}");
         }
     }
 }

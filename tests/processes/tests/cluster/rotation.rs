@@ -75,7 +75,7 @@ impl Deployment {
             for name in ["shared", "peers", "admin"] {
                 write(name, join(&|n| format!("needle-{name}-secret-{n}\n")));
             }
-            write("login", join(&|n| format!("app:needle-{n}\n")));
+            write("login", join(&|n| format!("app:needle-{n}\n\n")));
             write("ca", join(&|n| certificates[n].clone()));
             let hashes = join(&|n| format!("{},", hashes[n]));
             let user = "[[user]]\nname = 'app'\nkey_prefixes = ['']";
@@ -274,7 +274,7 @@ fn rotation_handoffs_and_restarts_do_not_affect_clients(mode: Mode) {
 #[test]
 fn removed_secret_ends_raft_connections() {
     let dir = TempDir::new("rotation");
-    let file = dir.write("secret", "old\nleaked");
+    let file = dir.write("secret", "old\n\nleaked");
     let cluster = Mode::Raft.start(3, &["--cluster-secret-file", &file]);
     let [to, from] = [0, 1].map(|node| cluster.address(node));
     let handshake = |peer: &mut RawClient| {
@@ -292,7 +292,7 @@ fn removed_secret_ends_raft_connections() {
     cluster.node(0).signal(Signal::HUP);
     cluster.until_logged(0, "presents to its peers is missing");
     // So would presenting one that they have not seen.
-    dir.write("secret", "mistyped\nold");
+    dir.write("secret", "mistyped\n\nold");
     cluster.node(0).signal(Signal::HUP);
     cluster.until_logged(0, "peers may not accept the new first line");
 
