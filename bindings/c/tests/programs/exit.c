@@ -88,6 +88,24 @@ static void use_new_server(void)
     OK(fairlock_server_kill(new_server));
 }
 
+static void use_secret_file(void)
+{
+    char path[] = "/tmp/fairlock-secret-XXXXXX";
+    int file = mkstemp(path);
+    CHECK(file >= 0);
+    CHECK(write(file, "sesame", 6) == 6);
+    CHECK(close(file) == 0);
+
+    fairlock_client *new_client;
+    fairlock_client_options options = FAIRLOCK_CLIENT_OPTIONS_INIT;
+    options.connect_timeout_ms = TIMEOUT_SECONDS * 1000;
+    options.secret_file = path;
+    OK(fairlock_client_open(fairlock_server_address(server), &options, &new_client));
+    OK(fairlock_client_wait_connected(new_client));
+    fairlock_client_close(new_client);
+    CHECK(unlink(path) == 0);
+}
+
 static void use_api(void)
 {
     CHECK_STR(FAIRLOCK_VERSION, fairlock_version());
@@ -96,6 +114,7 @@ static void use_api(void)
     use_callbacks();
     use_queries();
     use_new_server();
+    use_secret_file();
     CHECK_STATUS(FAIRLOCK_INVALID_ARGUMENT, fairlock_lock_renew(NULL, 0));
 }
 
