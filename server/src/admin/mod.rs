@@ -34,7 +34,7 @@ impl Admin {
         let Some(first) = addresses.first() else {
             return Ok(None);
         };
-        let listener = bind_first(&addresses).map_err(|error| bind_error(first, &error))?;
+        let listener = bind_first(&addresses)?;
         socket2::SockRef::from(&listener)
             .listen(BACKLOG)
             .and_then(|()| listener.set_nonblocking(true))
@@ -62,14 +62,17 @@ impl Admin {
     }
 }
 
-/// Like `TcpListener::bind`, except that an address in use ends the search.
-fn bind_first(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
-    match TcpListener::bind(addresses[0]) {
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse && addresses.len() > 1 => {
-            bind_first(&addresses[1..])
+/// Listens on the first of `addresses` that can be bound. Fails if any is in use, because two
+/// servers would otherwise share one name.
+fn bind_first(addresses: &[SocketAddr]) -> Result<TcpListener, Failure> {
+    for address in addresses {
+        if let Err(error) = TcpListener::bind(address)
+            && error.kind() == io::ErrorKind::AddrInUse
+        {
+            return Err(bind_error(address, &error));
         }
-        result => result,
     }
+    TcpListener::bind(addresses).map_err(|error| bind_error(&addresses[0], &error))
 }
 
 fn bind_error(address: &SocketAddr, error: &io::Error) -> Failure {
@@ -91,6 +94,11 @@ mod tests {
     fn skips_unavailable_address_but_not_one_in_use() {
         let [foreign, free] = ["192.0.2.1:0", "127.0.0.1:0"].map(|text| text.parse().unwrap());
         let first = bind_first(&[foreign, free]).unwrap();
-        assert!(bind_first(&[first.local_addr().unwrap(), free]).is_err());
+        let used = first.local_addr().unwrap();
+        for addresses in [[used, free], [free, used]] {
+            let error = bind_first(&addresses).unwrap_err();
+            assert!(error.message.contains(&used.to_string()), "{error:?}");
+        }
+        assert!(bind_first(&[free, foreign, free]).is_ok());
     }
 }
