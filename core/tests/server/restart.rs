@@ -121,6 +121,11 @@ fn data_dir_is_exclusive() {
         error.to_string().contains(&std::process::id().to_string()),
         "{error}"
     );
+    // Another directory alone would let both servers grant the same key.
+    assert!(
+        error.to_string().contains("; stop that server first"),
+        "{error}"
+    );
     assert_eq!(fs::read(dir.join("term")).expect("read file"), before);
     drop(first);
     drop(start(dir.path()).expect("start after unlock"));
