@@ -120,6 +120,14 @@ impl From<io::Error> for Failure {
     }
 }
 
+/// For the output of a command that may yet fail. `?` alone would end it with success.
+pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
+    match written {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
 /// Prints a diagnostic to stderr, ignoring write errors. Control characters are escaped because the
 /// message may quote a server.
 pub(crate) fn report(message: impl Display) {

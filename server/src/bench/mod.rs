@@ -79,11 +79,12 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     }
 
     let mut out = io::stdout().lock();
-    if arguments.json {
-        report::json(&mut out, runner.target.address.as_str(), &results)?;
+    let written = if arguments.json {
+        report::json(&mut out, runner.target.address.as_str(), &results)
     } else {
-        report::table(&mut out, &results)?;
-    }
+        report::table(&mut out, &results)
+    };
+    exit::ignore_broken_pipe(written)?;
     let code = runner.interrupted_by.map_or(exit::OK, exit::signal_code);
     failure.map_or(Ok(code), Err)
 }

@@ -75,7 +75,8 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
             break;
         }
     }
-    writeln!(io::stdout(), "released {released} of {selected} locks")?;
+    let written = writeln!(io::stdout(), "released {released} of {selected} locks");
+    exit::ignore_broken_pipe(written)?;
     first_error.map_or(Ok(exit::OK), |error| Err(error.into()))
 }
 

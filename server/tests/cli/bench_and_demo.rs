@@ -1,6 +1,6 @@
 //! `fairlock bench` and `fairlock demo`.
 
-use crate::support::Server;
+use crate::support::{Server, closed_pipe};
 use fairlock_test_support::{Process, fairlock, outcome};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -242,6 +242,16 @@ fn failed_bench_prints_earlier_results() {
     ]);
     assert_eq!(outcome.code, 77, "{outcome:?}");
     assert!(outcome.out.contains("single"), "{outcome:?}");
+}
+
+#[test]
+fn broken_pipe_does_not_hide_a_failed_bench() {
+    let server = Server::start_with(&["--max-lease=5m"], &[]);
+    let mut command = server.fairlock(["bench", "--seconds=0.1"]);
+    command.args(["--workload=single", "--workload=held"]);
+    command.stdout(closed_pipe());
+    let outcome = outcome(command);
+    assert_eq!(outcome.code, 77, "{outcome:?}");
 }
 
 #[test]

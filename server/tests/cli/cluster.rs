@@ -1,6 +1,6 @@
 //! Cluster configuration, status, failover and rolling restarts.
 
-use crate::support::Server;
+use crate::support::{Server, closed_pipe};
 use fairlock_test_support::{
     Cluster, Node, Process, TempDir, eventually, fairlock, free_address, outcome,
 };
@@ -38,7 +38,7 @@ fn status_fails_on_two_active_nodes() {
         status.code == 1 && status.err.contains("split brain: multiple active nodes")
     });
     let mut unread = fairlock(["status", "--servers", &cluster.list()]);
-    unread.stdout(std::io::pipe().expect("a pipe").1);
+    unread.stdout(closed_pipe());
     assert_eq!(outcome(unread).code, 1);
 }
 

@@ -1,6 +1,6 @@
 //! The output and exit codes of the client commands.
 
-use crate::support::Server;
+use crate::support::{Server, closed_pipe};
 use fairlock_test_support::{Process, TempDir, eventually, fairlock, outcome};
 use nix::pty::{Winsize, openpty};
 use rustix::process::Signal;
@@ -562,9 +562,17 @@ fn broken_pipe_is_not_an_error() {
     let server = Server::start();
     server.acquire("k");
     let mut command = server.fairlock(["locks"]);
-    let (reader, writer) = std::io::pipe().expect("a pipe");
-    drop(reader);
-    command.stdout(writer);
+    command.stdout(closed_pipe());
     let outcome = outcome(command);
     assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
+}
+
+#[test]
+fn broken_pipe_does_not_hide_a_missing_leader() {
+    let server = Server::start();
+    for (option, code) in [("--json", 1), ("--watch", 0)] {
+        let mut command = server.fairlock(["leader", option, "e"]);
+        command.stdout(closed_pipe());
+        assert_eq!(outcome(command).code, code, "{option}");
+    }
 }

@@ -70,3 +70,9 @@ pub(crate) fn leads_session(process: Pid) -> bool {
     let process = nix::unistd::Pid::from_raw(process.as_raw_pid());
     nix::unistd::getsid(Some(process)) == Ok(process)
 }
+
+/// Returns a pipe without a reader, as after `| head` has exited.
+pub(crate) fn closed_pipe() -> std::io::PipeWriter {
+    let (_, writer) = std::io::pipe().expect("a pipe");
+    writer
+}

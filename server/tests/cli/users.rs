@@ -1,7 +1,7 @@
 //! Users and permissions, `hash-secret` and reloading, tested through the binary.
 
 use crate::security_guide::code_blocks;
-use crate::support::Server;
+use crate::support::{Server, closed_pipe};
 use fairlock::__internal::Block;
 use fairlock::{Client, Error, ErrorKind};
 use fairlock_test_support::{
@@ -88,6 +88,32 @@ fn locks_are_listed_and_released_by_user() {
     assert_eq!(table("locks"), ["y:job b"]);
     let nothing = as_user(&server, "root", &["release", "--force", "--user", "a"]);
     assert_eq!(nothing.code, 74, "{nothing:?}");
+}
+
+#[test]
+fn broken_pipe_does_not_hide_a_denied_bulk_release() {
+    let dir = TempDir::new("users-bulk");
+    let entry = user("a", "secret = \"a\"", "\"\"", "\"list\"");
+    let file = dir.write("users.toml", &entry);
+    let server = Server::start_with(&["--users-file", &file], &[("FAIRLOCK_SECRET", "root")]);
+    let acquired = as_user(&server, "root", &["acquire", "--lease", "1h", "x:job"]);
+    assert_eq!(acquired.code, 0, "{acquired:?}");
+
+    let release = |secret| {
+        let mut command = server.fairlock(["release", "--force", "--prefix", "x:", "--yes"]);
+        command.env("FAIRLOCK_SECRET", secret);
+        command.stdout(closed_pipe());
+        outcome(command)
+    };
+    let denied = release("a:a");
+    assert_eq!(denied.code, 77, "{denied:?}");
+    assert!(
+        denied.err.contains("no permission to release"),
+        "{denied:?}"
+    );
+
+    let allowed = release("root");
+    assert_eq!((allowed.code, allowed.err.as_str()), (0, ""));
 }
 
 #[test]
