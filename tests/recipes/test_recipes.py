@@ -353,6 +353,54 @@ def test_gunicorn_with_gevent(client, deposit):
         assert sorted(balances) == list(range(1, 19))
 
 
+# The Flask recipe, in an application that also takes a lock while it is imported.
+UWSGI_APP = """
+import logging, os, threading
+from web import app, client
+
+logging.basicConfig(filename="log", level=logging.DEBUG, format="%(process)d %(message)s")
+client.acquire("migrations").release()
+threads_at_import = threading.active_count()
+
+@app.get("/worker")
+def worker():
+    with client.lock("job", wait=30):
+        return {"pid": os.getpid(), "threads_at_import": threads_at_import}
+"""
+
+
+@pytest.mark.parametrize("options", ["--master", "", "--master --lazy-apps"])
+def test_uwsgi_workers_lock_and_log(sandbox, client, options):
+    (sandbox.home / "uwsgi_app.py").write_text(UWSGI_APP)
+    sandbox.env["PYTHONPATH"] = RECIPE_MODULES
+    uwsgi = Path(sys.executable).with_name("pyuwsgi")
+    arguments = f"{options} --http-socket 127.0.0.1:7430 --module uwsgi_app:app"
+    sandbox.spawn(sys.executable, "-B", uwsgi, *sandbox.map_ports(arguments).split())
+
+    def call_worker():
+        with urlopen(sandbox.map_ports("http://127.0.0.1:7430/worker"), timeout=60) as response:
+            return json.load(response)
+
+    def has_logged(worker):
+        lines = (sandbox.home / "log").read_text().splitlines()
+        return any(line.startswith(f"{worker['pid']} ") and "job" in line for line in lines)
+
+    first = eventually(call_worker)
+    eventually(lambda: has_logged(first))
+    if "--lazy-apps" not in options:
+        # A second thread at the fork hangs only a few workers in a hundred, so look for the thread.
+        assert first["threads_at_import"] == 1
+
+    if "--master" in options:
+        os.kill(first["pid"], signal.SIGKILL)
+        replacement = eventually(call_worker)
+        assert replacement["pid"] != first["pid"]
+        eventually(lambda: has_logged(replacement))
+
+    # Without `--master`, the process that has imported the application becomes the worker.
+    assert ("migrations" in (sandbox.home / "log").read_text()) == (options != "--master")
+
+
 @pytest.mark.parametrize(
     ("name", "action", "balance", "warnings"),
     [("api", "deposit", 2, 0), ("late_commit", "bonus", 20, 1)],

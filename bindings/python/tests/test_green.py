@@ -190,3 +190,26 @@ print(*lost)
 def test_idle_pool_thread_silences_no_loss_in_another(address: str) -> None:
     result = run(PATCH["gevent"] + ONLY_POOL_THREADS, address, strict=False)
     assert (result.returncode, result.stdout) == (0, "taken\n"), result.stderr
+
+
+BLOCKING_POOL_JOB = """
+client.connect()
+lost, logged = [], []
+logging.getLogger("fairlock").addFilter(lambda record: logged.append(record.fairlock_key))
+
+def job():
+    lock = client.acquire("key", lease=0.5, on_lost=lost.append)
+    while not lost or "key" not in logged: native_sleep(0.002)
+in_pool(job)
+print(*lost)
+"""
+
+
+@pytest.mark.parametrize("library", PATCH)
+@pytest.mark.slow
+def test_connect_moves_callbacks_to_the_main_hub(address: str, library: str) -> None:
+    before_patch = "import logging; from time import sleep as native_sleep\n" + CLIENT
+    result = run(
+        before_patch + PATCH[library] + POOL[library] + BLOCKING_POOL_JOB, address, strict=False
+    )
+    assert (result.returncode, result.stdout) == (0, "expired\n"), result.stderr
