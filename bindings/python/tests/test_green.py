@@ -213,3 +213,30 @@ def test_connect_moves_callbacks_to_the_main_hub(address: str, library: str) -> 
         before_patch + PATCH[library] + POOL[library] + BLOCKING_POOL_JOB, address, strict=False
     )
     assert (result.returncode, result.stdout) == (0, "expired\n"), result.stderr
+
+
+STUCK_HANDLER = """
+import logging, os, threading, time
+from fairlock import _callbacks
+
+_callbacks._FORK_TIMEOUT = 600  # A fork that waits then fails the test.
+entered = threading.Event()
+
+def write(record):
+    entered.set()
+    time.sleep(600)
+
+logging.getLogger("fairlock").addFilter(write)
+lock = client.acquire("key", lease=0.5)
+assert entered.wait(20)
+if os.fork():
+    print("forked", flush=True)
+os._exit(0)
+"""
+
+
+@pytest.mark.slow
+def test_fork_does_not_wait_for_a_logging_greenlet(address: str) -> None:
+    """gevent's `subprocess` forks, so a slow handler would delay every command."""
+    result = run(PATCH["gevent"] + CLIENT + STUCK_HANDLER, address, strict=False)
+    assert (result.returncode, result.stdout) == (0, "forked\n"), result.stderr
