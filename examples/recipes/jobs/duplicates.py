@@ -1,0 +1,16 @@
+"""Drops duplicates of a message for an hour, but not the retry of one that has failed."""
+
+import fairlock
+
+client = fairlock.Client()
+
+
+def handle_once(message_id, handle):
+    """Call handle() and return True, or return False if it has already succeeded."""
+    with client.lock(f"message:{message_id}", wait=60):
+        if client.locked(f"done:{message_id}"):
+            return False
+        handle()
+        if done := client.try_acquire(f"done:{message_id}", min_hold=3600):
+            done.release()  # The key stays held for the hour.
+    return True
