@@ -314,6 +314,30 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
     asyncio.run(async_client.close())
 
 
+def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Client) -> None:
+    scope = client.lock("key", reentrant=True)
+
+    def reenter(result: "asyncio.Future[bool]") -> None:
+        try:
+            with scope as outer, scope as inner:
+                result.set_result(inner is outer)
+        except Exception as error:
+            result.set_exception(error)
+
+    async def call_back() -> bool:
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[bool] = loop.create_future()
+        loop.call_soon(reenter, result)
+        return await result
+
+    async def main() -> None:
+        assert await call_back()
+        with scope, pytest.raises(fairlock.WouldDeadlock, match="event loop"):
+            await call_back()
+
+    run_loop(main())
+
+
 def test_client_outlives_its_first_loop(run_loop: Any, address: str) -> None:
 
     async def make() -> fairlock.AsyncClient:

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import gc
 import inspect
+import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -203,6 +205,50 @@ def test_child_task_or_thread_does_not_reenter(client: fairlock.Client) -> None:
             pass
 
     asyncio.run(parent())
+
+
+@both
+async def test_task_does_not_reenter_at_a_finished_tasks_address(
+    scope: Any, other: fairlock.Client
+) -> None:
+    async def begin_block(key: str) -> tuple[int, contextvars.Context]:
+        await stack.enter_async_context(scope(key))
+        return id(asyncio.current_task()), contextvars.copy_context()
+
+    async def enter_if_at(address: int, key: str) -> bool:
+        if id(asyncio.current_task()) != address:
+            return False
+        # A blocking scope cannot wait for another task.
+        with pytest.raises((fairlock.WaitTimeout, fairlock.WouldDeadlock)):
+            async with scope(key, reentrant=True, blocking=False):
+                pytest.fail("entered the block of another task")
+        return True
+
+    async with contextlib.AsyncExitStack() as stack:
+        for attempt in range(100):
+            key = f"key:{attempt}"
+            address, context = await asyncio.create_task(begin_block(key))
+            await asyncio.sleep(0)  # The loop refers to the task until this step ends.
+            tasks = [context.run(asyncio.create_task, enter_if_at(address, key)) for _ in range(50)]
+            if any(await asyncio.gather(*tasks)):
+                return
+    pytest.fail("no task reused the address")
+
+
+def test_open_block_does_not_keep_its_task_alive(client: fairlock.Client) -> None:
+    async def hold(entered: asyncio.Event) -> None:
+        with client.lock("key"):
+            entered.set()
+            await asyncio.Event().wait()
+
+    async def main() -> None:
+        entered = asyncio.Event()
+        task = weakref.ref(asyncio.create_task(hold(entered)))
+        await entered.wait()
+        gc.collect()
+        assert task() is None and not client.locked("key")
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("loser_exits_first", [True, False])

@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeAlias, TypeVar, final
 from typing_extensions import Self, disjoint_base
 
 from ._convert import Keys
+from ._scope import TaskRef
 from ._types import LockEnd, LostReason
 
 _T_co = TypeVar("_T_co", covariant=True)
@@ -64,7 +65,7 @@ class Lock:
     def discard(self) -> None: ...
     def wait_lost(self) -> Call[LockEnd]: ...
 
-def current_task() -> int: ...
+def current_task() -> TaskRef: ...
 
 @final
 class ScopeEntry:
@@ -74,8 +75,8 @@ class ScopeEntry:
         handle: Lock,
         raise_on_lost: bool,
         run: Callable[[Call[Any]], Any] | None,
-        open: dict[ScopeEntry, int],
-        task: int,
+        open: dict[ScopeEntry, TaskRef],
+        task: TaskRef,
     ) -> Self: ...
     @property
     def lock(self) -> Any: ...
