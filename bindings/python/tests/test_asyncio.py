@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
 import contextvars
 import gc
 import os
@@ -9,7 +10,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 import pytest
@@ -18,7 +19,7 @@ import uvloop
 import fairlock
 from conftest import SHORT_LEASE, run, until
 from fairlock import _native
-from fairlock._event_loop import _LoopDispatcher
+from fairlock._event_loop import _LoopDispatcher, get_dispatcher
 
 
 class NoReaderLoop(asyncio.SelectorEventLoop):
@@ -312,6 +313,88 @@ def test_grant_for_closed_loop_is_released(address: str, client: fairlock.Client
     del task
     gc.collect()
     asyncio.run(async_client.close())
+
+
+@contextlib.contextmanager
+def queued_task(
+    address: str, loop: asyncio.AbstractEventLoop
+) -> Iterator[tuple[asyncio.Task[None], list[fairlock.AsyncLock]]]:
+    """Start a task that waits for "key", adds its lock to the list, and never leaves its block."""
+    client = fairlock.AsyncClient(address)
+    locks: list[fairlock.AsyncLock] = []
+
+    async def hold() -> None:
+        async with client.lock("key", raise_on_lost=False) as lock:
+            locks.append(lock)
+            await asyncio.Event().wait()
+
+    coroutine = hold()
+    task = loop.create_task(coroutine)
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    while not loop.run_until_complete(client.inspect("key")).waiters:
+        pass
+    try:
+        yield task, locks
+    finally:
+        with contextlib.suppress(RuntimeError):  # The scope's exit has no loop.
+            coroutine.close()
+        asyncio.run(client.close())
+
+
+def enter_blocking_scope(client: fairlock.Client) -> None:
+    async def main() -> None:
+        with client.lock("key"):
+            pass
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", LOOPS)
+@pytest.mark.parametrize("state", ["queued", "cancelled", "lost"])
+def test_task_of_closed_loop_is_no_deadlock(
+    address: str, client: fairlock.Client, kind: str, state: str
+) -> None:
+    loop = LOOPS[kind]()
+    blocker = client.acquire("key")
+    with queued_task(address, loop) as (task, locks):
+        if state == "cancelled":
+            task.cancel()
+        if state == "lost":
+            blocker.release()
+            while not locks:
+                loop.run_until_complete(asyncio.sleep(0.002))
+            assert client.force_release("key")
+            with pytest.raises(fairlock.LockLost):
+                loop.run_until_complete(locks[0].renew())
+
+        # A loop that has only stopped can still resume its task.
+        with pytest.raises(fairlock.WouldDeadlock):
+            enter_blocking_scope(client)
+
+        loop.close()
+        gc.collect()
+        blocker.release()
+        enter_blocking_scope(client)
+
+
+@pytest.mark.parametrize("kept_by", ["future", "dispatcher"])
+def test_grant_that_closed_loop_keeps_is_a_deadlock(
+    address: str, client: fairlock.Client, kept_by: str
+) -> None:
+    loop = asyncio.new_event_loop()
+    blocker = client.acquire("key")
+    with queued_task(address, loop) as (task, _):
+        blocker.release()
+        dispatcher = get_dispatcher(loop) if kept_by == "dispatcher" else None
+        while not dispatcher and not task._fut_waiter.done():  # type: ignore[attr-defined]
+            loop.stop()
+            loop.run_forever()  # Runs one iteration.
+        loop.close()
+
+        assert client.locked("key")
+        with pytest.raises(fairlock.WouldDeadlock):
+            enter_blocking_scope(client)
+        del dispatcher  # Releases its grant while the client is still open.
 
 
 def test_blocking_scope_in_a_loop_callback(run_loop: Any, client: fairlock.Client) -> None:
