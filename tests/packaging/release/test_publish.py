@@ -236,6 +236,22 @@ def test_interrupted_release_continues(dist):
     assert (recorded(), go_tag()) == (uploads, tag)
 
 
+def test_kubernetes_guide_ignores_a_later_chart(dist):
+    """The guide also uses its command to scale and to recover, which must keep the image."""
+    charts = f"oci://{OCI}/owner/charts"
+    publish("chart")
+    run("helm", "package", "checkout/packaging/helm", "--version=99.0.0", "--app-version=99.0.0")
+    run("helm", "push", "fairlock-99.0.0.tgz", charts)
+
+    guide = Path("checkout/docs/kubernetes.md").read_text()
+    commands = re.findall(r"^helm upgrade --install (.*)", guide, re.M)
+    assert commands
+    Path("values.yaml").write_text("auth: {existingSecret: test}")
+    for command in commands:
+        arguments = re.sub(r"oci://\S+", f"{charts}/fairlock", command).split()
+        assert f'image: "{IMAGE}:{VERSION}"' in run("helm", "template", *arguments)
+
+
 def test_attestations_accompany_the_wheels(dist):
     files = [only(dist, "*.whl"), dist / f"fairlock-{VERSION}.tar.gz"]
     for file in files:
