@@ -25,12 +25,16 @@ IMAGE = f"{OCI}/owner/fairlock"
 PLATFORMS = re.findall(r"@fairlock/([\w-]+)", (ROOT / "bindings/node/lib/native.js").read_text())
 
 # No registry for Cargo or Maven runs locally, so these only record the uploads. An upload fails if
-# a file names it.
+# a file names it. Like the real command, `cargo info` downloads the crate.
 RECORDERS = {
     "cargo": """
-        [ "$1" != info ] || exec grep -qx "${2%@*}" "$WORK/uploads"
+        if [ "$1" = info ]; then
+            cache=${CARGO_HOME:-$HOME/.cargo}/registry/cache/index
+            mkdir -p "$cache" && exec cp "$WORK/crates/${2%@*}-${2#*@}.crate" "$cache"
+        fi
         for name; do :; done
-        [ ! -e "$WORK/refuse-$name" ] && echo "$name" >>"$WORK/uploads"
+        [ ! -e "$WORK/refuse-$name" ] || exit 1
+        cp "$WORK/dist/$name"-[0-9]*.crate "$WORK/crates" && echo "$name" >>"$WORK/uploads"
     """,
     "curl": """
         case $* in
@@ -98,7 +102,7 @@ def dist(assembled, tmp_path):
 def home(assembled, empty_directory, tmp_path, monkeypatch):
     """Replace the caller's credentials and registries."""
     for name in list(os.environ):
-        if name.upper().startswith(("NPM_", "PIP_", "TWINE_", "XDG_", "GNUPG")):
+        if name.upper().startswith(("CARGO_HOME", "NPM_", "PIP_", "TWINE_", "XDG_", "GNUPG")):
             monkeypatch.delenv(name)
     variables = {
         "CONTAINERS_STORAGE_CONF": tmp_path / "storage.conf",
@@ -121,6 +125,7 @@ def home(assembled, empty_directory, tmp_path, monkeypatch):
         f'[storage]\ndriver = "vfs"\ngraphroot = "{tmp_path}/graph"\nrunroot = "{tmp_path}/run"\n'
     )
     Path("uploads").touch()
+    Path("crates").mkdir()
     Path("bin").mkdir()
     for name, body in RECORDERS.items():
         Path("bin", name).write_text(f"#!/bin/sh{body}")
@@ -261,6 +266,29 @@ def test_attestations_accompany_the_wheels(dist):
         Path(f"{file}.publish.attestation").write_text("{}")
     publish("wheels")
     assert len(os.listdir("pypi")) == 2
+
+
+@pytest.mark.parametrize("name", ["fairlock", f"@fairlock/{PLATFORMS[-1]}"])
+def test_foreign_npm_package_stops_the_release(dist, name):
+    Path("foreign").mkdir()
+    Path("foreign/package.json").write_text(json.dumps({"name": name, "version": VERSION}))
+    run("npm", "publish", "./foreign")
+
+    assert f"{name}@{VERSION} that differs" in publish("crates", "npm", code=1)
+    assert len(list(Path().glob("npm/**/*.tgz"))) == 1
+    assert not recorded()
+
+
+@pytest.mark.parametrize("file", [".cargo_vcs_info.json", "Cargo.toml"])
+def test_foreign_crate_stops_the_release(dist, file):
+    """The crate names another commit, or none."""
+    stem = f"fairlock-{VERSION}"
+    Path(stem).mkdir()
+    Path(stem, file).write_text(json.dumps({"git": {"sha1": "0" * 40}}))
+    run("tar", "-czf", f"crates/{stem}.crate", stem)
+
+    assert f"fairlock@{VERSION} that was not built from" in publish("crates", code=1)
+    assert not recorded()
 
 
 SUMS = "(cd dist && sha256sum -- *fairlock* >SHA256SUMS)"
