@@ -11,11 +11,11 @@ return redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))
 """
 
 
-def fenced(redis, lock, command, key, *arguments):
+def fenced(redis, token, command, key, *arguments):
     """Run a command on a hash. Raise ResponseError if a later holder has used that hash."""
-    return redis.eval(FENCE, 1, key, lock.token, command, *arguments)
+    return redis.eval(FENCE, 1, key, token, command, *arguments)
 
 
-def deposit(redis, lock, account, amount):
-    balance = int(fenced(redis, lock, "HGET", account, "balance") or 0)
-    fenced(redis, lock, "HSET", account, "balance", balance + amount)
+def deposit(redis, token, account, amount):
+    balance = int(fenced(redis, token, "HGET", account, "balance") or 0)
+    fenced(redis, token, "HSET", account, "balance", balance + amount)

@@ -2,7 +2,6 @@
 
 import itertools
 import subprocess
-from types import SimpleNamespace
 
 import pytest
 from examples.fencing.redis_fence import deposit, fenced
@@ -35,13 +34,13 @@ def tokens(client, key):
 
 def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
     paused = client.acquire(key, lease=60)
-    balance = int(fenced(redis, paused, "HGET", key, "balance") or 0)
+    balance = int(fenced(redis, paused.token, "HGET", key, "balance") or 0)
     assert client.force_release(key)
     with client.lock(key) as successor:
-        deposit(redis, successor, key, 10)
+        deposit(redis, successor.token, key, 10)
 
     with pytest.raises(ResponseError, match=f"stale fencing token {paused.token}"):
-        fenced(redis, paused, "HSET", key, "balance", balance + 1)
+        fenced(redis, paused.token, "HSET", key, "balance", balance + 1)
     assert redis.hget(key, "balance") == b"10"
     paused.release()
 
@@ -54,8 +53,6 @@ def test_former_holder_cannot_overwrite_a_deposit(redis, client, key):
     ],
 )
 def test_read_rejects_earlier_holders(redis, key, earlier, later):
-    earlier = SimpleNamespace(token=earlier)
-    later = SimpleNamespace(token=later)
     deposit(redis, earlier, key, 1)
 
     assert fenced(redis, later, "HGET", key, "balance") == b"1"
