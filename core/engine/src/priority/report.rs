@@ -40,7 +40,7 @@ impl Priority {
         let seconds = end.since(self.last_tick).0.div_ceil(1000);
         Some(format!(
             "waiting up to {seconds}s more for {peers}, which may be active or have newer locks; \
-             `discovery_timeout` limits this wait"
+             `discovery_timeout` limits the wait for an absent peer"
         ))
     }
 
