@@ -51,10 +51,20 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     try {
       return client
           .tryLock(configuration.getName(), options)
-          .map(lock -> new Grant(configuration, lock, ClockProvider.now().plus(minHold)));
+          .map(lock -> new Grant(configuration, lock, minHoldEnd(configuration)));
     } catch (FairlockException e) {
       throw new LockException(e);
     }
+  }
+
+  /**
+   * ShedLock's clock counts whole milliseconds, so it can be behind the configuration's creation
+   * time. Unlocking would take that difference for an extension.
+   */
+  private static Instant minHoldEnd(LockConfiguration configuration) {
+    Instant granted = ClockProvider.now().plus(configuration.getLockAtLeastFor());
+    Instant configured = configuration.getLockAtLeastUntil();
+    return granted.isAfter(configured) ? granted : configured;
   }
 
   private static LockOptions lease(Duration duration) {

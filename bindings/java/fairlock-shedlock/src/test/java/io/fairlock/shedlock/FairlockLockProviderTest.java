@@ -12,11 +12,15 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.fairlock.FairlockClient;
 import io.fairlock.Server;
 import java.nio.file.Path;
+import java.time.Clock;
 import java.time.Duration;
 import java.time.Instant;
+import java.time.ZoneOffset;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
+import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -140,6 +144,21 @@ class FairlockLockProviderTest {
     assertMinutesLeft(60);
     lock.unlock();
     assertMinutesLeft(10);
+  }
+
+  @Test
+  void lockGrantedWithinAMillisecondUnlocksAfterClose() {
+    Instant created = Instant.now().truncatedTo(ChronoUnit.MILLIS).plusNanos(500_000);
+    ClockProvider.setClock(Clock.fixed(created, ZoneOffset.UTC));
+    try {
+      var job = new LockConfiguration(created, "job", ofHours(1), ofMinutes(10));
+      SimpleLock lock = provider.lock(job).orElseThrow();
+      client.close();
+      lock.unlock();
+      assertMinutesLeft(10);
+    } finally {
+      ClockProvider.setClock(Clock.systemUTC());
+    }
   }
 
   @Test
