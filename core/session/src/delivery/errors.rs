@@ -12,7 +12,11 @@ use fairlock_protocol::{Key, Millis};
 /// Describes the locks that outlive the client, which was closed or whose process is exiting.
 pub(crate) fn still_held(keys: &[&Key]) -> String {
     const MAX_KEYS: usize = 10;
-    let mut names: Vec<_> = keys.iter().take(MAX_KEYS).map(|k| quote_key(k)).collect();
+    let mut names: Vec<_> = keys
+        .iter()
+        .take(MAX_KEYS)
+        .map(|key| quote_key(key))
+        .collect();
     if keys.len() > MAX_KEYS {
         names.push(format!("and {} more", keys.len() - MAX_KEYS));
     }
@@ -71,10 +75,12 @@ pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
         _ => None,
     });
     let (address, code, failure) = rejections.next()??;
-    rejections
-        .all(|rejection| rejection.is_some())
-        .then(|| Error::from_wire(code, format!("{address}: {failure}")))
-        .map(|error| error.with_server_failure(Some(failure.to_string())))
+    if !rejections.all(|rejection| rejection.is_some()) {
+        return None;
+    }
+
+    let error = Error::from_wire(code, format!("{address}: {failure}"));
+    Some(error.with_server_failure(Some(failure.to_string())))
 }
 
 /// Lists each address with its last failure since `since`, or else with its state.
@@ -93,10 +99,9 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
     let details = describe(pool, detail);
     let mut message = format!("cannot reach an active server: {details}");
     let cause = |connection| transport_error(failure_of(connection));
-    if pool
-        .iter()
-        .any(|c| matches!(failure_of(c), Some(AttemptError::WrongCluster(_))))
-    {
+
+    let is_wrong_cluster = |c| matches!(failure_of(c), Some(AttemptError::WrongCluster(_)));
+    if pool.iter().any(is_wrong_cluster) {
         message += " (check the addresses with `fairlock status`)";
     } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
         // A connection or a TLS error would show that a server is listening.
@@ -119,7 +124,8 @@ pub(crate) fn release_unconfirmed(
     since: Timestamp,
     timeout: Micros,
 ) -> Error {
-    let (key, timeout) = (quote_key(key), seconds(timeout));
+    let key = quote_key(key);
+    let timeout = seconds(timeout);
     let mut details = describe(pool, |c| {
         last_error(pool, c, since).map(AttemptError::to_string)
     });

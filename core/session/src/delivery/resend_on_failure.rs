@@ -109,15 +109,23 @@ impl ResendOnFailure {
         // Reconnect less often as the outage continues, but more often again towards its deadline,
         // so that the call does not fail on the basis of an old attempt.
         let since = self.outage?.since;
-        let delay = (now - since) / 4;
-        let delay = match self.ends_at(now) - now {
-            0 => delay.max(MIN_RECONNECT_DELAY),
-            left => delay.min(left / 2).max(MIN_RECONNECT_DELAY).min(left),
-        };
-        match since + SILENT_DIAL - now {
-            0 => Some(now + delay),
-            left => Some(now + delay.min(left)),
+        let mut delay = (now - since) / 4;
+        let until_end = self.ends_at(now) - now;
+        if until_end > 0 {
+            delay = delay
+                .min(until_end / 2)
+                .max(MIN_RECONNECT_DELAY)
+                .min(until_end);
+        } else {
+            delay = delay.max(MIN_RECONNECT_DELAY);
         }
+
+        // Wake up in time to replace a silent dial.
+        let until_silent = since + SILENT_DIAL - now;
+        if until_silent > 0 {
+            delay = delay.min(until_silent);
+        }
+        Some(now + delay)
     }
 
     pub(crate) fn handle(
@@ -127,8 +135,8 @@ impl ResendOnFailure {
         router: &mut Router,
         now: Timestamp,
     ) -> Delivery {
-        let failovers = std::mem::replace(&mut self.failovers, router.pool.nodes.failovers);
-        if std::mem::take(&mut exchange.accepted) {
+        if exchange.accepted {
+            exchange.accepted = false;
             match trigger {
                 // The node cannot have queued it, so it has only deferred it.
                 Trigger::Declined if !self.may_wait => {}
@@ -136,7 +144,8 @@ impl ResendOnFailure {
                 _ => self.reset(),
             }
         }
-        if failovers != self.failovers {
+        if self.failovers != router.pool.nodes.failovers {
+            self.failovers = router.pool.nodes.failovers;
             self.reset();
         }
         match (trigger, exchange.state) {
@@ -149,13 +158,7 @@ impl ResendOnFailure {
             }
             (Trigger::Timeout, RouteState::Sent) => self.check_stall(exchange, &router.pool, now),
             (Trigger::ConnectFailed, RouteState::AwaitingAny) => {
-                if let Some(outage) = self.outage.as_mut().filter(|_| self.may_wait)
-                    && outage.failed_attempts == 0
-                {
-                    let was_silent = now >= outage.since + SILENT_DIAL;
-                    let detected_at = if was_silent { now } else { outage.since };
-                    outage.detected_at.get_or_insert(detected_at);
-                }
+                self.record_failed_dial(now);
                 self.await_connection(&mut router.pool, now)
             }
             (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
@@ -166,6 +169,18 @@ impl ResendOnFailure {
             (Trigger::Declined | Trigger::ActiveUnreachable, _) => {
                 self.fail_attempt(now, exchange, router, now)
             }
+        }
+    }
+
+    /// Decides from the first failed dial of a waiting call when its `retry_for` starts.
+    fn record_failed_dial(&mut self, now: Timestamp) {
+        if self.may_wait
+            && let Some(outage) = &mut self.outage
+            && outage.failed_attempts == 0
+        {
+            let was_silent = now >= outage.since + SILENT_DIAL;
+            let detected_at = if was_silent { now } else { outage.since };
+            outage.detected_at.get_or_insert(detected_at);
         }
     }
 
@@ -210,7 +225,8 @@ impl ResendOnFailure {
         if *error.kind() != ErrorKind::ConnectionFailed {
             return error;
         }
-        let (name, time) = (option("retry_for"), seconds(self.config.retry_for));
+        let name = option("retry_for");
+        let time = seconds(self.config.retry_for);
         error.with_remark(format_args!(
             "gave up after {time}s, which {name} can extend"
         ))
@@ -228,7 +244,14 @@ impl ResendOnFailure {
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Timestamp) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => {
-                self.outage.take_if(|outage| outage.failed_attempts == 0);
+                // An outage without a failed attempt was only a lack of connections.
+                if self
+                    .outage
+                    .is_some_and(|outage| outage.failed_attempts == 0)
+                {
+                    self.outage = None;
+                }
+
                 self.stall_check_at = (!self.may_wait).then(|| now + self.stall_limit());
                 if self.outage.is_some() {
                     // A queued request gets no reply, so only a pong can end the outage.
@@ -254,16 +277,22 @@ impl ResendOnFailure {
     }
 
     fn check_stall(&mut self, exchange: &Exchange, pool: &Pool, now: Timestamp) -> Delivery {
-        let (Some(sent), Some(_)) = (exchange.current(), self.stall_check_at) else {
+        let Some(sent) = exchange.current() else {
             return Delivery::Wait;
         };
-        let stalled_at = pool[sent.connection.slot].blocking_since();
-        // An early ping makes a connection stall sooner, which must not shorten a call's time.
-        let stalled_at = stalled_at.map(|at| match at > sent.sent_at {
-            true => at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY),
-            false => sent.sent_at,
-        });
-        let limit = stalled_at.unwrap_or(now) + self.stall_limit();
+        if self.stall_check_at.is_none() {
+            return Delivery::Wait;
+        }
+
+        let stalled_at = match pool[sent.connection.slot].blocking_since() {
+            // An early ping makes a connection stall sooner, which must not shorten a call's time.
+            Some(at) if at > sent.sent_at => {
+                at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY)
+            }
+            Some(_) => sent.sent_at,
+            None => now,
+        };
+        let limit = stalled_at + self.stall_limit();
         if now >= limit {
             return Delivery::Fail(errors::connection_failed(pool, sent.sent_at));
         }
@@ -300,7 +329,9 @@ impl ResendOnFailure {
         if !self.config.forever {
             return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
-        if !std::mem::replace(&mut self.outage(now).logged, true) {
+        let outage = self.outage(now);
+        if !outage.logged {
+            outage.logged = true;
             let message = format!("{error}; still retrying");
             pool.log(LogRecord::new(LogLevel::Warn, "outage", &message));
         }

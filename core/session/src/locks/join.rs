@@ -48,9 +48,17 @@ impl Joins {
         if join.results.len() < join.parts.len() {
             return None;
         }
-        let results = self.joins.remove(&parent)?.results.into_iter();
-        let worst =
-            results.min_by_key(|result| (result.is_ok(), *result != Ok(CallOutcome::Stale)))?;
+        let join = self.joins.remove(&parent)?;
+        let worst = join.results.into_iter().min_by_key(precedence)?;
         Some((parent, worst))
+    }
+}
+
+/// Ranks the result of a part. The lowest becomes the result of the whole call.
+fn precedence(result: &CallResult) -> u8 {
+    match result {
+        Err(_) => 0,
+        Ok(CallOutcome::Stale) => 1,
+        Ok(_) => 2,
     }
 }

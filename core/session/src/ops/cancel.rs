@@ -23,11 +23,11 @@ pub(crate) struct CancelOp {
 
 impl CancelOp {
     pub(super) fn start(key: Key, tag: Tag, in_flight: Option<Transmission>, cx: &mut OpContext) {
-        CancelOp {
+        let cancel = CancelOp {
             in_flight,
             ..CancelOp::new(key, tag, cx.now)
-        }
-        .spawn(cx);
+        };
+        cancel.spawn(cx);
     }
 
     /// Cancels an acquire on a new active node, unless that is already in progress.
@@ -41,7 +41,10 @@ impl CancelOp {
             confirmed_at,
             ..CancelOp::new(key, tag, cx.now)
         };
-        cx.router.tag_owner(tag).unwrap_or_else(|| cancel.spawn(cx))
+        match cx.router.tag_owner(tag) {
+            Some(in_progress) => in_progress,
+            None => cancel.spawn(cx),
+        }
     }
 
     fn new(key: Key, tag: Tag, now: Timestamp) -> CancelOp {
@@ -63,11 +66,12 @@ impl CancelOp {
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
         let (tag, action) = match self.in_flight.take() {
             Some(acquire) => (acquire.tag, self.resend.send_on(acquire.connection.slot)),
-            None => (
-                self.tag,
-                self.resend
-                    .handle(trigger, exchange, &mut cx.router, cx.now),
-            ),
+            None => {
+                let action = self
+                    .resend
+                    .handle(trigger, exchange, &mut cx.router, cx.now);
+                (self.tag, action)
+            }
         };
         match action {
             Delivery::Send(slot) => {
@@ -87,8 +91,10 @@ impl Operation for CancelOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
             OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
-                let (key, tag) = (self.key.clone(), self.tag);
-                cx.replay.keep(Replay::Cancel { key, tag });
+                cx.replay.keep(Replay::Cancel {
+                    key: self.key.clone(),
+                    tag: self.tag,
+                });
                 cx.finish(exchange, Ok(CallOutcome::Done));
             }
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),

@@ -9,7 +9,7 @@ use crate::durations::{HOLDER_CHECK_INTERVAL, HOLDER_CHECK_TIMEOUT};
 use crate::io::{CallOutcome, OperationId, PoolSlot};
 use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::time::{Micros, SECOND, Timestamp};
-use fairlock_protocol::{GrantState, Key, Opcode, Reply, Request};
+use fairlock_protocol::{GrantState, Holder, Key, Opcode, Reply, Request};
 
 /// The number of a key's oldest holders that are checked.
 const MAX_HOLDERS: u32 = 100;
@@ -78,6 +78,28 @@ impl HolderCheckOp {
         cx.scheduler.exchange(self.acquire).and_then(Exchange::key) == Some(&self.key)
     }
 
+    /// Records one row of the listing, which starts with the oldest holder.
+    fn add_holder(&mut self, holder: &Holder<'_>) {
+        let describe = || held_lock(holder).describe_holder();
+        self.oldest_holder.get_or_insert_with(describe);
+        if holder.state == GrantState::Disconnected {
+            self.disconnected_holder.get_or_insert_with(describe);
+        }
+    }
+
+    /// Ends the check with the holders that have been received so far.
+    fn finish(&self, exchange: &mut Exchange, cx: &mut OpContext) {
+        if self.long_wait.is_some() {
+            // End the reservation.
+            cx.next_wait_warning = cx.now;
+        }
+
+        if self.is_waiting(cx) {
+            self.warn(cx);
+        }
+        cx.finish(exchange, Ok(CallOutcome::Done));
+    }
+
     fn warn(&self, cx: &mut OpContext) {
         if let Some(holder) = &self.disconnected_holder {
             let message = format!("waiting for a lock held by {holder}");
@@ -96,23 +118,9 @@ impl Operation for HolderCheckOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match (input, self.slot.take()) {
             (OpInput::Trigger(Trigger::Ready), Some(slot)) => self.send(slot, exchange, cx),
-            (OpInput::Row(Reply::HolderRow { holder, .. }), _) => {
-                let describe = || held_lock(holder).describe_holder();
-                self.oldest_holder.get_or_insert_with(describe);
-                if holder.state == GrantState::Disconnected {
-                    self.disconnected_holder.get_or_insert_with(describe);
-                }
-            }
-            _ => {
-                if self.long_wait.is_some() {
-                    // End the reservation.
-                    cx.next_wait_warning = cx.now;
-                }
-                if self.is_waiting(cx) {
-                    self.warn(cx);
-                }
-                cx.finish(exchange, Ok(CallOutcome::Done));
-            }
+            (OpInput::Row(Reply::HolderRow { holder, .. }), _) => self.add_holder(holder),
+            // The final reply and every failure end the check alike.
+            _ => self.finish(exchange, cx),
         }
     }
 

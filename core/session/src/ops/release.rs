@@ -15,7 +15,6 @@ use crate::ops::operation::{OpContext, OpInput, Operation};
 use crate::pool::connection::Transmission;
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
-use std::mem;
 
 /// Why a grant is released, which decides how the result is reported.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,13 +65,12 @@ impl ReleaseOp {
         if call.is_some() {
             cx.lose_own_grant(&key, token);
         }
-        let resend = ResendPeriodically::new(cx.now).fail_if_rejected();
-        ReleaseOp {
-            resend,
+        let release = ReleaseOp {
+            resend: ResendPeriodically::new(cx.now).fail_if_rejected(),
             force,
             ..ReleaseOp::new(key, token, cx.now)
-        }
-        .spawn(call, cx);
+        };
+        release.spawn(call, cx);
     }
 
     /// Repeats a release on a new active node, or after an outage.
@@ -84,13 +82,13 @@ impl ReleaseOp {
         confirmed_at: Option<Timestamp>,
         cx: &mut OpContext,
     ) -> OperationId {
-        ReleaseOp {
+        let release = ReleaseOp {
             cancel_tag,
             cause: ReleaseCause::Replay(confirmed_at),
             force,
             ..ReleaseOp::new(key, token, cx.now)
-        }
-        .spawn(None, cx)
+        };
+        release.spawn(None, cx)
     }
 
     /// Releases a lock for a caller. See [`TrackedLock::awaits_release`] for when the call completes.
@@ -118,17 +116,20 @@ impl ReleaseOp {
     /// Releases a lock at the end of its scope, unless the body has released or detached it.
     pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
-        let lock = cx.locks.update(id, |lock| {
-            let was_called = mem::replace(&mut lock.release_called, true);
-            (was_called, lock.state, lock.loss.clone())
+        let unreleased = cx.locks.update(id, |lock| {
+            if lock.release_called {
+                return None;
+            }
+            lock.release_called = true;
+            Some((lock.state, lock.loss.clone()))
         });
-        match lock {
-            Some((false, LockState::Held | LockState::Lost { .. }, _))
+        match unreleased.flatten() {
+            Some((LockState::Held | LockState::Lost { .. }, _))
                 if ReleaseOp::awaits_reply(id, cx) =>
             {
                 ReleaseOp::for_lock(id, ReleaseCause::Scope, Some(call), cx)
             }
-            Some((false, _, Some(loss))) => {
+            Some((_, Some(loss))) => {
                 ReleaseOp::implicit(id, cx);
                 cx.complete(call, Err(loss));
             }
@@ -138,7 +139,10 @@ impl ReleaseOp {
 
     /// Releases a lock in the background if the server may still hold it.
     pub(crate) fn implicit(id: LockId, cx: &mut OpContext) {
-        let Some(lock) = cx.locks.get(id).filter(|_| !cx.router.pool.is_closed()) else {
+        if cx.router.pool.is_closed() {
+            return;
+        }
+        let Some(lock) = cx.locks.get(id) else {
             return;
         };
         match lock.state {
@@ -146,11 +150,11 @@ impl ReleaseOp {
             LockState::Lost {
                 needs_release: true,
             } => {
-                ReleaseOp {
+                let release = ReleaseOp {
                     force: lock.needs_force(),
                     ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
-                }
-                .spawn(None, cx);
+                };
+                release.spawn(None, cx);
                 cx.locks.update(id, TrackedLock::skip_release);
             }
             _ => {}
@@ -166,11 +170,10 @@ impl ReleaseOp {
         cx.log_release(id, "released");
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
+            let is_recent = cx.now < lock.acquired_at + REPLAY_WINDOW;
             ReleaseOp {
                 cause: cause(id),
-                cancel_tag: lock
-                    .cancel_tag
-                    .filter(|_| cx.now < lock.acquired_at + REPLAY_WINDOW),
+                cancel_tag: if is_recent { lock.cancel_tag } else { None },
                 force: lock.needs_force(),
                 ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
             }
@@ -201,10 +204,10 @@ impl ReleaseOp {
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
-        match self
+        let action = self
             .resend
-            .handle(trigger, exchange, &mut cx.router, cx.now)
-        {
+            .handle(trigger, exchange, &mut cx.router, cx.now);
+        match action {
             Delivery::Send(slot) => {
                 let tag = cx.tags.allocate();
                 let request = Request::Release {
@@ -229,7 +232,9 @@ impl ReleaseOp {
     ) {
         let is_first_reply = self.stale_deadline.is_none();
         let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
-        if !ok && exchange.call.is_some() && earliest.is_some_and(|at| at > request.sent_at) {
+        let may_be_overtaken = earliest.is_some_and(|at| at > request.sent_at);
+        if !ok && exchange.call.is_some() && may_be_overtaken {
+            // A later transmission may have released the lock, so wait two round trips for it.
             let deadline = cx.now + 2 * (cx.now - request.sent_at);
             let limit = self.resend.started_at() + RETRANSMIT_TIMEOUT;
             self.stale_deadline = Some(deadline.min(limit));
@@ -252,9 +257,14 @@ impl ReleaseOp {
         {
             cx.locks.update(id, |lock| lock.maybe_released |= confirmed);
         }
-        let (lock, loss) = (self.cause.lock(), self.reported_loss(cx));
-        let was_held = lock.and_then(|id| cx.locks.update(id, |lock| lock.on_released(confirmed)));
+        let lock = self.cause.lock();
+        let loss = self.reported_loss(cx);
+        let was_held = match lock {
+            Some(id) => cx.locks.update(id, |lock| lock.on_released(confirmed)),
+            None => None,
+        };
         let was_held = was_held.unwrap_or(confirmed);
+
         let lost = || Error::lost(LostReason::Taken, &self.key.decode());
         // Only this holder still believed that it had the lock.
         if !was_held && loss.is_none() && lock.is_some() {
@@ -278,15 +288,17 @@ impl ReleaseOp {
         if !cx.router.pool.can_fail_over() {
             return;
         }
-        let (is_replay, confirmed_at) = match self.cause {
-            ReleaseCause::Replay(confirmed_at) => (true, confirmed_at.unwrap_or(cx.now)),
-            _ => (false, cx.now),
+        let confirmed_at = match self.cause {
+            ReleaseCause::Replay(Some(confirmed_at)) => confirmed_at,
+            _ => cx.now,
         };
         cx.replay
             .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
         // A new active node that never received the grant may still have the acquire in its queue.
+        let is_replay = matches!(self.cause, ReleaseCause::Replay(_));
+        let was_resent = is_replay || self.resend.send_count() > 1;
         if !ok
-            && (is_replay || self.resend.send_count() > 1)
+            && was_resent
             && let Some(tag) = self.cancel_tag
         {
             CancelOp::replay(self.key.clone(), tag, Some(confirmed_at), cx);
@@ -306,7 +318,8 @@ impl ReleaseOp {
         cx.replay.keep(self.to_replay());
         if let ReleaseCause::Replay(_) = self.cause {
             // A long outage would log the same failure again and again.
-            return cx.finish(exchange, Ok(CallOutcome::Done));
+            cx.finish(exchange, Ok(CallOutcome::Done));
+            return;
         }
         let pool = &cx.router.pool;
         let error = if self.cause.lock().is_none() && self.resend.send_count() == 0 {
@@ -344,7 +357,9 @@ impl Operation for ReleaseOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
             OpInput::Trigger(_) if self.stale_deadline.is_some() => {
-                self.complete(false, exchange, cx)
+                // No other reply has contradicted the `stale` in time.
+                let ok = false;
+                self.complete(ok, exchange, cx);
             }
             OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
                 self.time_out(exchange, cx)

@@ -16,8 +16,16 @@ use crate::locks::lease::Lease;
 use crate::locks::{LockState, TrackedLock};
 use crate::log::LogLevel;
 use crate::ops::operation::{OpContext, OpInput, Operation};
+use crate::pool::connection::Transmission;
 use crate::time::{Micros, Timestamp, micros};
 use fairlock_protocol::{ErrorCode, Key, Millis, Opcode, Reply, Request, Token};
+
+/// The shortest lease. Renewing a grant for it does not change its expiry.
+const MIN_LEASE: Millis = Millis(1);
+/// The value of `release_after_disconnect` that turns the option off.
+const DISCONNECT_TIMER_OFF: Millis = Millis(0);
+/// How often an unanswered renewal is sent in the course of one lease.
+const TRANSMISSIONS_PER_LEASE: u64 = 12;
 
 #[derive(Clone, Copy)]
 enum RenewTarget {
@@ -29,8 +37,17 @@ enum RenewTarget {
     Acquire(OperationId),
     /// A detached grant. Like a release, the request continues while the client closes.
     Detached,
-    /// A lock to verify. `notified` is whether a node has reported that its grant ended.
-    Verification { lock: LockId, notified: bool },
+    /// A lock to verify.
+    Verification { lock: LockId, cause: VerifyCause },
+}
+
+/// Why a lock is verified.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VerifyCause {
+    /// A node has reported that the grant ended.
+    Notification,
+    /// A connection has broken or been restored, or the active node has changed.
+    ConnectionChange,
 }
 
 pub(crate) struct RenewOp {
@@ -54,7 +71,7 @@ impl RenewOp {
         cx: &mut OpContext,
     ) {
         let resend = ResendPeriodically::new(cx.now).fail_if_rejected();
-        RenewOp {
+        let renew = RenewOp {
             key,
             token,
             lease,
@@ -63,8 +80,8 @@ impl RenewOp {
             refusal_logged: false,
             is_too_long: false,
             resend,
-        }
-        .spawn(Some(call), cx);
+        };
+        renew.spawn(Some(call), cx);
     }
 
     /// Renews a grant and reports the result to `acquire` as an [`OpInput::Confirmation`].
@@ -77,7 +94,7 @@ impl RenewOp {
     ) -> OperationId {
         let lease = options.lease;
         let resend = ResendPeriodically::every(interval(lease), cx.now);
-        RenewOp {
+        let renew = RenewOp {
             key,
             token,
             lease,
@@ -86,8 +103,8 @@ impl RenewOp {
             refusal_logged: false,
             is_too_long: false,
             resend,
-        }
-        .spawn(None, cx)
+        };
+        renew.spawn(None, cx)
     }
 
     /// Renews a lock, by default for the lease of its acquire. Fails `call` if the lock is not held.
@@ -100,7 +117,7 @@ impl RenewOp {
         cx.check_expiry(id);
         // After a reported loss, only automatic renewal can continue.
         let is_held =
-            |lock: &&TrackedLock| lock.is_held(cx.now) && call.and(lock.loss.as_ref()).is_none();
+            |lock: &&TrackedLock| lock.is_held(cx.now) && (call.is_none() || lock.loss.is_none());
         let Some(lock) = cx.locks.get(id).filter(is_held) else {
             if let Some(call) = call {
                 cx.complete(call, Err(not_held(cx.locks.get(id))));
@@ -109,8 +126,8 @@ impl RenewOp {
         };
         let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires.
-        let resend =
-            ResendPeriodically::every(interval(lease.min(lock.lease.shortest_length())), cx.now);
+        let period = interval(lease.min(lock.lease.shortest_length()));
+        let resend = ResendPeriodically::every(period, cx.now);
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), resend);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
@@ -122,34 +139,26 @@ impl RenewOp {
             && lock.is_held(cx.now)
             && lock.release_after_disconnect.is_some()
         {
-            let mut renew = RenewOp::new(
-                lock,
-                Millis(1),
-                RenewTarget::Detached,
-                ResendPeriodically::new(cx.now),
-            );
-            renew.release_after_disconnect = Some(Millis(0));
+            let resend = ResendPeriodically::new(cx.now);
+            let mut renew = RenewOp::new(lock, MIN_LEASE, RenewTarget::Detached, resend);
+            renew.release_after_disconnect = Some(DISCONNECT_TIMER_OFF);
             renew.spawn(None, cx);
         }
     }
 
     /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
-    pub(crate) fn verify(id: LockId, notified: bool, cx: &mut OpContext) {
+    pub(crate) fn verify(id: LockId, cause: VerifyCause, cx: &mut OpContext) {
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
         };
         // Retransmissions also make the pool reconnect early.
-        let period = match lock.disconnected_at.and(lock.release_after_disconnect) {
-            Some(delay) => interval(delay).min(VERIFY_INTERVAL),
-            None => VERIFY_INTERVAL,
+        let period = match lock.release_after_disconnect {
+            Some(delay) if lock.disconnected_at.is_some() => interval(delay).min(VERIFY_INTERVAL),
+            _ => VERIFY_INTERVAL,
         };
-        let target = RenewTarget::Verification { lock: id, notified };
-        let renew = RenewOp::new(
-            lock,
-            Millis(1),
-            target,
-            ResendPeriodically::every(period, cx.now),
-        );
+        let resend = ResendPeriodically::every(period, cx.now);
+        let target = RenewTarget::Verification { lock: id, cause };
+        let renew = RenewOp::new(lock, MIN_LEASE, target, resend);
         if let Some(previous) = lock.verification {
             cx.terminate(previous, Error::cancelled());
         }
@@ -181,10 +190,10 @@ impl RenewOp {
     }
 
     fn deliver(&mut self, trigger: Trigger, exchange: &mut Exchange, cx: &mut OpContext) {
-        match self
+        let action = self
             .resend
-            .handle(trigger, exchange, &mut cx.router, cx.now)
-        {
+            .handle(trigger, exchange, &mut cx.router, cx.now);
+        match action {
             Delivery::Send(slot) => {
                 let tag = cx.tags.allocate();
                 let request = Request::Renew {
@@ -220,11 +229,10 @@ impl RenewOp {
         cx: &mut OpContext,
     ) {
         match (self.target, renewed) {
-            (RenewTarget::Token | RenewTarget::Detached, _) => self.finish(
-                Ok(CallOutcome::confirmed_if(renewed.is_some())),
-                exchange,
-                cx,
-            ),
+            (RenewTarget::Token | RenewTarget::Detached, _) => {
+                let outcome = CallOutcome::confirmed_if(renewed.is_some());
+                self.finish(Ok(outcome), exchange, cx);
+            }
             (RenewTarget::Lock(id), Some(lease)) => {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
                 cx.locks.update(id, |lock| lock.on_renewed(lease));
@@ -262,7 +270,10 @@ impl RenewOp {
         let is_disconnected = |lock: &TrackedLock| lock.disconnected_at.is_some();
         match self.target {
             // The user has lost its permission, so the notification is all there will be.
-            RenewTarget::Verification { lock, notified } if denied && notified => {
+            RenewTarget::Verification {
+                lock,
+                cause: VerifyCause::Notification,
+            } if denied => {
                 self.finish(Err(error), exchange, cx);
                 cx.lose_lock(lock, LostReason::Taken);
             }
@@ -282,7 +293,8 @@ impl RenewOp {
             _ if exchange.call.is_some() => self.finish(Err(error), exchange, cx),
             // A background renewal continues, since the next transmission may succeed.
             _ => {
-                if !std::mem::replace(&mut self.refusal_logged, true) {
+                if !self.refusal_logged {
+                    self.refusal_logged = true;
                     let message = format!("renewal failed, retrying: {error}");
                     cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
                 }
@@ -290,6 +302,26 @@ impl RenewOp {
         }
     }
 
+    /// Returns whether the reply to `request` cannot confirm a grant, because a node may have
+    /// started the timer of `release_after_disconnect` since it was sent. The lock does not exist
+    /// yet, so the disconnect did not start its verification.
+    fn confirmation_predates_disconnect(&self, request: Transmission, cx: &OpContext) -> bool {
+        matches!(self.target, RenewTarget::Acquire(_))
+            && self.release_after_disconnect.is_some()
+            && cx.tags.predates_disconnect(request.tag)
+    }
+
+    /// Returns whether `request` checks a grant at a node that the client has since left. Its
+    /// success proves nothing, because the new node may lack the grant.
+    fn has_checked_former_node(&self, request: Transmission, cx: &OpContext) -> bool {
+        let is_check = matches!(
+            self.target,
+            RenewTarget::Verification { .. } | RenewTarget::Acquire(_)
+        );
+        is_check && cx.router.pool.has_left(request.connection.slot)
+    }
+
+    /// Removes the renewal from its lock, if it has one, and ends the operation.
     fn finish(
         &self,
         result: Result<CallOutcome, Error>,
@@ -299,7 +331,9 @@ impl RenewOp {
         if let Some(id) = self.lock() {
             cx.locks.update(id, |lock| {
                 lock.renewals.remove(&exchange.id);
-                lock.verification.take_if(|id| *id == exchange.id);
+                if lock.verification == Some(exchange.id) {
+                    lock.verification = None;
+                }
             });
         }
         cx.finish(exchange, result);
@@ -318,24 +352,16 @@ impl Operation for RenewOp {
                 self.finish(Err(error), exchange, cx);
             }
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
-            // The lock does not exist yet, so the disconnect did not start its verification.
             OpInput::Reply { request, .. }
-                if matches!(self.target, RenewTarget::Acquire(_))
-                    && self.release_after_disconnect.is_some()
-                    && cx.tags.predates_disconnect(request.tag) =>
+                if self.confirmation_predates_disconnect(request, cx) =>
             {
                 self.deliver(Trigger::Ready, exchange, cx)
             }
-            // The client has left the sender, and its new node may lack the grant.
             OpInput::Reply {
                 reply: Reply::Renewed { ok: true, .. },
                 request,
                 current,
-            } if matches!(
-                self.target,
-                RenewTarget::Verification { .. } | RenewTarget::Acquire(_)
-            ) && cx.router.pool.has_left(request.connection.slot) =>
-            {
+            } if self.has_checked_former_node(request, cx) => {
                 if current {
                     self.deliver(Trigger::Ready, exchange, cx);
                 }
@@ -369,7 +395,7 @@ impl Operation for RenewOp {
 
 /// Returns the retransmission interval for renewing `lease`.
 fn interval(lease: Millis) -> Micros {
-    (micros(lease) / 12).max(MIN_RENEW_INTERVAL)
+    (micros(lease) / TRANSMISSIONS_PER_LEASE).max(MIN_RENEW_INTERVAL)
 }
 
 fn not_held(lock: Option<&TrackedLock>) -> Error {

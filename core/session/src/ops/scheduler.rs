@@ -74,11 +74,11 @@ impl<T: ?Sized> Scheduler<T> {
         } else {
             self.awaiting_connection.remove(&id);
         }
-        if state != RouteState::Finished {
+        if state == RouteState::Finished {
+            self.timers.set(id, None);
+        } else {
             self.timers.set(id, deadline);
             self.tasks.insert(id, task);
-        } else {
-            self.timers.set(id, None);
         }
     }
 

@@ -6,7 +6,7 @@ use crate::delivery::exchange::{Exchange, Trigger};
 use crate::io::{PoolConnectionId, PoolSlot};
 use crate::ops::operation::{OpContext, OpInput};
 use crate::ops::release::ReleaseOp;
-use crate::ops::renew::RenewOp;
+use crate::ops::renew::{RenewOp, VerifyCause};
 use crate::option_name::option;
 use crate::pool::Pool;
 use crate::pool::connection::{AttemptError, Transmission};
@@ -47,7 +47,7 @@ pub(crate) fn receive(
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
             // Only the active node's reply is final. This node may have been replaced.
             if let Some(lock) = cx.locks.find(key, token) {
-                RenewOp::verify(lock, true, cx);
+                RenewOp::verify(lock, VerifyCause::Notification, cx);
             }
         } else if inbound.reply == Reply::UnknownNotification {
             continue;
@@ -71,18 +71,15 @@ impl InboundReply<'_> {
     fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match &self.reply {
             // The sender may turn out to be in another cluster. If not, it will redirect.
-            Reply::ActiveChanged { .. } => {}
+            Reply::ActiveChanged { .. } => Ok(()),
             // The hello is well formed, so the server expected a TLS handshake instead.
             Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
-                return Err(rejected(
-                    code,
-                    &format!("{text}; {}", tls_hint(cx.router.pool.supports_tls)),
-                ));
+                let hint = tls_hint(cx.router.pool.supports_tls);
+                Err(rejected(code, &format!("{text}; {hint}")))
             }
-            Reply::Error { code, text, .. } => return Err(rejected(code, text)),
-            _ => return Err(unexpected(self.line)),
+            Reply::Error { code, text, .. } => Err(rejected(code, text)),
+            _ => Err(unexpected(self.line)),
         }
-        Ok(())
     }
 
     fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
@@ -149,16 +146,7 @@ impl InboundReply<'_> {
             | Reply::Error {
                 opcode: Some(Opcode::Status),
                 ..
-            } => {
-                let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
-                self.deliver(Opcode::Status, tag, cx);
-                if let Reply::Status(status) = &self.reply
-                    && let Some(Ok(active)) = status.active.map(Address::parse)
-                {
-                    let event = Event::Status(active);
-                    cx.router.pool.handle_event(event, self.slot, cx.now);
-                }
-            }
+            } => self.handle_status(cx),
             // All other requests are tagged, so this error concerns the connection. A new one may
             // succeed, even after a revocation: its hello may have a newer secret.
             Reply::Error {
@@ -179,6 +167,20 @@ impl InboundReply<'_> {
             _ => return Err(unexpected(self.line)),
         }
         Ok(())
+    }
+
+    /// Delivers the reply to the oldest status request, which has no tag on the wire, and passes
+    /// the active node that it names to the pool.
+    fn handle_status(&self, cx: &mut OpContext) {
+        let tag = cx.router.pool[self.slot].stream.status_tags.pop_front();
+        self.deliver(Opcode::Status, tag, cx);
+
+        if let Reply::Status(status) = &self.reply
+            && let Some(Ok(active)) = status.active.map(Address::parse)
+        {
+            let event = Event::Status(active);
+            cx.router.pool.handle_event(event, self.slot, cx.now);
+        }
     }
 
     /// Rejects a reply that has no tag, or the tag of a request for another key.
@@ -242,7 +244,9 @@ impl InboundReply<'_> {
         pool: &mut Pool,
         now: Timestamp,
     ) -> Option<OpInput<'_>> {
-        let (slot, reply) = (self.slot, &self.reply);
+        let slot = self.slot;
+        let reply = &self.reply;
+
         if current && pool.has_accepted(request) {
             exchange.accepted = true;
             // A request that was queued in between has not been redirected consecutively.
@@ -263,11 +267,8 @@ impl InboundReply<'_> {
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
             {
-                pool.handle_event(
-                    Event::Declined(exchange.opcode(), request.sent_at),
-                    slot,
-                    now,
-                );
+                let event = Event::Declined(exchange.opcode(), request.sent_at);
+                pool.handle_event(event, slot, now);
                 pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
                 current.then_some(OpInput::Trigger(Trigger::Declined))
             }
@@ -275,11 +276,10 @@ impl InboundReply<'_> {
             Reply::Redirect { address, .. } => exchange
                 .handle_redirect(slot, address, pool, now)
                 .map(OpInput::Trigger),
-            Reply::Error { code, text, .. } => Some(OpInput::Refused(errors::refused(
-                exchange.key(),
-                code,
-                text,
-            ))),
+            Reply::Error { code, text, .. } => {
+                let error = errors::refused(exchange.key(), code, text);
+                Some(OpInput::Refused(error))
+            }
             _ => Some(OpInput::Reply {
                 reply,
                 request,
