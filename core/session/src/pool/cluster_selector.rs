@@ -113,10 +113,10 @@ impl Selector {
             }
             _ => self.choose(servers, now),
         }
-        let current = self.current.as_ref();
-        if let Some(server) = servers
-            .iter()
-            .find(|s| current.is_some() && s.cluster == current)
+        if let Some(current) = &self.current
+            && let Some(server) = servers
+                .iter()
+                .find(|server| server.cluster == Some(current))
         {
             self.address = Some(server.address.clone());
         }
@@ -139,15 +139,17 @@ impl Selector {
         // Later dials do not count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
         let pending = count_addresses(&reporters, |server| {
-            let has_answered =
-                |s: &ServerReport| s.address == server.address && answered_at(s).is_some();
+            let has_answered = |other: &ServerReport| {
+                other.address == server.address && answered_at(other).is_some()
+            };
             matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
                 && !reporters.iter().any(has_answered)
         });
         let deadline = first_answer + BRIEF_WAIT;
         // The first request must not go to the newer of two active nodes (Clients 16).
         let needs_all = favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
-        if pending > 0 && (pending >= lead || needs_all) && now < deadline {
+        let may_change = pending > 0 && (pending >= lead || needs_all);
+        if may_change && now < deadline {
             self.waiting = Some(deadline);
         } else {
             self.current = (lead > 0).then(|| favourite.clone());
@@ -207,10 +209,15 @@ fn revise<'a>(
     // A client that started while only a stray server was up must join the other clients. One
     // that finds its cluster only at discovered addresses knows better than its configuration.
     let own = reports_of(current, &seeds);
-    let outnumbers = |other: &&ClusterReport| {
-        own > 0 && reports_of(other, &seeds) > own && !other.is_or_will_merge_with(current)
-    };
-    majority.filter(outnumbers).or(Some(latest))
+    if let Some(other) = majority
+        && own > 0
+        && reports_of(other, &seeds) > own
+        && !other.is_or_will_merge_with(current)
+    {
+        return Some(other);
+    }
+
+    Some(latest)
 }
 
 fn clusters<'s, 'a: 's>(

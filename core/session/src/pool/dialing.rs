@@ -21,6 +21,9 @@ use crate::pool::node_selector::Rank;
 use crate::pool::{MAX_DISCOVERED, Pool, Reachability};
 use crate::time::{Micros, Timestamp};
 
+/// The limit on how often failed dials double the backoff.
+const MAX_BACKOFF_DOUBLINGS: u32 = 4;
+
 impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
     pub(super) fn is_needed(&self, slot: PoolSlot) -> bool {
@@ -56,11 +59,16 @@ impl Pool {
     /// A standby announces a failover immediately. Without one, the client would only notice a
     /// paused active node through a ping timeout.
     fn needs_peer(&self, except: Option<PoolSlot>) -> bool {
-        let may_reach_standby = |c: &Connection| match c.is_up() {
-            true => !self.nodes.is_own(c),
-            false if c.is_seed => c.is_connecting() && c.finished_attempts == 0,
-            false => c.is_connecting() && !c.is_spare(&self.connections),
+        let may_reach_standby = |c: &Connection| {
+            if c.is_up() {
+                !self.nodes.is_own(c)
+            } else if c.is_seed {
+                c.is_connecting() && c.finished_attempts == 0
+            } else {
+                c.is_connecting() && !c.is_spare(&self.connections)
+            }
         };
+
         let mut others = self.iter().filter(|c| Some(c.id.slot) != except);
         self.discovery && !(self.is_seed_healthy() && others.any(may_reach_standby))
     }
@@ -104,7 +112,9 @@ impl Pool {
             if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
                 continue;
             }
-            if self.ensure_connection(&peer, now) != Reachability::Unreachable && seed_healthy {
+
+            let reachability = self.ensure_connection(&peer, now);
+            if seed_healthy && reachability != Reachability::Unreachable {
                 return;
             }
         }
@@ -135,7 +145,7 @@ impl Pool {
                 .get(*slot)
                 .is_none_or(|c| c.state == ConnectionState::Unused)
         })?;
-        let connection = Connection::new(slot, address.clone(), false);
+        let connection = Connection::discovered(slot, address.clone());
         match self.connections.get_mut(slot) {
             Some(unused) => *unused = connection,
             None => self.connections.push(connection),
@@ -149,11 +159,13 @@ impl Pool {
         let is_cut_off = !self.is_any_up();
         for slot in 0..self.connections.len() {
             let connection = &self[slot];
-            if matches!(connection.state, ConnectionState::Backoff { .. })
-                && (connection.is_seed || (is_cut_off && !connection.is_spare(&self.connections)))
-                && !connection.failed_within(delay, now)
-                && !connection.is_rejected()
-            {
+            if !matches!(connection.state, ConnectionState::Backoff { .. }) {
+                continue;
+            }
+
+            let is_wanted =
+                connection.is_seed || (is_cut_off && !connection.is_spare(&self.connections));
+            if is_wanted && !connection.failed_within(delay, now) && !connection.is_rejected() {
                 self.connect(slot, now);
             }
         }
@@ -164,7 +176,8 @@ impl Pool {
         if connection.is_seed || !self.is_seed_healthy() || self.nodes.is_named(connection) {
             return RECONNECT_INTERVAL;
         }
-        (RECONNECT_INTERVAL << connection.consecutive_failures.min(4)).min(MAX_RECONNECT_INTERVAL)
+        let doublings = connection.consecutive_failures.min(MAX_BACKOFF_DOUBLINGS);
+        (RECONNECT_INTERVAL << doublings).min(MAX_RECONNECT_INTERVAL)
     }
 
     /// Randomizes an interval so that clients do not all reconnect at once.

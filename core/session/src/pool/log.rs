@@ -20,9 +20,11 @@ pub(super) fn disconnected(
     error: &AttemptError,
     now: Timestamp,
 ) -> LogRecord {
-    let level = match connection.stream.liveness.has_slept(now) {
-        true => LogLevel::Debug,
-        false => LogLevel::Warn,
+    // A server is expected to close the idle connections of a paused process.
+    let level = if connection.stream.liveness.has_slept(now) {
+        LogLevel::Debug
+    } else {
+        LogLevel::Warn
     };
     let message = format!("connection lost: {error}");
     about(&connection.address, level, "disconnected", &message)
@@ -39,16 +41,14 @@ pub(super) fn connect_failed(
     let is_known = earlier
         .filter_map(Connection::failure)
         .any(AttemptError::is_misconfiguration);
-    let level = match error.is_misconfiguration() && !is_known {
-        true => LogLevel::Warn,
-        false => LogLevel::Debug,
+    let level = if error.is_misconfiguration() && !is_known {
+        LogLevel::Warn
+    } else {
+        LogLevel::Debug
     };
-    about(
-        address,
-        level,
-        "connect_failed",
-        &format!("cannot connect: {error}"),
-    )
+
+    let message = format!("cannot connect: {error}");
+    about(address, level, "connect_failed", &message)
 }
 
 pub(super) fn failover(node: &Address) -> LogRecord {
