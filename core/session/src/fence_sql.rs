@@ -15,6 +15,9 @@ const MARKER: &str = "fairlock_transaction";
 const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
 /// A short lease must not fail a claim that waits for an ordinary transaction.
 const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
+/// The clause that keeps a claim from lowering a token, in PostgreSQL and SQLite.
+const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \
+                                 WHERE fairlock_fence.token < excluded.token";
 
 /// A database that supports fenced transactions.
 ///
@@ -60,26 +63,32 @@ impl SqlDialect {
     /// Returns the branches of a `CASE` that locks the rows in order, and yields an error message
     /// at the first one without its token.
     fn when_stale(self, rows: &[FenceRow]) -> String {
-        let branch = |FenceRow { name, token }: &FenceRow| {
-            let name = self.bytes(name);
-            let row = format!("FROM fairlock_fence WHERE name = {name}");
-            let is_stale = match self {
-                Self::PostgreSql => {
-                    format!("NOT EXISTS (SELECT 1 {row} AND token = {token} FOR UPDATE)")
-                }
-                // Only MySQL accepts a claim if `name` is not unique. Each claim then adds a row,
-                // which makes this subquery raise.
-                Self::MySql => format!("COALESCE((SELECT token {row} FOR UPDATE), 0) <> {token}"),
-                Self::Sqlite => format!("NOT EXISTS (SELECT 1 {row} AND token = {token})"),
-            };
-            // Some ORMs quote the statement in every error, so it must not contain the whole phrase.
-            let message = match self {
-                Self::MySql => format!("concat('stale', ' fencing token {token}')"),
-                Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
-            };
-            format!("WHEN {is_stale} THEN {message}")
+        let branches: Vec<_> = rows.iter().map(|row| self.stale_branch(row)).collect();
+        branches.join(" ")
+    }
+
+    /// Returns the branch of [`Self::when_stale`] for one row.
+    fn stale_branch(self, row: &FenceRow) -> String {
+        let token = row.token;
+        let name = self.bytes(&row.name);
+        let source = format!("FROM fairlock_fence WHERE name = {name}");
+        let is_stale = match self {
+            Self::PostgreSql => {
+                format!("NOT EXISTS (SELECT 1 {source} AND token = {token} FOR UPDATE)")
+            }
+            // Only MySQL accepts a claim if `name` is not unique. Each claim then adds a row, which
+            // makes this subquery raise.
+            Self::MySql => format!("COALESCE((SELECT token {source} FOR UPDATE), 0) <> {token}"),
+            Self::Sqlite => format!("NOT EXISTS (SELECT 1 {source} AND token = {token})"),
         };
-        rows.iter().map(branch).collect::<Vec<_>>().join(" ")
+
+        // Some ORMs quote the statement in every error, so it must not contain the whole phrase.
+        let message = match self {
+            Self::MySql => format!("concat('stale', ' fencing token {token}')"),
+            Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
+        };
+
+        format!("WHEN {is_stale} THEN {message}")
     }
 }
 
@@ -230,9 +239,6 @@ impl FenceSql {
         }
     }
 }
-
-const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \
-                                 WHERE fairlock_fence.token < excluded.token";
 
 /// Returns a true condition that changes PostgreSQL's settings until the transaction ends, except
 /// those that are already stricter. `unit` is the one that `current_setting` omits.

@@ -53,7 +53,8 @@ impl AcquireOptions {
     /// Validates the options, and returns the command that acquires `target` with them.
     pub fn command(&self, target: Target) -> Result<Command, Error> {
         let options = self.request(matches!(target, Target::Campaign(_)))?;
-        let lease_only = (options.wait, options.mode) == (Wait::Forever, Mode::Exclusive)
+        let lease_only = options.wait == Wait::Forever
+            && options.mode == Mode::Exclusive
             && options.min_hold.is_none()
             && options.release_after_disconnect.is_none()
             && options.value.is_none();
@@ -114,34 +115,42 @@ impl AcquireOptions {
     }
 
     fn wait(&self) -> Result<Wait, Error> {
-        let problem = match (self.wait, self.deadline) {
-            (None, None) if self.is_try => return Ok(Wait::No),
-            _ if self.is_try => "do not apply to a call that does not wait",
-            (Some(_), Some(_)) => "cannot both be set",
-            (wait, None) => return validate::wait(wait.unwrap_or_default()),
-            (None, Some(time)) => return validate::deadline(time),
+        let conflict = |problem| {
+            let message = format!("{} and {} {problem}", option("wait"), option("deadline"));
+            Err(Error::invalid_argument(message))
         };
-        let message = format!("{} and {} {problem}", option("wait"), option("deadline"));
-        Err(Error::invalid_argument(message))
+
+        match (self.wait, self.deadline) {
+            (None, None) if self.is_try => Ok(Wait::No),
+            _ if self.is_try => conflict("do not apply to a call that does not wait"),
+            (Some(_), Some(_)) => conflict("cannot both be set"),
+            (wait, None) => validate::wait(wait.unwrap_or_default()),
+            (None, Some(time)) => validate::deadline(time),
+        }
     }
 
     fn mode(&self, is_campaign: bool) -> Result<Mode, Error> {
-        let problem = match (self.shared, self.limit) {
-            (_, None) if self.weight.is_some() => "weight requires limit".to_owned(),
-            (false, None) => return Ok(Mode::Exclusive),
-            _ if is_campaign => "shared and limit do not apply to a campaign".to_owned(),
-            (true, None) => return Ok(Mode::Shared),
-            (true, Some(limit)) => format!("a shared lock cannot have a limit, got {limit}"),
-            (false, Some(0)) => "limit must be at least 1, got 0".to_owned(),
+        let invalid = |problem: &str| Err(Error::invalid_argument(problem));
+
+        match (self.shared, self.limit) {
+            (_, None) if self.weight.is_some() => invalid("weight requires limit"),
+            (false, None) => Ok(Mode::Exclusive),
+            _ if is_campaign => invalid("shared and limit do not apply to a campaign"),
+            (true, None) => Ok(Mode::Shared),
+            (true, Some(limit)) => {
+                invalid(&format!("a shared lock cannot have a limit, got {limit}"))
+            }
+            (false, Some(0)) => invalid("limit must be at least 1, got 0"),
             (false, Some(limit)) => {
                 let weight = self.weight.unwrap_or(1);
                 match Permits::new(weight, limit) {
-                    Some(permits) => return Ok(Mode::Permit(permits)),
-                    None => format!("weight must be from 1 to the limit of {limit}, got {weight}"),
+                    Some(permits) => Ok(Mode::Permit(permits)),
+                    None => invalid(&format!(
+                        "weight must be from 1 to the limit of {limit}, got {weight}"
+                    )),
                 }
             }
-        };
-        Err(Error::invalid_argument(problem))
+        }
     }
 }
 

@@ -62,11 +62,16 @@ pub(crate) fn quote_key(key: &Key) -> String {
 
 /// Formats a duration with at most two units, such as `4.2s`, `3m05s` or `2d07h`.
 pub fn format_duration(time: Duration) -> String {
-    match time.as_secs() {
-        s @ ..60 => format!("{s}.{}s", time.subsec_millis() / 100),
-        s @ ..3600 => format!("{}m{:02}s", s / 60, s % 60),
-        s @ ..86_400 => format!("{}h{:02}m", s / 3600, s / 60 % 60),
-        s => format!("{}d{:02}h", s / 86_400, s / 3600 % 24),
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
+    let seconds = time.as_secs();
+    match seconds {
+        ..MINUTE => format!("{seconds}.{}s", time.subsec_millis() / 100),
+        MINUTE..HOUR => format!("{}m{:02}s", seconds / MINUTE, seconds % MINUTE),
+        HOUR..DAY => format!("{}h{:02}m", seconds / HOUR, seconds % HOUR / MINUTE),
+        DAY.. => format!("{}d{:02}h", seconds / DAY, seconds % DAY / HOUR),
     }
 }
 

@@ -121,10 +121,11 @@ impl<K: Copy + Ord + Hash> Timers<K> {
     }
 
     pub(crate) fn pop_expired(&mut self, now: Timestamp) -> Option<K> {
-        let &(_, key) = self
-            .queue
-            .first()
-            .filter(|(deadline, _)| *deadline <= now)?;
+        let &(deadline, key) = self.queue.first()?;
+        if deadline > now {
+            return None;
+        }
+
         self.set(key, None);
         Some(key)
     }

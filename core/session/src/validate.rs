@@ -37,9 +37,13 @@ pub(crate) fn deadline(remaining: Duration) -> Result<Wait, Error> {
 
 /// An empty value is the same as none.
 pub(crate) fn value(bytes: &[u8]) -> Result<Option<Value>, Error> {
-    let value = (!bytes.is_empty()).then(|| Value::encode(bytes));
-    value.transpose().map_err(|_| {
-        let (max, len) = (limits::VALUE_BYTES, bytes.len());
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+
+    Value::encode(bytes).map(Some).map_err(|_| {
+        let max = limits::VALUE_BYTES;
+        let len = bytes.len();
         Error::invalid_argument(format!("value must be at most {max} bytes long, got {len}"))
     })
 }

@@ -27,7 +27,9 @@ impl Address {
     /// Parses comma-separated lists of addresses and removes duplicates.
     pub(super) fn parse_list(lists: &[String]) -> Result<Vec<Self>, Error> {
         // A password may contain commas, so check everything before quoting any part.
-        lists.iter().try_for_each(|list| reject_credentials(list))?;
+        for list in lists {
+            reject_credentials(list)?;
+        }
         let mut addresses = Vec::new();
         for text in lists.iter().flat_map(|list| list.split(',')) {
             let address = Self::parse(text.trim())?;

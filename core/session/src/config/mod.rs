@@ -123,39 +123,7 @@ impl ClientOptions {
         }
         let secret = resolve_secret(self.secret, self.secret_file, env)?;
         validate::length("name", self.name.as_deref(), limits::NAME_BYTES)?;
-
-        if servers.tls == Some(true) {
-            self.tls.enabled.get_or_insert(supports_tls);
-        }
-        let tls = self.tls.resolve(env)?;
-        match (servers.tls, &tls) {
-            (Some(true), None) => {
-                let message =
-                    "fairlocks:// requires TLS, but the tls option or feature is disabled";
-                return Err(Error::invalid_argument(message));
-            }
-            (Some(false), Some(tls)) => {
-                return Err(Error::invalid_argument(format!(
-                    "{} is set, but fairlock:// is plain TCP; use fairlocks://",
-                    option(tls.first_set().unwrap_or("tls"))
-                )));
-            }
-            _ => {}
-        }
-        if let Some(tls) = tls.as_ref().filter(|_| !supports_tls) {
-            return Err(Error::invalid_argument(format!(
-                "FAIRLOCK_{} is set, but fairlock was built without the `tls` feature",
-                tls.first_set().unwrap_or("tls").to_uppercase()
-            )));
-        }
-        if tls
-            .as_ref()
-            .is_some_and(|tls| tls.cert_file.is_some() != tls.key_file.is_some())
-        {
-            let (cert_file, key_file) = (option("cert_file"), option("key_file"));
-            let message = format!("{cert_file} and {key_file} must be set together");
-            return Err(Error::invalid_argument(message));
-        }
+        let tls = resolve_tls(self.tls, servers.tls, supports_tls, env)?;
         Ok(ClientConfig {
             servers: servers.addresses,
             namespace: Namespace::new(namespace)?,
@@ -181,26 +149,68 @@ fn default_servers(env: Env<'_>) -> Result<String, Error> {
     }
 }
 
-fn resolve_secret(
-    secret: Option<Vec<u8>>,
-    file: Option<PathBuf>,
+/// Resolves the TLS options, and checks them against the URL's scheme and the driver's abilities.
+/// `url_tls` is [`ServerList::tls`]. Returns `None` for plain TCP.
+fn resolve_tls(
+    mut options: TlsOptions,
+    url_tls: Option<bool>,
+    supports_tls: bool,
     env: Env<'_>,
-) -> Result<Option<SecretSource>, Error> {
-    let (secret, file) = match (secret, file) {
-        (Some(_), Some(_)) => {
-            let message = format!(
-                "secret and {} are mutually exclusive",
-                option("secret_file")
-            );
+) -> Result<Option<TlsOptions>, Error> {
+    if url_tls == Some(true) {
+        options.enabled.get_or_insert(supports_tls);
+    }
+    let Some(tls) = options.resolve(env)? else {
+        if url_tls == Some(true) {
+            let message = "fairlocks:// requires TLS, but the tls option or feature is disabled";
             return Err(Error::invalid_argument(message));
         }
-        (None, None) => (
-            env.string("FAIRLOCK_SECRET")?
-                .map(|text| secret_lines(&text).next().unwrap_or_default().into()),
-            env.path("FAIRLOCK_SECRET_FILE"),
-        ),
-        explicit => explicit,
+        return Ok(None);
     };
+
+    let enabled_by = tls.first_set().unwrap_or("tls");
+    if url_tls == Some(false) {
+        return Err(Error::invalid_argument(format!(
+            "{} is set, but fairlock:// is plain TCP; use fairlocks://",
+            option(enabled_by)
+        )));
+    }
+    if !supports_tls {
+        return Err(Error::invalid_argument(format!(
+            "FAIRLOCK_{} is set, but fairlock was built without the `tls` feature",
+            enabled_by.to_uppercase()
+        )));
+    }
+
+    if tls.cert_file.is_some() != tls.key_file.is_some() {
+        let cert_file = option("cert_file");
+        let key_file = option("key_file");
+        let message = format!("{cert_file} and {key_file} must be set together");
+        return Err(Error::invalid_argument(message));
+    }
+
+    Ok(Some(tls))
+}
+
+fn resolve_secret(
+    mut secret: Option<Vec<u8>>,
+    mut file: Option<PathBuf>,
+    env: Env<'_>,
+) -> Result<Option<SecretSource>, Error> {
+    if secret.is_some() && file.is_some() {
+        let message = format!(
+            "secret and {} are mutually exclusive",
+            option("secret_file")
+        );
+        return Err(Error::invalid_argument(message));
+    }
+
+    if secret.is_none() && file.is_none() {
+        let text = env.string("FAIRLOCK_SECRET")?;
+        secret = text.map(|text| secret_lines(&text).next().unwrap_or_default().into());
+        file = env.path("FAIRLOCK_SECRET_FILE");
+    }
+
     validate::length("secret", secret.as_deref(), limits::SECRET_BYTES)?;
     Ok(secret
         .map(SecretSource::Fixed)
@@ -238,7 +248,8 @@ impl TlsOptions {
         if self.server_name.is_none() {
             self.server_name = env.string("FAIRLOCK_SERVER_NAME")?;
         }
-        Ok((enabled || self.first_set().is_some()).then_some(self))
+        let is_requested = enabled || self.first_set().is_some();
+        Ok(is_requested.then_some(self))
     }
 
     /// Returns the name of the first option that is set and thereby implies TLS.
@@ -273,10 +284,11 @@ impl Env<'_> {
     }
 
     fn flag(self, name: &str) -> Result<bool, Error> {
-        self.string(name)?.map_or(Ok(false), |value| {
-            value.parse().map_err(|_| {
-                Error::invalid_argument(format!("{name} must be true or false, got {value:?}"))
-            })
+        let Some(value) = self.string(name)? else {
+            return Ok(false);
+        };
+        value.parse().map_err(|_| {
+            Error::invalid_argument(format!("{name} must be true or false, got {value:?}"))
         })
     }
 }

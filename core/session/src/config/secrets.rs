@@ -18,22 +18,26 @@ pub fn secret_lines(text: &str) -> impl Iterator<Item = &str> {
 pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     let lines: Vec<_> = secret_lines(text).collect();
     if lines.is_empty() || lines.iter().any(|line| line.len() > SECRET_BYTES) {
-        Err(format!(
+        return Err(format!(
             "a secret must be between 1 and {SECRET_BYTES} bytes long"
-        ))
-    } else if lines.iter().any(|line| line.trim_start().starts_with('#')) {
-        // A line that was meant as a comment must not become a secret that anyone can guess.
-        Err("a line starts with `#`, but comments are not supported".to_owned())
-    } else if has_fragment(text) {
-        Err(format!(
+        ));
+    }
+
+    // A line that was meant as a comment must not become a secret that anyone can guess.
+    if lines.iter().any(|line| line.trim_start().starts_with('#')) {
+        return Err("a line starts with `#`, but comments are not supported".to_owned());
+    }
+    if has_fragment(text) {
+        return Err(format!(
             "a line of under {SHORT_LINE_BYTES} bytes is next to another, as in a wrapped value, \
              YAML or JSON; write each secret alone on one line, with a blank line between two"
-        ))
-    } else if lines.len() > MAX_SECRETS {
-        Err(format!("more than {MAX_SECRETS} secrets, one per line"))
-    } else {
-        Ok(lines.into_iter().map(str::to_owned).collect())
+        ));
     }
+    if lines.len() > MAX_SECRETS {
+        return Err(format!("more than {MAX_SECRETS} secrets, one per line"));
+    }
+
+    Ok(lines.into_iter().map(str::to_owned).collect())
 }
 
 /// Returns whether a short line touches another line. It may be the end of a wrapped value, such as

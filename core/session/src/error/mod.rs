@@ -232,7 +232,8 @@ impl Error {
     }
 
     pub(crate) fn with_wait(mut self, holder: Option<HeldLock>, position: Option<u64>) -> Self {
-        (self.0.holder, self.0.position) = (holder, position);
+        self.0.holder = holder;
+        self.0.position = position;
         self
     }
 
@@ -298,7 +299,8 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(self.0.source.as_deref()?)
+        let source = self.0.source.as_deref()?;
+        Some(source)
     }
 }
 
