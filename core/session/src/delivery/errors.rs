@@ -12,6 +12,7 @@ use fairlock_protocol::{Key, Millis};
 /// Describes the locks that outlive the client, which was closed or whose process is exiting.
 pub(crate) fn still_held(keys: &[&Key]) -> String {
     const MAX_KEYS: usize = 10;
+
     let mut names: Vec<_> = keys
         .iter()
         .take(MAX_KEYS)
@@ -20,6 +21,7 @@ pub(crate) fn still_held(keys: &[&Key]) -> String {
     if keys.len() > MAX_KEYS {
         names.push(format!("and {} more", keys.len() - MAX_KEYS));
     }
+
     let names = names.join(", ");
     format!(
         "the client shut down with locks that stay held until they are released or expire: {names}"
@@ -38,6 +40,7 @@ pub(crate) fn wait_timeout(
         Some(waited) => format!("timed out after {waited}s waiting for lock {quoted}"),
         None => format!("lock {quoted} is already held"),
     };
+
     if let Some(position) = position {
         message += &format!(" at position {position}");
     }
@@ -49,6 +52,7 @@ pub(crate) fn wait_timeout(
         };
         message += &holder.describe_holder();
     }
+
     let error = Error::new(ErrorKind::WaitTimeout, message).with_key(key.decode());
     error.with_wait(holder, position)
 }
@@ -60,6 +64,7 @@ pub(crate) fn lease_too_short(key: &Key, lease: Millis) -> Error {
     Error::lost_because(LostReason::Expired, &cause, &key.decode())
 }
 
+/// Converts the error with which a server has answered a request.
 pub(crate) fn refused(key: Option<&Key>, code: &str, text: &str) -> Error {
     let subject = key.map_or_else(String::new, |key| format!(" for {}", quote_key(key)));
     Error::from_wire(
@@ -96,6 +101,7 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
         None if connection.is_up() => Some("no reply".to_owned()),
         None => None,
     };
+
     let details = describe(pool, detail);
     let mut message = format!("cannot reach an active server: {details}");
     let cause = |connection| transport_error(failure_of(connection));
@@ -113,11 +119,13 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
         }
         message += ")";
     }
+
     let error = Error::new(ErrorKind::ConnectionFailed, message)
         .with_server_failure(pool.iter().find_map(detail));
     with_last_cause(error, pool, cause)
 }
 
+/// Reports a release that started at `since`, and that no server has confirmed within `timeout`.
 pub(crate) fn release_unconfirmed(
     key: &Key,
     pool: &Pool,
@@ -126,12 +134,14 @@ pub(crate) fn release_unconfirmed(
 ) -> Error {
     let key = quote_key(key);
     let timeout = seconds(timeout);
+
     let mut details = describe(pool, |c| {
         last_error(pool, c, since).map(AttemptError::to_string)
     });
     if !details.is_empty() {
         details = format!(" ({details})");
     }
+
     let message = format!(
         "release of lock {key} was not confirmed within {timeout}s{details}; \
          it may stay held until its lease expires"
@@ -140,8 +150,8 @@ pub(crate) fn release_unconfirmed(
     with_last_cause(error, pool, |c| transport_error(c.failure()))
 }
 
-/// If the connection works, prefers a rejection by another node behind its address, which may be
-/// the active one.
+/// Returns the error to report for a connection. If the connection works, this prefers a rejection
+/// by another node behind its address, which may be the active one.
 fn last_error<'a>(
     pool: &'a Pool,
     connection: &'a Connection,
@@ -166,6 +176,7 @@ fn describe<'a>(pool: &'a Pool, detail: impl Fn(&'a Connection) -> Option<String
             parts.push(format!("{}: {detail}", connection.address));
         }
     }
+
     parts.join("; ")
 }
 

@@ -26,6 +26,7 @@ use crate::pool::Pool;
 use crate::pool::connection::Connection;
 use crate::time::{Micros, Timestamp, seconds};
 
+/// How long a call keeps trying to reach an active node.
 #[derive(Clone, Copy)]
 pub(crate) struct RetryConfig {
     pub(crate) retry_for: Micros,
@@ -51,9 +52,11 @@ struct Outage {
     /// `since` if that dial failed promptly.
     detected_at: Option<Timestamp>,
     failed_attempts: u32,
+    /// Whether a call that retries forever has logged this outage.
     logged: bool,
 }
 
+/// The retry state of one call.
 pub(crate) struct ResendOnFailure {
     config: RetryConfig,
     may_wait: bool,
@@ -99,6 +102,7 @@ impl ResendOnFailure {
         self.wait_deadline.map_or(end, |deadline| end.min(deadline))
     }
 
+    /// Returns when the policy needs a [`Trigger::Timeout`].
     pub(crate) fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         if exchange.current().is_some() {
             return self.stall_check_at;
@@ -106,6 +110,7 @@ impl ResendOnFailure {
         if exchange.state != RouteState::AwaitingAny {
             return exchange.backoff_deadline();
         }
+
         // Reconnect less often as the outage continues, but more often again towards its deadline,
         // so that the call does not fail on the basis of an old attempt.
         let since = self.outage?.since;
@@ -128,6 +133,7 @@ impl ResendOnFailure {
         Some(now + delay)
     }
 
+    /// Decides whether to send the request, to wait or to fail.
     pub(crate) fn handle(
         &mut self,
         trigger: Trigger,
@@ -148,6 +154,7 @@ impl ResendOnFailure {
             self.failovers = router.pool.nodes.failovers;
             self.reset();
         }
+
         match (trigger, exchange.state) {
             (Trigger::Ready | Trigger::Superseded, _) => self.route(exchange, router, now),
             (Trigger::Timeout, RouteState::Backoff { until }) if now >= until => {
@@ -195,6 +202,7 @@ impl ResendOnFailure {
         exchange.redirects = 0;
         let outage = self.outage(now);
         outage.failed_attempts = outage.failed_attempts.saturating_add(1);
+
         let connections = router.pool.connection_count();
         if outage.failed_attempts >= connections
             && observed_at >= self.ends_at(now)
@@ -202,6 +210,8 @@ impl ResendOnFailure {
         {
             return Delivery::Fail(error);
         }
+
+        // The backoff starts once there has been one attempt per connection.
         self.failures = self.failures.saturating_add(1);
         let Some(extra) = self.failures.checked_sub(connections) else {
             return self.route(exchange, router, now);
@@ -232,6 +242,7 @@ impl ResendOnFailure {
         ))
     }
 
+    /// Returns the current outage, which starts at `now` if there is none.
     fn outage(&mut self, now: Timestamp) -> &mut Outage {
         self.outage.get_or_insert(Outage {
             since: now,
@@ -276,6 +287,7 @@ impl ResendOnFailure {
         self.config.retry_for.max(STALL_DELAY)
     }
 
+    /// Fails a call that may not wait once its connection has been stalled for too long.
     fn check_stall(&mut self, exchange: &Exchange, pool: &Pool, now: Timestamp) -> Delivery {
         let Some(sent) = exchange.current() else {
             return Delivery::Wait;
@@ -292,15 +304,18 @@ impl ResendOnFailure {
             Some(_) => sent.sent_at,
             None => now,
         };
+
         let limit = stalled_at + self.stall_limit();
         if now >= limit {
             return Delivery::Fail(errors::connection_failed(pool, sent.sent_at));
         }
+
         self.stall_check_at = Some(limit);
         Delivery::Wait
     }
 
-    /// Applies the rule while no connection is established. Failed dials are the attempts.
+    /// Waits for a connection, or fails the call once every seed has failed and `retry_for` has
+    /// passed. Failed dials count as its attempts.
     fn await_connection(&mut self, pool: &mut Pool, now: Timestamp) -> Delivery {
         let since = self.outage(now).since;
         if pool.all_failed_since(since) {
@@ -315,6 +330,7 @@ impl ResendOnFailure {
                 return Delivery::Fail(error);
             }
         }
+
         // The pool's regular reconnect interval could outlast the call.
         pool.reconnect_early(MIN_RECONNECT_DELAY, now);
         if now >= since + SILENT_DIAL {
@@ -329,6 +345,7 @@ impl ResendOnFailure {
         if !self.config.forever {
             return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
+
         let outage = self.outage(now);
         if !outage.logged {
             outage.logged = true;

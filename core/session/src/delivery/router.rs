@@ -18,6 +18,7 @@ pub(crate) enum Route {
     Unavailable,
 }
 
+/// The pool, with the tags and connections of the unanswered requests.
 pub(crate) struct Router {
     pub(crate) pool: Pool,
     /// The connection of each unanswered request, by key and then in call order. Later requests
@@ -45,10 +46,12 @@ impl Router {
         previous: Option<PoolSlot>,
     ) -> Route {
         let pinned = key.and_then(|key| self.pinned_slot(key, id));
+
         // A new request follows even to a standby, which redirects requests in order.
         let is_usable =
             |slot: &PoolSlot| self.pool[*slot].is_up() && self.pool.rank(*slot) < Rank::Suspect;
         let followed = pinned.filter(|slot| previous.is_none() && is_usable(slot));
+
         match followed.or_else(|| self.pool.choose(pinned, previous)) {
             Some(slot) if self.pool[slot].is_up() => Route::Ready(slot),
             Some(slot) => Route::Connecting(slot),
@@ -63,6 +66,7 @@ impl Router {
         if last < id {
             return Some(slot);
         }
+
         match self.pin_before(key, id) {
             Some((_, slot)) => Some(slot),
             None => self.pool.is_own(slot).then_some(slot),
@@ -107,6 +111,7 @@ impl Router {
     #[cfg(any(test, feature = "test-util"))]
     pub(crate) fn check_invariants(&self, exchanges: &[&super::exchange::Exchange]) {
         self.pool.check_invariants();
+
         let mut tags = FxHashMap::default();
         let mut in_flight = vec![0; self.pool.iter().len()];
         let mut pins = 0;
@@ -119,6 +124,7 @@ impl Router {
             for sent in exchange.unanswered() {
                 in_flight[sent.connection.slot] += 1;
             }
+
             let key = exchange.key().map(KeyHash::of);
             if let Some(&slot) = key.and_then(|key| self.pins.get(&(key, exchange.id))) {
                 assert_eq!(
@@ -128,6 +134,7 @@ impl Router {
                 pins += 1;
             }
         }
+
         assert_eq!(self.owners, tags);
         assert_eq!(self.pins.len(), pins, "a pin has outlived its operation");
         for (connection, count) in self.pool.iter().zip(in_flight) {

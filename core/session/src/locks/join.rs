@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 type CallResult = Result<CallOutcome, Error>;
 
+/// The calls that have been split into parts, and have not completed yet.
 #[derive(Default)]
 pub(crate) struct Joins {
     /// The application's call for each unfinished part.
@@ -13,6 +14,7 @@ pub(crate) struct Joins {
     joins: BTreeMap<CallId, Join>,
 }
 
+/// The parts of one call, and the results of those that have completed.
 struct Join {
     parts: Vec<CallId>,
     results: Vec<CallResult>,
@@ -43,11 +45,13 @@ impl Joins {
         let Some(parent) = self.parents.remove(&call) else {
             return Some((call, result));
         };
+
         let join = self.joins.get_mut(&parent)?;
         join.results.push(result);
         if join.results.len() < join.parts.len() {
             return None;
         }
+
         let join = self.joins.remove(&parent)?;
         let worst = join.results.into_iter().min_by_key(precedence)?;
         Some((parent, worst))

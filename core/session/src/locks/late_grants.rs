@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 /// Beyond this limit the oldest acquires are forgotten, and their minimum holds may apply.
 const MAX_CANCELLED: usize = 16_384;
 
+/// What the session remembers about the acquires that may still get a grant.
 #[derive(Default)]
 pub(crate) struct LateGrants {
     /// The grants that are being released. Each attempt of an acquire can repeat one.

@@ -48,6 +48,7 @@ pub(crate) struct LockLease {
     regular: Lease,
     /// The lease that decides when the lock is reported lost. A longer one may expire later.
     deciding: Lease,
+    /// The latest expiry of any of the leases.
     expires_at: Timestamp,
 }
 
@@ -97,6 +98,7 @@ impl LockLease {
         if renewed.length >= length {
             self.regular.extend(Lease { length, ..renewed });
         }
+
         if renewed.lost_at() > self.deciding.lost_at() {
             self.deciding = renewed;
         }

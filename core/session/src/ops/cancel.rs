@@ -9,6 +9,7 @@ use crate::pool::connection::Transmission;
 use crate::time::Timestamp;
 use fairlock_protocol::{Key, Opcode, Request, Tag};
 
+/// The state machine of a cancellation.
 pub(crate) struct CancelOp {
     key: Key,
     /// The tag of the request to cancel. For an acquire, its attempt number exceeds all sent.
@@ -73,6 +74,7 @@ impl CancelOp {
                 (self.tag, action)
             }
         };
+
         match action {
             Delivery::Send(slot) => {
                 let request = Request::Cancel {
@@ -100,6 +102,8 @@ impl Operation for CancelOp {
             OpInput::Trigger(trigger) => self.deliver(trigger, exchange, cx),
             OpInput::Reply { request, .. } => {
                 cx.finish(exchange, Ok(CallOutcome::Done));
+
+                // The node may fail before it has replicated the cancel.
                 let pool = &cx.router.pool;
                 if pool.can_fail_over() {
                     let replay = Replay::Cancel {

@@ -14,8 +14,10 @@ use fairlock_protocol::{GrantState, Holder, Key, Opcode, Reply, Request};
 /// The number of a key's oldest holders that are checked.
 const MAX_HOLDERS: u32 = 100;
 
+/// The state machine of one check.
 pub(super) struct HolderCheckOp {
     key: Key,
+    /// The acquire that is waiting for `key`.
     acquire: OperationId,
     /// The acquire's connection, until the request is sent on it.
     slot: Option<PoolSlot>,
@@ -37,11 +39,13 @@ impl HolderCheckOp {
         let Some(slot) = acquire.current().map(|sent| sent.connection.slot) else {
             return false;
         };
+
         // Waits that start together stay in step, so a quiet one could take every check.
         let is_too_soon = long_wait.is_none() && cx.now < cx.next_holder_check;
         if is_too_soon || cx.now < cx.next_wait_warning || cx.router.pool[slot].is_stalled() {
             return false;
         }
+
         cx.next_holder_check = cx.now + HOLDER_CHECK_INTERVAL;
         let check = HolderCheckOp {
             key: key.clone(),
@@ -56,6 +60,7 @@ impl HolderCheckOp {
             // Reserve the next warning. This also skips the checks of all other waits.
             cx.next_wait_warning = check.deadline;
         }
+
         let exchange = cx.new_exchange(None, Opcode::Holders, Some(key));
         cx.start(exchange, check);
         true

@@ -39,6 +39,7 @@ impl ReleaseCause {
     }
 }
 
+/// The state machine of a release.
 pub(crate) struct ReleaseOp {
     key: Key,
     token: Token,
@@ -65,6 +66,7 @@ impl ReleaseOp {
         if call.is_some() {
             cx.lose_own_grant(&key, token);
         }
+
         let release = ReleaseOp {
             resend: ResendPeriodically::new(cx.now).fail_if_rejected(),
             force,
@@ -91,10 +93,12 @@ impl ReleaseOp {
         release.spawn(None, cx)
     }
 
-    /// Releases a lock for a caller. See [`TrackedLock::awaits_release`] for when the call completes.
+    /// Releases a lock for a caller. See [`TrackedLock::awaits_release`] for when the call
+    /// completes.
     pub(crate) fn explicit(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
         cx.locks.update(id, |lock| lock.release_called = true);
+
         match cx.locks.state(id) {
             Some(LockState::Released { was_held }) => {
                 cx.complete(call, Ok(CallOutcome::confirmed_if(was_held)))
@@ -123,6 +127,7 @@ impl ReleaseOp {
             lock.release_called = true;
             Some((lock.state, lock.loss.clone()))
         });
+
         match unreleased.flatten() {
             Some((LockState::Held | LockState::Lost { .. }, _))
                 if ReleaseOp::awaits_reply(id, cx) =>
@@ -145,6 +150,7 @@ impl ReleaseOp {
         let Some(lock) = cx.locks.get(id) else {
             return;
         };
+
         match lock.state {
             LockState::Held => ReleaseOp::for_lock(id, ReleaseCause::Lock, None, cx),
             LockState::Lost {
@@ -161,6 +167,7 @@ impl ReleaseOp {
         }
     }
 
+    /// Marks a lock as `Releasing`, stops its renewals and starts its release.
     fn for_lock(
         id: LockId,
         cause: fn(LockId) -> ReleaseCause,
@@ -168,6 +175,7 @@ impl ReleaseOp {
         cx: &mut OpContext,
     ) {
         cx.log_release(id, "released");
+
         let release = cx.locks.update(id, |lock| {
             lock.state = LockState::Releasing;
             let is_recent = cx.now < lock.acquired_at + REPLAY_WINDOW;
@@ -178,6 +186,7 @@ impl ReleaseOp {
                 ..ReleaseOp::new(lock.key.clone(), lock.token, cx.now)
             }
         });
+
         if let Some(release) = release {
             cx.stop_renewals(id, || {
                 Error::invalid_argument("lock was released during renewal")
@@ -223,6 +232,7 @@ impl ReleaseOp {
         }
     }
 
+    /// Handles the reply to any transmission. `ok` is false if the token is stale.
     fn handle_reply(
         &mut self,
         ok: bool,
@@ -241,6 +251,7 @@ impl ReleaseOp {
         } else {
             self.complete(ok, exchange, cx);
         }
+
         // Each further `stale` would add another replay of the same release.
         if ok || is_first_reply {
             self.prepare_for_failover(ok, request.connection.slot, cx);
@@ -251,12 +262,14 @@ impl ReleaseOp {
         // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
         // redirect or an error was not executed.
         let confirmed = ok || exchange.is_in_doubt();
+
         // The application may yet repeat the release that this one has completed.
         if self.cause == ReleaseCause::Replay(None)
             && let Some(id) = cx.locks.find(self.key.as_ref(), self.token)
         {
             cx.locks.update(id, |lock| lock.maybe_released |= confirmed);
         }
+
         let lock = self.cause.lock();
         let loss = self.reported_loss(cx);
         let was_held = match lock {
@@ -270,6 +283,7 @@ impl ReleaseOp {
         if !was_held && loss.is_none() && lock.is_some() {
             cx.log_loss(&lost(), self.token);
         }
+
         let result = match self.cause {
             ReleaseCause::Scope(_) if was_held => Ok(CallOutcome::Done),
             ReleaseCause::Scope(_) => Err(loss.unwrap_or_else(lost)),
@@ -288,12 +302,14 @@ impl ReleaseOp {
         if !cx.router.pool.can_fail_over() {
             return;
         }
+
         let confirmed_at = match self.cause {
             ReleaseCause::Replay(Some(confirmed_at)) => confirmed_at,
             _ => cx.now,
         };
         cx.replay
             .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
+
         // A new active node that never received the grant may still have the acquire in its queue.
         let is_replay = matches!(self.cause, ReleaseCause::Replay(_));
         let was_resent = is_replay || self.resend.send_count() > 1;
@@ -314,6 +330,7 @@ impl ReleaseOp {
         }
     }
 
+    /// Ends a release that no node has confirmed in time, and keeps it for a later attempt.
     fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
         cx.replay.keep(self.to_replay());
         if let ReleaseCause::Replay(_) = self.cause {
@@ -321,6 +338,7 @@ impl ReleaseOp {
             cx.finish(exchange, Ok(CallOutcome::Done));
             return;
         }
+
         let pool = &cx.router.pool;
         let error = if self.cause.lock().is_none() && self.resend.send_count() == 0 {
             self.resend.connection_failed(pool)
@@ -331,10 +349,12 @@ impl ReleaseOp {
         self.fail(error, LockState::ReleaseUnconfirmed, exchange, cx);
     }
 
+    /// Ends a release that has failed, and leaves its lock, if any, in `state`.
     fn fail(&self, error: Error, state: LockState, exchange: &mut Exchange, cx: &mut OpContext) {
         if exchange.call.is_none() || self.cause.lock().is_some() {
             cx.log(LogLevel::Warn, "release_failed", &self.key, &error);
         }
+
         if let Some(id) = self.cause.lock() {
             // Only an unanswered transmission can have released the lock.
             cx.locks.update(id, |lock| {
@@ -342,6 +362,7 @@ impl ReleaseOp {
                 lock.maybe_released |= exchange.is_in_doubt();
             });
         }
+
         let loss = self.reported_loss(cx);
         let was_taken = loss.as_ref().and_then(Error::lost_reason) == Some(LostReason::Taken);
         let result = match self.cause {
@@ -371,12 +392,14 @@ impl Operation for ReleaseOp {
             }
             OpInput::Refused(error) => self.fail(error, LockState::ReleaseRefused, exchange, cx),
             OpInput::Abort(error) => {
+                // Only the call ends. The release continues in the background.
                 if let Some(call) = exchange.call.take() {
                     cx.complete(call, Err(error));
                 }
             }
             OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
+
         if exchange.state == RouteState::Finished {
             cx.late_grants.finish_release(self.token);
         }

@@ -27,6 +27,7 @@ const DISCONNECT_TIMER_OFF: Millis = Millis(0);
 /// How often an unanswered renewal is sent in the course of one lease.
 const TRANSMISSIONS_PER_LEASE: u64 = 12;
 
+/// What a renewal is for, which decides how its result is handled.
 #[derive(Clone, Copy)]
 enum RenewTarget {
     /// A grant that need not belong to this session.
@@ -50,6 +51,7 @@ pub(crate) enum VerifyCause {
     ConnectionChange,
 }
 
+/// The state machine of a renewal or a verification.
 pub(crate) struct RenewOp {
     key: Key,
     token: Token,
@@ -63,6 +65,7 @@ pub(crate) struct RenewOp {
 }
 
 impl RenewOp {
+    /// Renews a grant that need not belong to a lock of this session.
     pub(crate) fn by_token(
         key: Key,
         token: Token,
@@ -115,6 +118,7 @@ impl RenewOp {
         cx: &mut OpContext,
     ) {
         cx.check_expiry(id);
+
         // After a reported loss, only automatic renewal can continue.
         let is_held =
             |lock: &&TrackedLock| lock.is_held(cx.now) && (call.is_none() || lock.loss.is_none());
@@ -124,10 +128,12 @@ impl RenewOp {
             }
             return;
         };
+
         let lease = lease.unwrap_or(lock.lease.length());
         // Even a longer lease must be confirmed before the current one expires.
         let period = interval(lease.min(lock.lease.shortest_length()));
         let resend = ResendPeriodically::every(period, cx.now);
+
         let renew = RenewOp::new(lock, lease, RenewTarget::Lock(id), resend);
         let renewal = renew.spawn(call, cx);
         cx.locks.update(id, |lock| lock.renewals.insert(renewal));
@@ -151,6 +157,7 @@ impl RenewOp {
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
         };
+
         // Retransmissions also make the pool reconnect early.
         let period = match lock.release_after_disconnect {
             Some(delay) if lock.disconnected_at.is_some() => interval(delay).min(VERIFY_INTERVAL),
@@ -159,6 +166,7 @@ impl RenewOp {
         let resend = ResendPeriodically::every(period, cx.now);
         let target = RenewTarget::Verification { lock: id, cause };
         let renew = RenewOp::new(lock, MIN_LEASE, target, resend);
+
         if let Some(previous) = lock.verification {
             cx.terminate(previous, Error::cancelled());
         }
@@ -210,6 +218,7 @@ impl RenewOp {
         }
     }
 
+    /// Returns the lease to request. A verification also restores the lock's renewals.
     fn lease_to_send(&self, cx: &OpContext) -> Millis {
         match self.target {
             RenewTarget::Verification { lock, .. } if !self.is_too_long => {
@@ -221,7 +230,7 @@ impl RenewOp {
         }
     }
 
-    /// `renewed` is `None` if the token is stale.
+    /// Applies the server's result. `renewed` is `None` if the token is stale.
     fn handle_reply(
         &mut self,
         renewed: Option<Lease>,
@@ -268,6 +277,7 @@ impl RenewOp {
         let code = ErrorCode::Denied;
         let denied = *error.kind() == ErrorKind::Refused { code };
         let is_disconnected = |lock: &TrackedLock| lock.disconnected_at.is_some();
+
         match self.target {
             // The user has lost its permission, so the notification is all there will be.
             RenewTarget::Verification {
@@ -285,6 +295,7 @@ impl RenewOp {
                     let message = format!("cannot restore a renewal: {error}");
                     cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
                 }
+
                 // The next transmission may succeed, and only that can save a disconnected lock.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
@@ -398,6 +409,7 @@ fn interval(lease: Millis) -> Micros {
     (micros(lease) / TRANSMISSIONS_PER_LEASE).max(MIN_RENEW_INTERVAL)
 }
 
+/// Returns the error for an attempt to renew a lock that is not held.
 fn not_held(lock: Option<&TrackedLock>) -> Error {
     match lock {
         Some(TrackedLock {

@@ -22,6 +22,7 @@ impl<T> OpTask<T> {
     }
 }
 
+/// The unfinished operations, indexed by ID, by deadline and by whether they await a connection.
 pub(crate) struct Scheduler<T: ?Sized> {
     tasks: FxHashMap<OperationId, Box<OpTask<T>>>,
     timers: Timers<OperationId>,
@@ -65,6 +66,7 @@ impl<T: ?Sized> Scheduler<T> {
     pub(crate) fn schedule(&mut self, task: Box<OpTask<T>>, deadline: Option<Timestamp>) {
         let Exchange { id, state, .. } = task.exchange;
         debug_assert!(!self.tasks.contains_key(&id), "operation IDs are unique");
+
         let waiting = matches!(
             state,
             RouteState::AwaitingAny | RouteState::AwaitingActive(_)
@@ -74,6 +76,7 @@ impl<T: ?Sized> Scheduler<T> {
         } else {
             self.awaiting_connection.remove(&id);
         }
+
         if state == RouteState::Finished {
             self.timers.set(id, None);
         } else {
@@ -118,6 +121,7 @@ impl<T: ?Sized> Scheduler<T> {
         for id in timed.iter().chain(&self.awaiting_connection) {
             assert!(self.tasks.contains_key(id), "{id:?} has finished");
         }
+
         for (id, task) in &self.tasks {
             let exchange = &task.exchange;
             assert_eq!(exchange.id, *id);

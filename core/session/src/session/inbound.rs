@@ -32,6 +32,7 @@ pub(crate) fn receive(
 
     let too_long =
         |_| AttemptError::Protocol(format!("reply exceeds {} bytes", limits::LINE_BYTES));
+    // Look the connection up for each line, because handling a reply can close it.
     while let Some(connection) = cx.router.pool.get_mut(id)
         && let Some(line) = take_line(&mut connection.stream.receive_buffer).map_err(too_long)?
     {
@@ -41,6 +42,7 @@ pub(crate) fn receive(
             line: &line,
             reply,
         };
+
         if let Reply::Hello(hello) = &inbound.reply {
             cx.router.pool.handle_hello(id.slot, hello, cx.now);
             transitions::select_cluster(cx);
@@ -57,6 +59,7 @@ pub(crate) fn receive(
             inbound.handle_during_handshake(cx)?;
         }
     }
+
     Ok(())
 }
 
@@ -68,6 +71,7 @@ struct InboundReply<'a> {
 }
 
 impl InboundReply<'_> {
+    /// Handles a reply other than the hello on a connection that is not established yet.
     fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match &self.reply {
             // The sender may turn out to be in another cluster. If not, it will redirect.
@@ -82,6 +86,7 @@ impl InboundReply<'_> {
         }
     }
 
+    /// Handles a reply on an established connection.
     fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
         let (opcode, key, tag) = match self.reply {
             Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
@@ -99,10 +104,12 @@ impl InboundReply<'_> {
             _ => return self.handle_other(cx),
         };
         self.check_key(key, tag, cx)?;
+
         if matches!(self.reply, Reply::Granted { .. } | Reply::Attached { .. }) {
             cx.router.pool.selector.record_grant();
         }
         let delivered = self.deliver(opcode, tag, cx);
+
         match self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
@@ -120,6 +127,7 @@ impl InboundReply<'_> {
             } => identity.observe_token(token),
             _ => {}
         }
+
         Ok(())
     }
 
@@ -199,6 +207,7 @@ impl InboundReply<'_> {
         }
     }
 
+    /// Delivers a row of a listing, unless it answers a superseded transmission.
     fn deliver_row(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) {
         if let Some(tag) = tag
             && let Some(exchange) = find_exchange(tag, cx)
@@ -209,6 +218,7 @@ impl InboundReply<'_> {
         }
     }
 
+    /// Returns whether the server has executed the request, instead of redirecting or refusing it.
     fn is_result(&self) -> bool {
         !matches!(self.reply, Reply::Redirect { .. } | Reply::Error { .. })
     }
@@ -220,6 +230,7 @@ impl InboundReply<'_> {
         if self.is_result() && opcode != Opcode::Status {
             cx.router.pool.record_served(opcode, self.slot);
         }
+
         let mut delivered = false;
         if let Some(tag) = tag
             && let Some(exchange) = find_exchange(tag, cx)
@@ -252,15 +263,18 @@ impl InboundReply<'_> {
             // A request that was queued in between has not been redirected consecutively.
             exchange.redirects = 0;
         }
+
         // Successive cancels of a request share a tag, so this reply may answer an earlier one.
         if exchange.opcode() != Opcode::Cancel {
             pool.record_reply(request, self.is_result());
         }
+
         if matches!(reply, Reply::Redirect { .. }) {
             exchange.handed_off |= pool.has_reached_own(request);
         } else if current && self.is_result() {
             exchange.handed_off = false;
         }
+
         match *reply {
             // A status request does not need an active node, so its errors are all final.
             Reply::Error { code, text, .. }
