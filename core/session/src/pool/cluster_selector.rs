@@ -21,13 +21,14 @@ pub(crate) struct ClusterReport {
 }
 
 impl ClusterReport {
-    /// A member that is restarted with only itself in `peers` keeps the ID, but serves on its own.
+    /// Returns whether both reports describe the same cluster. The IDs do not suffice: a member
+    /// that is restarted with only itself in `peers` keeps the ID, but serves on its own.
     fn is(&self, other: &ClusterReport) -> bool {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
 
-    /// Priority nodes that start in a partition choose different IDs, and merge when it heals.
-    /// They must stay available until then.
+    /// Like [`Self::is`], but also true for priority nodes with the same `peers`. If those start in
+    /// a partition, they choose different IDs, and must stay available until they merge.
     fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
         self.is(other) || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
     }
@@ -55,6 +56,7 @@ pub(crate) struct ServerReport<'a> {
     pub(crate) is_undisputed: bool,
 }
 
+/// How far a connection has got towards receiving its server's hello.
 #[derive(Clone, Copy)]
 pub(crate) enum DialProgress {
     Down,
@@ -74,6 +76,7 @@ pub(crate) enum ClusterVerdict {
     Tie,
 }
 
+/// The client's choice of a cluster.
 #[derive(Default)]
 pub(crate) struct Selector {
     current: Option<ClusterReport>,
@@ -102,6 +105,7 @@ impl Selector {
     /// Revises the choice. Must follow every change to `servers`.
     pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
         self.waiting = None;
+
         let addresses = count_addresses(servers, |server| server.is_seed);
         match &self.current {
             // A cluster that is too small for the configured addresses may be one of several
@@ -113,6 +117,7 @@ impl Selector {
             }
             _ => self.choose(servers, now),
         }
+
         if let Some(current) = &self.current
             && let Some(server) = servers
                 .iter()
@@ -132,6 +137,7 @@ impl Selector {
             self.current = None;
             return;
         };
+
         let rivals = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
         let runner_up = rivals.map(|rival| reports_of(rival, &reporters)).max();
         let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
@@ -145,6 +151,7 @@ impl Selector {
             matches!(server.contact, DialProgress::Dialing { since } if since <= first_answer)
                 && !reporters.iter().any(has_answered)
         });
+
         let deadline = first_answer + BRIEF_WAIT;
         // The first request must not go to the newer of two active nodes (Clients 16).
         let needs_all = favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
@@ -166,6 +173,7 @@ impl Selector {
         let Some(reported) = reported else {
             return ClusterVerdict::Use;
         };
+
         // Only a configured node can vouch for a second ID. The target of a redirect might be in
         // another environment that has the same `peers`.
         let includes = |current: &ClusterReport| {
@@ -173,6 +181,7 @@ impl Selector {
             current.is(reported)
                 || seeds.any(|seed| seed.is(reported) && seed.is_or_will_merge_with(current))
         };
+
         match &self.current {
             Some(current) if includes(current) => ClusterVerdict::Use,
             _ if self.waiting.is_some() => ClusterVerdict::Wait,
@@ -182,7 +191,9 @@ impl Selector {
     }
 }
 
-/// Returns the cluster to use after `current`, or `None` if there is no news of either.
+/// Returns the cluster to use after `current`, or `None` if no server reports it or a replacement.
+///
+/// `address` has reported `current`, and `addresses` is the number of configured addresses.
 fn revise<'a>(
     current: &ClusterReport,
     address: Option<&Address>,
@@ -192,6 +203,7 @@ fn revise<'a>(
     let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
     let majority =
         most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > addresses);
+
     let reports = servers
         .iter()
         .filter_map(|s| Some((answered_at(s), s.cluster?)));
@@ -206,6 +218,7 @@ fn revise<'a>(
         });
         return majority.or(successor);
     };
+
     // A client that started while only a stray server was up must join the other clients. One
     // that finds its cluster only at discovered addresses knows better than its configuration.
     let own = reports_of(current, &seeds);
@@ -238,6 +251,7 @@ fn most_reported<'a>(reporters: &[ServerReport<'a>]) -> Option<&'a ClusterReport
     clusters(reporters).max_by_key(|cluster| reports_of(cluster, reporters))
 }
 
+/// Counts the addresses that report `cluster`, or one that will merge with it.
 fn reports_of(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize {
     count_addresses(reporters, |reporter| {
         reporter

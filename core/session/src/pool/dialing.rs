@@ -36,11 +36,13 @@ impl Pool {
             return ((connection.is_up() || has_found_own) && !is_redundant)
                 || siblings().any(|c| self.needs_spare(c));
         }
+
         // An advertised address may never work, whereas a load balancer reaches the same node.
         let reaches_own = self.is_own(slot) && connection.consecutive_failures == 0;
         if connection.is_seed || reaches_own || self.nodes.is_named(connection) {
             return true;
         }
+
         let mut peers = self.nodes.peers.iter();
         peers.any(|peer| connection.leads_to(peer)) && self.needs_peer(Some(slot))
     }
@@ -81,6 +83,7 @@ impl Pool {
     /// Connects to a node that a server has named.
     pub(super) fn reach(&mut self, node: &Address, now: Timestamp) -> Reachability {
         let reachability = self.ensure_connection(node, now);
+
         // An announced node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && self.nodes.announced().is_some()
@@ -90,6 +93,7 @@ impl Pool {
             let until = failed_at + MIN_RECONNECT_DELAY;
             own.state = ConnectionState::Backoff { until };
         }
+
         reachability
     }
 
@@ -98,6 +102,7 @@ impl Pool {
         if !self.needs_peer(None) {
             return;
         }
+
         let seed_healthy = self.is_seed_healthy();
         // An extended backoff is only acceptable while a seed is healthy.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
@@ -108,6 +113,7 @@ impl Pool {
             }
             _ => true,
         };
+
         for peer in self.nodes.peers.clone() {
             if self.iter().any(|c| c.leads_to(&peer) && is_maintained(c)) {
                 continue;
@@ -129,6 +135,7 @@ impl Pool {
         if let Some(dialing) = known().find(|c| c.is_connecting()) {
             return Reachability::Connecting(dialing.id.slot);
         }
+
         let slot = known().next().map(|c| c.id.slot);
         match slot.or_else(|| self.add_discovered(address)) {
             Some(slot) if !self[slot].failed_within(MIN_RECONNECT_DELAY, now) => {
@@ -139,12 +146,14 @@ impl Pool {
         }
     }
 
+    /// Assigns a free slot to `address`, without dialing it. Returns `None` if the pool is full.
     pub(super) fn add_discovered(&mut self, address: &Address) -> Option<PoolSlot> {
         let slot = (self.seed_count..self.seed_count + MAX_DISCOVERED).find(|slot| {
             self.connections
                 .get(*slot)
                 .is_none_or(|c| c.state == ConnectionState::Unused)
         })?;
+
         let connection = Connection::discovered(slot, address.clone());
         match self.connections.get_mut(slot) {
             Some(unused) => *unused = connection,
@@ -171,11 +180,13 @@ impl Pool {
         }
     }
 
+    /// Returns the time between two dials of `slot`. It grows only if no request depends on them.
     pub(super) fn backoff(&self, slot: PoolSlot) -> Micros {
         let connection = &self[slot];
         if connection.is_seed || !self.is_seed_healthy() || self.nodes.is_named(connection) {
             return RECONNECT_INTERVAL;
         }
+
         let doublings = connection.consecutive_failures.min(MAX_BACKOFF_DOUBLINGS);
         (RECONNECT_INTERVAL << doublings).min(MAX_RECONNECT_INTERVAL)
     }

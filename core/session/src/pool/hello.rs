@@ -3,6 +3,7 @@
 use crate::io::SessionConfig;
 use fairlock_protocol::{ClientId, Hello, NameRef, Request, SecretRef, Token};
 
+/// The client's ID, name and credentials, encoded once for all connections.
 pub(crate) struct HelloIdentity {
     id: ClientId,
     encoded_name: Vec<u8>,

@@ -26,6 +26,7 @@ pub(super) fn disconnected(
     } else {
         LogLevel::Warn
     };
+
     let message = format!("connection lost: {error}");
     about(&connection.address, level, "disconnected", &message)
 }
@@ -64,6 +65,7 @@ pub(super) fn cluster_changed(old: ClusterId, new: ClusterId) -> LogRecord {
     LogRecord::new(LogLevel::Warn, "cluster_changed", &message)
 }
 
+/// Returns a record that has `server` in its field and at the end of its message.
 fn about(server: &Address, level: LogLevel, event: &'static str, message: &str) -> LogRecord {
     LogRecord {
         server: Some(escape_line(server.as_str())),

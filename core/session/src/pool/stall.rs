@@ -20,6 +20,7 @@ impl Pool {
         let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
             return;
         };
+
         for slot in 0..self.connections.len() {
             if self[slot].is_responsive() && self[slot].stream.liveness.last_ping() < since {
                 // After a split brain, another node can be active without having announced it.
@@ -28,6 +29,7 @@ impl Pool {
                 }
                 self[slot].send_ping(tags.allocate(), now);
             }
+
             let is_attempt = |c: &Connection| !c.is_seed || c.is_connecting();
             if self.needs_spare(&self[slot])
                 && !self[slot].siblings(&self.connections).any(is_attempt)
