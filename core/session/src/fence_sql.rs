@@ -1,7 +1,7 @@
 //! The SQL of fenced transactions, which `docs/fencing.md` describes. No binding has a copy.
 //!
-//! The statements contain only constants, integers and hexadecimal digits, so no key can inject SQL.
-//! They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
+//! The statements contain only constants, integers and hexadecimal digits, so no key can inject
+//! SQL. They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
 
 use crate::error::{Error, ErrorExt, ErrorKind};
 use crate::text::quote_key;
@@ -9,9 +9,11 @@ use fairlock_protocol::{Key, Token};
 use std::str::FromStr;
 use std::time::Duration;
 
+/// The phrase that precedes the token in the error that `check` raises.
 const STALE: &str = "stale fencing token ";
 /// The savepoint or setting that exists only as long as the transaction of `check`.
 const MARKER: &str = "fairlock_transaction";
+/// The limit on the idle time that a transaction gets from its lease.
 const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
 /// A short lease must not fail a claim that waits for an ordinary transaction.
 const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
@@ -34,6 +36,7 @@ pub enum SqlDialect {
 }
 
 impl SqlDialect {
+    /// Returns the statement that creates the fence table.
     fn table(self) -> String {
         let (name, token, options) = match self {
             Self::PostgreSql => ("bytea", "bigint", ""),
@@ -46,6 +49,7 @@ impl SqlDialect {
         )
     }
 
+    /// Returns an expression for a byte string.
     fn bytes(self, bytes: &[u8]) -> String {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         match self {
@@ -152,6 +156,7 @@ impl FenceSql {
     /// in `pg_stat_statements` for each grant.
     fn postgresql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::PostgreSql;
+
         // A transaction in COPY, or with an unread result, is not idle. The TCP settings end it if
         // its client's host is gone.
         let probe_seconds = idle_seconds.div_ceil(4);
@@ -161,8 +166,10 @@ impl FenceSql {
              ('tcp_keepalives_idle', 's', '{probe_seconds}s'), \
              ('tcp_keepalives_interval', 's', '{probe_seconds}s')"
         );
+
         let wait_seconds = idle_seconds.max(MIN_CLAIM_WAIT_SECONDS);
         let claim_limits = format!("{limits}, ('lock_timeout', '', '{wait_seconds}s')");
+
         Self {
             table: dialect.table(),
             claim: format!(
@@ -171,8 +178,8 @@ impl FenceSql {
                 dialect.values(rows),
                 tighten_settings(&claim_limits),
             ),
-            // The timestamps are equal outside a transaction. That proves nothing if the clock counts
-            // whole milliseconds, as PGlite's does.
+            // The timestamps are equal outside a transaction. That proves nothing if the clock
+            // counts whole milliseconds, as PGlite's does.
             check: format!(
                 "SELECT CAST(CASE WHEN now() = statement_timestamp() \
                  AND now() <> date_trunc('milliseconds', now()) \
@@ -195,6 +202,7 @@ impl FenceSql {
     fn mysql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::MySql;
         let original = "CAST(COALESCE(@fairlock_wait_timeout, @@SESSION.wait_timeout) AS UNSIGNED)";
+
         Self {
             table: dialect.table(),
             claim: format!(
@@ -258,7 +266,8 @@ pub(crate) fn stale_token(message: &str) -> Option<u64> {
     digits.next()?.parse().ok()
 }
 
-/// A client that still holds its lock has no successor on its own server.
+/// Returns the error for a stale token. A client that still holds its lock has no successor on its
+/// own server, so the message then suggests other causes.
 pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error {
     let cause = if is_held {
         "the lock was still held here, so either another node has granted the key, or \
@@ -266,6 +275,7 @@ pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error
     } else {
         "a later holder has claimed the key"
     };
+
     let subject = key.map_or_else(String::new, |key| format!(" for {}", quote_key(key)));
     let message = format!("{STALE}{token}{subject}: {cause}");
     Error::new(ErrorKind::StaleToken, message).or_key(key)
@@ -276,6 +286,7 @@ pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error
 pub(crate) fn explain(dialect: SqlDialect, message: &str) -> Option<String> {
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
     let table = dialect.table();
+
     if mentions(&["42P01", "fairlock_fence' doesn't exist", "no such table"]) {
         Some(format!(
             "the fence table is missing; create it with: {table}"

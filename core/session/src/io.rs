@@ -199,7 +199,8 @@ pub enum Command {
     /// Fails the calls that name no lock, and tells campaigns to resign: `Done`. The session ends
     /// with its last lock.
     Close,
-    /// Forgets all locks without releasing them, because their holders are gone, and closes: `Done`.
+    /// Forgets all locks without releasing them, because their holders are gone, and closes:
+    /// `Done`.
     Exit,
 }
 
@@ -251,8 +252,8 @@ impl Command {
 pub enum CallOutcome {
     /// The command returns no value.
     Done,
-    /// The lock is held. The receiver must eventually dispose of `lock`. For a set, `others` has the
-    /// keys after the first.
+    /// The lock is held. The receiver must eventually dispose of `lock`. For a set, `others` has
+    /// the keys after the first.
     Acquired {
         lock: LockId,
         key: Key,

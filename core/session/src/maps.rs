@@ -3,6 +3,7 @@
 use rustc_hash::FxHashMap;
 use std::hash::Hash;
 
+/// A map is never shrunk below this capacity.
 const MIN_CAPACITY: usize = 1024;
 
 /// Removes `key`, and shrinks the map as it empties. The room that is left keeps a map whose size

@@ -10,6 +10,7 @@ use std::time::Duration;
 /// The lease of a lock that is acquired without one.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 
+/// The shortest lease that can be renewed automatically.
 const MIN_KEEP_ALIVE_LEASE: Duration = Duration::from_secs(1);
 
 /// What to acquire. The keys include the [namespace](crate::Namespace).
@@ -58,6 +59,7 @@ impl AcquireOptions {
             && options.min_hold.is_none()
             && options.release_after_disconnect.is_none()
             && options.value.is_none();
+
         match target {
             Target::Key(key) => Ok(Command::Acquire { key, options }),
             Target::Set(keys) => Ok(Command::AcquireAll { keys, options }),
@@ -73,6 +75,7 @@ impl AcquireOptions {
         }
     }
 
+    /// Applies the defaults, and converts the options to the units of the protocol.
     fn request(&self, is_campaign: bool) -> Result<AcquireRequest, Error> {
         let renewal = match self.keep_alive {
             _ if is_campaign => Renewal::Always,
@@ -80,11 +83,13 @@ impl AcquireOptions {
             None if self.lease.is_none() => Renewal::Default,
             None => Renewal::Off,
         };
+
         let lease = self.lease.unwrap_or(DEFAULT_LEASE);
         if renewal != Renewal::Off && lease < MIN_KEEP_ALIVE_LEASE {
             let expected = format!("at least 1 s with {}", option("keep_alive"));
             return Err(Error::invalid_duration("lease", lease, expected));
         }
+
         let optional = |name, value: Option<Duration>| {
             value
                 .map(|value| validate::duration(name, value))
@@ -107,10 +112,12 @@ impl AcquireOptions {
             max_hold: optional("max_hold", self.max_hold)?,
             log: self.log,
         };
+
         if self.max_hold.is_some() && renewal == Renewal::Off {
             let message = format!("{} requires {}", option("max_hold"), option("keep_alive"));
             return Err(Error::invalid_argument(message));
         }
+
         Ok(request)
     }
 

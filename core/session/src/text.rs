@@ -44,6 +44,7 @@ fn replace_unprintable(text: &str, escape: impl Fn(char, &mut String)) -> String
 pub fn shorten(text: &str) -> String {
     const HEAD: usize = 20;
     const TAIL: usize = 40;
+
     let mut chars: Vec<char> = text.chars().collect();
     if chars.len() > HEAD + TAIL {
         chars.splice(HEAD..chars.len() - TAIL, ['…']);

@@ -73,6 +73,7 @@ pub(crate) fn seconds(time: Micros) -> f64 {
     time as f64 / SECOND as f64
 }
 
+/// Returns the earliest of the deadlines that are set.
 pub(crate) fn earliest<const N: usize>(deadlines: [Option<Timestamp>; N]) -> Option<Timestamp> {
     // `flatten().min()` compiles to a branch on the unused payload of `None`. That is harmless, but
     // valgrind reports it in every C program.
@@ -108,6 +109,7 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         if previous == deadline {
             return;
         }
+
         if let Some(previous) = previous {
             self.queue.remove(&(previous, key));
         }
@@ -120,6 +122,7 @@ impl<K: Copy + Ord + Hash> Timers<K> {
         self.queue.first().map(|(deadline, _)| *deadline)
     }
 
+    /// Removes the earliest timer and returns its key, if it is due at `now`.
     pub(crate) fn pop_expired(&mut self, now: Timestamp) -> Option<K> {
         let &(deadline, key) = self.queue.first()?;
         if deadline > now {

@@ -16,15 +16,18 @@ pub fn duration(option: &'static str, value: Duration) -> Result<Millis, Error> 
     }
 }
 
+/// Converts a wait. Zero and [`Duration::MAX`] mean no limit.
 pub(crate) fn wait(value: Duration) -> Result<Wait, Error> {
     if value.is_zero() || value == Duration::MAX {
         return Ok(Wait::Forever);
     }
+
     duration("wait", value).map(Wait::For).map_err(|_| {
         Error::invalid_duration("wait", value, "0 (no limit) or between 1 ms and 1 year")
     })
 }
 
+/// Converts the time until a deadline. Zero means one attempt.
 pub(crate) fn deadline(remaining: Duration) -> Result<Wait, Error> {
     match remaining {
         Duration::ZERO => Ok(Wait::No),
@@ -35,7 +38,7 @@ pub(crate) fn deadline(remaining: Duration) -> Result<Wait, Error> {
     }
 }
 
-/// An empty value is the same as none.
+/// Converts the value to publish with a grant. An empty value is the same as none.
 pub(crate) fn value(bytes: &[u8]) -> Result<Option<Value>, Error> {
     if bytes.is_empty() {
         return Ok(None);
@@ -59,6 +62,7 @@ pub fn row_limit(limit: u32) -> Result<u32, Error> {
     }
 }
 
+/// Checks that a value, if it is set, has 1 to `max` bytes.
 pub(crate) fn length(option: &str, value: Option<&[u8]>, max: usize) -> Result<(), Error> {
     match value.map(<[u8]>::len) {
         Some(len) if len == 0 || len > max => Err(Error::invalid_argument(format!(

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+/// The limit on the configured server addresses.
 const MAX_ADDRESSES: usize = 256;
 
 /// A validated `host:port`. Addresses are compared as text, without name resolution.
@@ -30,6 +31,7 @@ impl Address {
         for list in lists {
             reject_credentials(list)?;
         }
+
         let mut addresses = Vec::new();
         for text in lists.iter().flat_map(|list| list.split(',')) {
             let address = Self::parse(text.trim())?;
@@ -37,6 +39,7 @@ impl Address {
                 addresses.push(address);
             }
         }
+
         match addresses.len() {
             1..=MAX_ADDRESSES => Ok(addresses),
             count => Err(Error::invalid_argument(format!(
@@ -70,11 +73,13 @@ fn reject_credentials(text: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns `host:port`, or the reason why `text` is invalid.
 fn normalize(text: &str) -> Result<String, &'static str> {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
         _ => (text, None),
     };
+
     if let Some(bracketed) = host.strip_prefix('[') {
         let ip = bracketed.strip_suffix(']').map(str::parse::<Ipv6Addr>);
         if !matches!(ip, Some(Ok(_))) {
@@ -87,6 +92,7 @@ fn normalize(text: &str) -> Result<String, &'static str> {
     } else if host.contains(|c: char| c == ' ' || c.is_ascii_control()) {
         return Err("invalid character in host");
     }
+
     let port = match port {
         None => limits::DEFAULT_PORT,
         Some(port) => match port.parse() {
@@ -94,6 +100,7 @@ fn normalize(text: &str) -> Result<String, &'static str> {
             _ => return Err("port must be between 1 and 65535"),
         },
     };
+
     let address = format!("{host}:{port}");
     if address.len() > limits::ADDRESS_BYTES {
         return Err("too long");

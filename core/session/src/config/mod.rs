@@ -80,7 +80,8 @@ pub fn default_name(mut hostname: Vec<u8>, pid: u32) -> Vec<u8> {
     hostname
 }
 
-/// The options that the application has set. The methods of `fairlock::ClientBuilder` document them.
+/// The options that the application has set. The methods of `fairlock::ClientBuilder` document
+/// them.
 #[derive(Clone, Default)]
 #[allow(missing_docs, reason = "the public builder describes the fields")]
 pub struct ClientOptions {
@@ -96,8 +97,8 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// Applies the environment and the defaults, and validates the result. If the driver has no TLS,
-    /// a request for it is an error rather than a fallback to plain TCP.
+    /// Applies the environment and the defaults, and validates the result. If the driver has no
+    /// TLS, a request for it is an error rather than a fallback to plain TCP.
     pub fn resolve(mut self, env: Env<'_>, supports_tls: bool) -> Result<ClientConfig, Error> {
         let servers = match self.servers {
             Some(servers) => servers,
@@ -107,10 +108,12 @@ impl ClientOptions {
         if self.secret_file.is_none() {
             self.secret = self.secret.or(servers.secret);
         }
+
         let namespace = match self.namespace {
             Some(namespace) => namespace,
             None => env.string("FAIRLOCK_NAMESPACE")?.unwrap_or_default().into(),
         };
+
         let connect_timeout = self.connect_timeout.unwrap_or(DEFAULT_CONNECT_TIMEOUT);
         validate::duration("connect_timeout", connect_timeout)?;
         let retry_for = self.retry_for.unwrap_or(DEFAULT_RETRY_FOR);
@@ -121,9 +124,11 @@ impl ClientOptions {
                 "at most 1 year",
             ));
         }
+
         let secret = resolve_secret(self.secret, self.secret_file, env)?;
         validate::length("name", self.name.as_deref(), limits::NAME_BYTES)?;
         let tls = resolve_tls(self.tls, servers.tls, supports_tls, env)?;
+
         Ok(ClientConfig {
             servers: servers.addresses,
             namespace: Namespace::new(namespace)?,
@@ -138,6 +143,7 @@ impl ClientOptions {
     }
 }
 
+/// Returns the server list from the environment, or else the default address.
 fn default_servers(env: Env<'_>) -> Result<String, Error> {
     match env.string("FAIRLOCK_SERVERS")? {
         Some(servers) => Ok(servers),
@@ -192,6 +198,7 @@ fn resolve_tls(
     Ok(Some(tls))
 }
 
+/// Chooses the source of the secret. The environment counts only if neither option is set.
 fn resolve_secret(
     mut secret: Option<Vec<u8>>,
     mut file: Option<PathBuf>,
@@ -240,6 +247,7 @@ impl TlsOptions {
             (Some(true), _) => true,
             (None, _) => env.flag("FAIRLOCK_TLS")?,
         };
+
         self.ca_file = self.ca_file.or_else(|| env.path("FAIRLOCK_CA_FILE"));
         if self.cert_file.is_none() && self.key_file.is_none() {
             self.cert_file = env.path("FAIRLOCK_CERT_FILE");
@@ -248,6 +256,7 @@ impl TlsOptions {
         if self.server_name.is_none() {
             self.server_name = env.string("FAIRLOCK_SERVER_NAME")?;
         }
+
         let is_requested = enabled || self.first_set().is_some();
         Ok(is_requested.then_some(self))
     }

@@ -25,23 +25,27 @@ pub fn parse_servers(entries: &[String]) -> Result<ServerList, Error> {
             tls: None,
         });
     };
+
     let invalid = |reason| Error::invalid_argument(format!("invalid server URL: {reason}"));
     if entries.len() > 1 || rest.contains("://") {
         return Err(invalid(
             "list all servers in one URL, as in fairlock://a:7420,b:7420",
         ));
     }
+
     let tls = match scheme.to_ascii_lowercase().as_str() {
         "fairlock" => false,
         "fairlocks" => true,
         _ => return Err(invalid("the scheme must be fairlock:// or fairlocks://")),
     };
+
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     if rest.contains(['/', '?', '#']) {
         return Err(invalid(
             "paths and queries are not supported; percent-encode '/', '?' and '#' in a secret",
         ));
     }
+
     let (credentials, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
     // As in Redis URLs, `:secret` is a secret without a user.
     let secret = credentials.strip_prefix(':').unwrap_or(credentials);

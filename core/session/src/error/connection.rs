@@ -11,6 +11,7 @@ pub struct ConnectionError {
     source: Arc<io::Error>,
 }
 
+/// The protocol that has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layer {
     Dns,
@@ -32,6 +33,8 @@ impl ConnectionError {
         if error.kind() == io::ErrorKind::UnexpectedEof {
             return Self::closed();
         }
+
+        // Reword the operating system's message to match the others: lower case, and no number.
         let message = error.to_string();
         match message.split_once(" (os error") {
             Some((description, _)) => Self::new(description.to_lowercase(), error),
@@ -99,6 +102,7 @@ impl ConnectionError {
     /// Combines the failures of two IP addresses of one server.
     pub fn merge(self, other: Self) -> Self {
         let message = format!("{self}, {other}");
+
         // After a timeout the server may be running, even if another address refuses.
         let timed_out = self.source.kind() == io::ErrorKind::TimedOut && !other.is_tls();
         let primary = if self.is_tls() || timed_out {

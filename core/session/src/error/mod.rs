@@ -25,7 +25,8 @@ pub enum LostReason {
     /// No server confirmed a renewal before the last eighth of the lease, or of
     /// `release_after_disconnect` after a connection broke.
     Unconfirmed,
-    /// The client was closed. Only a campaign has this reason, and it keeps its key until it resigns.
+    /// The client was closed. Only a campaign has this reason, and it keeps its key until it
+    /// resigns.
     Closed,
 }
 
@@ -143,6 +144,7 @@ impl ErrorKind {
 #[derive(Clone)]
 pub struct Error(Box<ErrorDetails>);
 
+/// The contents of an [`Error`]. They are boxed to keep a `Result` small.
 #[derive(Clone)]
 struct ErrorDetails {
     kind: ErrorKind,
@@ -220,6 +222,7 @@ impl Error {
         self.0.position
     }
 
+    /// Creates an [`ErrorKind::LockLost`] whose message gives `cause`.
     pub(crate) fn lost_because(reason: LostReason, cause: &str, key: &[u8]) -> Self {
         let message = format!("lock lost: {cause} (key {})", quote(key));
         Self::new(ErrorKind::LockLost { reason }, message).with_key(key)
@@ -242,6 +245,7 @@ impl Error {
         self
     }
 
+    /// Returns the keys in the error's fields, so that the namespace can be removed from them.
     pub(crate) fn keys_mut(&mut self) -> impl Iterator<Item = &mut Vec<u8>> {
         let ErrorDetails { key, holder, .. } = &mut *self.0;
         key.iter_mut()
