@@ -129,7 +129,8 @@ pub struct FenceSql {
     /// an earlier holder's open transaction, and fails if that takes too long.
     pub claim: String,
     /// Run it first in every transaction. It raises an error that contains "stale fencing token"
-    /// unless the table has the grant's tokens, and limits the transaction's idle time to the lease.
+    /// unless the table has the grant's tokens, and limits the transaction's idle time to the
+    /// lease.
     pub check: String,
     /// For MySQL, restores the connection's idle limit. Run it after the commit or rollback.
     pub reset: Option<String>,
@@ -152,8 +153,8 @@ impl FenceSql {
         }
     }
 
-    /// Raises with a failed cast. A `DO` block could raise a cleaner error, but would leave an entry
-    /// in `pg_stat_statements` for each grant.
+    /// Raises with a failed cast. A `DO` block could raise a cleaner error, but would leave an
+    /// entry in `pg_stat_statements` for each grant.
     fn postgresql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::PostgreSql;
 
@@ -197,8 +198,8 @@ impl FenceSql {
         }
     }
 
-    /// Raises by giving a variable an invalid value, which unlike a failed cast is an error in every
-    /// SQL mode. A failed `SET` changes no variable.
+    /// Raises by giving a variable an invalid value, which unlike a failed cast is an error in
+    /// every SQL mode. A failed `SET` changes no variable.
     fn mysql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::MySql;
         let original = "CAST(COALESCE(@fairlock_wait_timeout, @@SESSION.wait_timeout) AS UNSIGNED)";

@@ -110,7 +110,8 @@ impl RenewOp {
         renew.spawn(None, cx)
     }
 
-    /// Renews a lock, by default for the lease of its acquire. Fails `call` if the lock is not held.
+    /// Renews a lock, by default for the lease of its acquire. Fails `call` if the lock is not
+    /// held.
     pub(crate) fn for_lock(
         id: LockId,
         lease: Option<Millis>,
