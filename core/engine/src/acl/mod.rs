@@ -13,7 +13,7 @@ use crate::socket::SocketId;
 use blake2::{Blake2s256, Digest};
 use fairlock_protocol::KeyRef;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 const MAX_CHECKS: usize = 256;
@@ -21,6 +21,8 @@ const MAX_WAITING: usize = 16_384;
 // One source cannot use up either limit.
 const MAX_CHECKS_PER_SOURCE: usize = MAX_CHECKS / 4;
 const MAX_WAITING_PER_SOURCE: usize = MAX_WAITING / 4;
+
+const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 
 /// A keyed hash of a secret or `user:password`. The time to look one up reveals nothing about them.
 pub(crate) type CredentialHash = [u8; 32];
@@ -170,22 +172,28 @@ impl Acl {
             Accepted::SharedSecret => None,
             Accepted::Password(user) | Accepted::Hash(user, _) => Some(user.clone()),
         };
-        let fingerprint = Some(*fingerprint);
-        Some(Login { user, fingerprint })
+        Some(Login {
+            user,
+            fingerprint: Some(*fingerprint),
+        })
     }
 
     /// Returns the user that the decoded `auth` field of a hello names, without checking the
     /// password. An unknown name must not be logged, because it may be part of a secret.
     pub(crate) fn claimed_user(&self, auth: &[u8]) -> Option<&Arc<User>> {
         let colon = auth.iter().position(|&byte| byte == b':')?;
-        self.users.get(str::from_utf8(&auth[..colon]).ok()?)
+        let name = str::from_utf8(&auth[..colon]).ok()?;
+        self.users.get(name)
     }
 
     /// Returns whether the sender of a request may currently inspect `key`.
     pub(crate) fn can_inspect(&self, owner: &Owner, key: KeyRef<'_>) -> bool {
-        let can = |user: &Arc<User>| user.can(Permission::Inspect, key);
-        let name = owner.user_name();
-        name.is_none_or(|name| self.users.get(name).is_some_and(can))
+        let Some(name) = owner.user_name() else {
+            return true;
+        };
+        self.users
+            .get(name)
+            .is_some_and(|user| user.can(Permission::Inspect, key))
     }
 
     /// Checks the decoded `auth` field of a hello.
@@ -208,8 +216,11 @@ impl Acl {
     }
 
     fn start_check(&mut self, socket: SocketId, source: IpAddr, auth: &[u8]) -> AuthResult {
-        let colon = auth.iter().position(|&byte| byte == b':');
-        let Some(colon) = colon.filter(|_| !self.decoy_hashes.is_empty()) else {
+        // If no user has a hash, there is nothing to check the password against.
+        if self.decoy_hashes.is_empty() {
+            return AuthResult::Rejected;
+        }
+        let Some(colon) = auth.iter().position(|&byte| byte == b':') else {
             return AuthResult::Rejected;
         };
         if self.too_many_waiting(source) {
@@ -221,18 +232,12 @@ impl Acl {
             check.waiting.push((socket, source));
             return AuthResult::Pending(None);
         }
-        let from_source = self.checks.iter().filter(|check| check.source == source);
-        if self.checks.len() >= MAX_CHECKS || from_source.count() >= MAX_CHECKS_PER_SOURCE {
+        if self.too_many_checks(source) {
             return AuthResult::Busy;
         }
         self.last_check_id += 1;
         let user = self.claimed_user(auth).cloned();
-        let mut hashes: Vec<_> = user
-            .iter()
-            .flat_map(|user| user.hashes())
-            .cloned()
-            .collect();
-        hashes.extend_from_slice(&self.decoy_hashes[hashes.len()..]);
+        let hashes = self.padded_hashes(user.as_deref());
         self.checks.push(PendingCheck {
             id: self.last_check_id,
             fingerprint,
@@ -248,12 +253,35 @@ impl Acl {
         }))
     }
 
+    /// Returns the hashes of a user, followed by enough decoys to give every check the same length.
+    fn padded_hashes(&self, user: Option<&User>) -> Vec<Secret> {
+        let mut hashes: Vec<_> = user.into_iter().flat_map(User::hashes).cloned().collect();
+        hashes.extend_from_slice(&self.decoy_hashes[hashes.len()..]);
+        hashes
+    }
+
+    fn too_many_checks(&self, source: IpAddr) -> bool {
+        let from_source = self.checks.iter().filter(|check| check.source == source);
+        self.checks.len() >= MAX_CHECKS || from_source.count() >= MAX_CHECKS_PER_SOURCE
+    }
+
     fn too_many_waiting(&self, source: IpAddr) -> bool {
         let total: usize = self.checks.iter().map(|check| check.waiting.len()).sum();
-        let waiting = self.checks.iter().flat_map(|check| &check.waiting);
-        let from_source = waiting.filter(|(_, other)| *other == source);
-        total >= MAX_WAITING
-            || (total >= MAX_WAITING_PER_SOURCE && from_source.count() >= MAX_WAITING_PER_SOURCE)
+        if total >= MAX_WAITING {
+            return true;
+        }
+        // Counting by source visits every socket, so skip it if no source can be at its limit.
+        if total < MAX_WAITING_PER_SOURCE {
+            return false;
+        }
+
+        let from_source = self
+            .checks
+            .iter()
+            .flat_map(|check| &check.waiting)
+            .filter(|(_, other)| *other == source)
+            .count();
+        from_source >= MAX_WAITING_PER_SOURCE
     }
 
     /// Completes a check. Returns the waiting sockets, and whether they are rejected. If they are
@@ -284,7 +312,7 @@ impl Acl {
 /// Returns the IPv4 address or the IPv6 /64 network, within which a host can choose any address.
 fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((u128::from(address) >> 64 << 64).into()),
+        IpAddr::V6(address) => IpAddr::V6(address & IPV6_NETWORK_MASK),
         address => address,
     }
 }

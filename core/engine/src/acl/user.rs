@@ -4,7 +4,7 @@ use crate::locks::LockTable;
 use crate::record::UserId;
 use crate::secret::Secret;
 use blake2::{Blake2s256, Digest};
-use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Request};
+use fairlock_protocol::{ClientId, Key, KeyRef, Millis, Request, Token};
 use std::num::NonZeroU64;
 
 /// An operation that a user may perform on its keys (`docs/semantics.md`, Authorization 3).
@@ -88,8 +88,11 @@ impl User {
 
     /// Returns the user's memory limit on a node that has the limit `node` (Limits 8).
     pub(crate) fn max_memory(&self, node: u64) -> Option<u64> {
-        self.max_memory
-            .or((!self.is_unrestricted()).then_some(node / 2))
+        match self.max_memory {
+            Some(limit) => Some(limit),
+            None if self.is_unrestricted() => None,
+            None => Some(node / 2),
+        }
     }
 
     pub(crate) fn max_lease(&self) -> Option<Millis> {
@@ -135,10 +138,17 @@ impl User {
     }
 
     pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
+        if !self.permissions[permission as usize] {
+            return false;
+        }
+        let Some(prefixes) = &self.key_prefixes else {
+            return true;
+        };
+
         let key = key.bytes();
-        let matches = |prefix: &Key| key.starts_with(prefix.bytes());
-        let prefixes = self.key_prefixes.as_ref();
-        self.permissions[permission as usize] && prefixes.is_none_or(|all| all.iter().any(matches))
+        prefixes
+            .iter()
+            .any(|prefix| key.starts_with(prefix.bytes()))
     }
 
     /// Checks that the user may send a request. The error is the message for the client.
@@ -147,25 +157,23 @@ impl User {
         request: &Request<'_>,
         table: &LockTable,
     ) -> Result<(), &'static str> {
-        // `None` if the token does not hold the key.
-        let owns = |key, token| Some(table.grant_owner(key, token)?.user == Some(self.id));
-        let can_lock = |key| self.can(Permission::Lock, key);
-        let can_force = |key| self.can(Permission::ReleaseOthers, key);
-        let can_renew =
-            |key, token| can_force(key) || (can_lock(key) && owns(key, token) != Some(false));
         let (allowed, message) = match *request {
-            Request::Acquire { key, .. } => (can_lock(key), "no permission to lock this key"),
-            // A retried release no longer owns the key, and must get `stale` rather than `denied`.
+            Request::Acquire { key, .. } => (
+                self.can(Permission::Lock, key),
+                "no permission to lock this key",
+            ),
             Request::Release { key, token, .. } => (
-                can_force(key) || owns(key, token).unwrap_or_else(|| can_lock(key)),
+                self.can_release(table, key, token),
                 "no permission to release this lock",
             ),
-            Request::Renew { key, token, .. } => {
-                (can_renew(key, token), "no permission to renew this lock")
-            }
-            Request::Attach { key, token, .. } => {
-                (can_renew(key, token), "no permission to attach this lock")
-            }
+            Request::Renew { key, token, .. } => (
+                self.can_renew(table, key, token),
+                "no permission to renew this lock",
+            ),
+            Request::Attach { key, token, .. } => (
+                self.can_renew(table, key, token),
+                "no permission to attach this lock",
+            ),
             Request::Inspect { key, .. }
             | Request::Waiters { key, .. }
             | Request::Holders { key, .. }
@@ -186,6 +194,29 @@ impl User {
             }
         };
         if allowed { Ok(()) } else { Err(message) }
+    }
+
+    fn can_release(&self, table: &LockTable, key: KeyRef<'_>, token: Token) -> bool {
+        if self.can(Permission::ReleaseOthers, key) {
+            return true;
+        }
+
+        match table.grant_owner(key, token) {
+            Some(owner) => owner.user == Some(self.id),
+            // A retried release no longer owns the key, and must get `stale` rather than `denied`.
+            None => self.can(Permission::Lock, key),
+        }
+    }
+
+    fn can_renew(&self, table: &LockTable, key: KeyRef<'_>, token: Token) -> bool {
+        if self.can(Permission::ReleaseOthers, key) {
+            return true;
+        }
+
+        self.can(Permission::Lock, key)
+            && table
+                .grant_owner(key, token)
+                .is_none_or(|owner| owner.user == Some(self.id))
     }
 }
 

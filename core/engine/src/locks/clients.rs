@@ -33,8 +33,10 @@ impl Engine {
 
     /// Returns the open connections of the client that `owner` belongs to, newest first.
     pub fn connections_of(&self, owner: &Owner) -> impl Iterator<Item = ConnectionId> {
-        let client = owner.identity().into_iter();
-        client.flat_map(|client| self.connections.of_client(client))
+        owner
+            .identity()
+            .into_iter()
+            .flat_map(|client| self.connections.of_client(client))
     }
 
     /// Returns the state to report for a grant (Disconnected holders 4). The table cannot know it,
@@ -143,7 +145,7 @@ impl Engine {
     ) -> usize {
         // Newest first, so that removing one cannot grant the key to one of a later batch.
         let unchecked = std::iter::from_fn(|| self.connections.pop_unchecked(connection));
-        let mut waiters = Vec::from_iter(unchecked.take(limit));
+        let mut waiters: Vec<_> = unchecked.take(limit).collect();
         let examined = waiters.len();
         waiters.retain(|&slot| !allowed(self.table.key(slot).as_ref()));
         waiters.reverse();

@@ -64,24 +64,25 @@ impl Engine {
     /// Examines up to `limit` keys and holders, and returns their number.
     pub(super) fn resolve_conflicts(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
-            self.conflicts.scan = match self.conflicts.scan.take() {
-                Some(scan) => self.visit_next_holder(now, scan),
-                None => match self.conflicts.keys.pop() {
-                    Some(key) => self.start_scan(key),
-                    None => {
-                        self.conflicts.revived.clear();
-                        return count;
-                    }
-                },
-            };
+            if let Some(scan) = self.conflicts.scan.take() {
+                self.conflicts.scan = self.visit_next_holder(now, scan);
+            } else if let Some(key) = self.conflicts.keys.pop() {
+                self.conflicts.scan = self.start_scan(key);
+            } else {
+                self.conflicts.revived.clear();
+                return count;
+            }
         }
         limit
     }
 
     fn start_scan(&self, key: Key) -> Option<HolderScan> {
         let lock = self.table.find_lock(key.as_ref())?;
-        let holders = self.table.holder_set(lock);
-        (!holders.are_compatible()).then(|| HolderScan {
+        if self.table.holder_set(lock).are_compatible() {
+            return None;
+        }
+
+        Some(HolderScan {
             key,
             last: None,
             abandoned: VecDeque::new(),
@@ -103,8 +104,11 @@ impl Engine {
             }
         } else {
             let grant = scan.abandoned.pop_front()?;
-            if self.table.holds(grant) && self.rank(now, grant, &mut scan).is_some() {
-                self.outrank(now, grant, EndCause::Superseded);
+            if self.table.holds(grant) {
+                let outranked_by = self.rank(now, grant, &mut scan);
+                if outranked_by.is_some() {
+                    self.outrank(now, grant, EndCause::Superseded);
+                }
             }
         }
         Some(scan)
@@ -127,7 +131,9 @@ impl Engine {
             scan.winners.remove(mode);
             return Some(first.clone());
         }
-        scan.winning_requests.extend(request);
+        if let Some(id) = request {
+            scan.winning_requests.insert(id);
+        }
         None
     }
 
@@ -141,7 +147,8 @@ impl Engine {
 
     /// Also covers a grant that an overdue timer or an unfinished merge has yet to remove.
     fn has_ended(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
-        let (key, owner) = (self.table.key(slot).as_ref(), self.table.owner(slot));
+        let key = self.table.key(slot).as_ref();
+        let owner = self.table.owner(slot);
         !self.table.is_valid(slot)
             || self.table.deadline(slot) <= now
             || self.table.tombstones().find(key, token, owner).is_some()

@@ -41,10 +41,11 @@ struct ClientTimer {
 
 impl ClientTimer {
     fn deadline(&self) -> Option<Time> {
-        match self.presence {
-            ClientPresence::Disconnected(since) => Some(since.after(self.requests.first()?.0)),
-            _ => None,
-        }
+        let ClientPresence::Disconnected(since) = self.presence else {
+            return None;
+        };
+        let &(delay, _) = self.requests.first()?;
+        Some(since.after(delay))
     }
 }
 
@@ -70,13 +71,17 @@ impl DisconnectTimers {
         self.requests.insert(slot, (client, delay));
         if delay > Millis(0) {
             self.clients.entry(client).or_default();
-            self.update(client, |timer| _ = timer.requests.insert((delay, slot)));
+            self.update(client, |timer| {
+                timer.requests.insert((delay, slot));
+            });
         }
     }
 
     pub(super) fn remove(&mut self, slot: RequestSlot) {
         if let Some((client, delay)) = self.requests.remove(&slot) {
-            self.update(client, |timer| _ = timer.requests.remove(&(delay, slot)));
+            self.update(client, |timer| {
+                timer.requests.remove(&(delay, slot));
+            });
         }
     }
 

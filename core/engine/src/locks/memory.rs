@@ -19,21 +19,25 @@ const COPIES: u64 = 3;
 pub(super) const HISTORY_ENTRY_BYTES: u64 = 256;
 /// Each of those two kinds may use this fraction of `max_memory`.
 const HISTORY_DIVISOR: u64 = 16;
+const MAX_STALE_RELEASES: usize = 100_000;
+/// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
+/// eviction is a record, because the nodes may have different limits.
+pub(super) const EVICTIONS_PER_INSERT: usize = 2;
 
 /// Returns the charge for a request. A waiter's charge does not change when it is granted.
 pub(super) fn request_bytes(key: &Key, mode: Mode, value: Option<&Value>) -> u64 {
     let length = key.bytes().len() + value.map_or(0, |value| value.bytes().len());
-    let index = INDEX_BYTES * u64::from(mode != Mode::Exclusive);
+    let index = if mode == Mode::Exclusive {
+        0
+    } else {
+        INDEX_BYTES
+    };
     REQUEST_BYTES + index + COPIES * length as u64
 }
 
 pub(super) fn observer_bytes(key: &Key) -> u64 {
     request_bytes(key, Mode::Shared, None)
 }
-
-/// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
-/// eviction is a record, because the nodes may have different limits.
-pub(super) const EVICTIONS_PER_INSERT: usize = 2;
 
 /// Returns how many deduplication entries are kept.
 pub(super) fn dedup_capacity(max_memory: u64) -> usize {
@@ -43,7 +47,7 @@ pub(super) fn dedup_capacity(max_memory: u64) -> usize {
 /// Returns how many tombstones of stale releases are kept. Unlike deduplication entries they never
 /// expire, so a large budget would only let them look like a leak.
 pub(super) fn stale_capacity(max_memory: u64) -> usize {
-    dedup_capacity(max_memory).min(100_000)
+    dedup_capacity(max_memory).min(MAX_STALE_RELEASES)
 }
 
 /// Bytes in use, in total and by each user.
@@ -118,6 +122,7 @@ impl<K: Ord> EvictionOrder<K> {
     }
 
     pub(super) fn next(&self) -> Option<&K> {
-        self.by_user[&self.by_count.last()?.1].first()
+        let (_, user) = self.by_count.last()?;
+        self.by_user[user].first()
     }
 }

@@ -21,9 +21,25 @@ pub(crate) struct PendingObserve {
     pub(crate) known: Option<Token>,
 }
 
-/// The known token, connection and tag number. In this order, if any observer of a key is
+/// An observer in the index by key. The known token comes first, so if any observer of a key is
 /// outdated, then the first or the last one is.
-type ObserverKey = (Option<Token>, ConnectionId, u64);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ObserverKey {
+    known: Option<Token>,
+    connection: ConnectionId,
+    /// The number of the tag.
+    number: u64,
+}
+
+impl ObserverKey {
+    fn of(observer: &PendingObserve) -> Self {
+        Self {
+            known: observer.known,
+            connection: observer.connection,
+            number: observer.tag.number,
+        }
+    }
+}
 
 /// The observers of this node.
 #[derive(Default)]
@@ -55,13 +71,14 @@ impl Observers {
 
     /// Adds an observer that knows the current leader. Remove its earlier attempt first.
     pub(crate) fn insert(&mut self, observer: PendingObserve) {
-        let (connection, number) = (observer.connection, observer.tag.number);
         self.memory
             .add(observer.user, observer_bytes(&observer.key));
+
         let entries = self.by_key.entry(observer.key.clone()).or_default();
-        entries.insert((observer.known, connection, number));
-        let observers = self.by_connection.entry(connection).or_default();
-        let earlier = observers.insert((observer.key.clone(), number), observer);
+        entries.insert(ObserverKey::of(&observer));
+
+        let observers = self.by_connection.entry(observer.connection).or_default();
+        let earlier = observers.insert((observer.key.clone(), observer.tag.number), observer);
         debug_assert!(earlier.is_none());
         self.len += 1;
     }
@@ -78,7 +95,7 @@ impl Observers {
             self.by_connection.remove(&connection);
         }
         let entries = self.by_key.get_mut(&observer.key).expect("indexed by key");
-        entries.remove(&(observer.known, connection, number));
+        entries.remove(&ObserverKey::of(&observer));
         if entries.is_empty() {
             self.by_key.remove(&observer.key);
         }
@@ -94,11 +111,9 @@ impl Observers {
         connection: ConnectionId,
         after: Option<&(Key, u64)>,
     ) -> Option<(Key, u64)> {
-        let ids = (
-            after.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        );
-        let (id, _) = self.by_connection.get(&connection)?.range(ids).next()?;
+        let observers = self.by_connection.get(&connection)?;
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let (id, _) = observers.range((start, Bound::Unbounded)).next()?;
         Some(id.clone())
     }
 
@@ -129,7 +144,8 @@ impl Observers {
             let Some(&connection) = self.closed.front() else {
                 return;
             };
-            if self.pop_of(connection).is_none() {
+            let removed = self.pop_of(connection);
+            if removed.is_none() {
                 self.closed.pop_front();
             }
         }
@@ -142,14 +158,16 @@ impl Observers {
         let entries = self.by_key.get(&key)?;
         let leader = table.leader(key.as_ref()).map(|leader| leader.token);
         let mut ends = entries.first().into_iter().chain(entries.last());
-        let &(_, connection, number) = ends.find(|(known, ..)| *known != leader)?;
+        let outdated = *ends.find(|observer| observer.known != leader)?;
         // The key may have more outdated observers. They wait until the other keys have had a turn.
         self.changed.push(&key);
-        self.remove(connection, key.as_ref(), number)
+        self.remove(outdated.connection, key.as_ref(), outdated.number)
     }
 
     pub(super) fn mark_changed(&mut self, record: &Record) {
-        if let Some(key) = record.key().filter(|&key| self.by_key.contains_key(key)) {
+        if let Some(key) = record.key()
+            && self.by_key.contains_key(key)
+        {
             self.changed.push(key);
         }
     }

@@ -59,16 +59,19 @@ impl ListCursor {
             if !more || limit == 0 || examined >= KEYS_PER_CALL {
                 return more;
             }
-            examined += 1 + self.fill_buffer(table);
+            // Visiting a shard counts as one key, even if the shard is empty.
+            let shard_size = self.fill_buffer(table);
+            examined += 1 + shard_size;
         }
     }
 
     /// Frees the buffered keys while the reader is not ready for more rows.
     pub fn pause(&mut self) {
-        if !std::mem::take(&mut self.buffer).is_empty() {
+        if !self.buffer.is_empty() {
             // The shard is read again, and `after` skips the keys that were listed.
             self.next_shard -= 1;
         }
+        self.buffer = Vec::new();
     }
 
     /// Reads the next shard and returns its size.

@@ -21,8 +21,9 @@ struct PendingRedirects {
 impl PendingRedirects {
     fn redirect(&mut self, current: &LockTable, slot: RequestSlot) -> Option<WaitCompletion> {
         let table = self.table.as_deref().unwrap_or(current);
+        let connection = self.waiters.remove(slot)?;
         Some(WaitCompletion {
-            connection: self.waiters.remove(slot)?,
+            connection,
             key: table.key(slot).clone(),
             tag: table.request(slot).tag(),
             outcome: WaitOutcome::Redirected,
@@ -42,9 +43,10 @@ impl Redirects {
     }
 
     pub(super) fn push(&mut self, waiters: FormerWaiters) {
-        let table = None;
-        self.demotions
-            .push_back(PendingRedirects { waiters, table });
+        self.demotions.push_back(PendingRedirects {
+            waiters,
+            table: None,
+        });
     }
 
     /// Returns the next redirect. A replaced table that is no longer needed goes to `garbage`.
@@ -58,7 +60,10 @@ impl Redirects {
             if let Some(slot) = demotion.waiters.first() {
                 return demotion.redirect(current, slot);
             }
-            garbage.extend(self.demotions.pop_front()?.table.map(Garbage::new));
+            let finished = self.demotions.pop_front()?;
+            if let Some(table) = finished.table {
+                garbage.push(Garbage::new(table));
+            }
         }
     }
 
@@ -72,15 +77,18 @@ impl Redirects {
         for demotion in &mut self.demotions {
             if demotion.table.is_none()
                 && let Some(slot) = current.waiter_changed_by(record)
+                && let Some(completion) = demotion.redirect(current, slot)
             {
-                completions.extend(demotion.redirect(current, slot));
+                completions.push_back(completion);
             }
         }
     }
 
     pub(super) fn table_replaced(&mut self, old: &Arc<LockTable>) {
         for demotion in &mut self.demotions {
-            demotion.table.get_or_insert_with(|| old.clone());
+            if demotion.table.is_none() {
+                demotion.table = Some(old.clone());
+            }
         }
     }
 }

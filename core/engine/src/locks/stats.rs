@@ -100,7 +100,9 @@ impl Histogram {
 
     /// Records `count` equal samples.
     pub fn record_many(&mut self, micros: u64, count: u64) {
-        self.counts[(micros | 1).ilog2() as usize] += count;
+        // Zero has no logarithm, so it shares the first bucket with 1.
+        let bucket = (micros | 1).ilog2() as usize;
+        self.counts[bucket] += count;
         self.micros = self.micros.wrapping_add(micros.wrapping_mul(count));
     }
 

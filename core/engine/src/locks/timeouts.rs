@@ -11,17 +11,17 @@ use crate::time::Time;
 /// because it creates no record and no reply.
 const BACKLOG_FILL_RATIO: usize = 64;
 
+/// If the timers of requests use up their budget, the other kinds of timers still get this fraction
+/// of it.
+const OTHER_TIMERS_DIVISOR: usize = 4;
+
 impl Engine {
     /// Returns when to call [`Self::handle_timeout`]. Postponed work is due immediately.
     pub fn poll_timeout(&self) -> Option<Time> {
         if !self.is_running() {
             return None;
         }
-        if self.connections.has_closing()
-            || !self.stalled.is_empty()
-            || !self.conflicts.is_empty()
-            || !self.inherited.slots.is_empty()
-        {
+        if self.has_postponed_work() {
             return Some(Time::IMMEDIATELY);
         }
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
@@ -36,31 +36,60 @@ impl Engine {
         if !self.is_running() {
             return false;
         }
+        self.resume_postponed_work(now, &mut budget);
+        self.expire_requests(now, &mut budget);
+        self.expire_disconnected_holders(now, &mut budget);
+        self.expire_dedup_entries(now, &mut budget);
+
+        self.poll_timeout().is_some_and(|deadline| deadline <= now)
+    }
+
+    fn has_postponed_work(&self) -> bool {
+        self.connections.has_closing()
+            || !self.stalled.is_empty()
+            || !self.conflicts.is_empty()
+            || !self.inherited.slots.is_empty()
+    }
+
+    /// Continues the work that was too large for an earlier step.
+    fn resume_postponed_work(&mut self, now: Time, budget: &mut usize) {
         // Closed connections get only half of the budget, so that they cannot delay expiry.
-        budget -= self.unbind_closing(now, budget.div_ceil(2));
-        budget -= self.adopt_inherited(now, budget.div_ceil(2));
+        *budget -= self.unbind_closing(now, budget.div_ceil(2));
+        *budget -= self.adopt_inherited(now, budget.div_ceil(2));
+
         // Every inherited holder schedules its key, which would otherwise be scanned repeatedly.
         if self.inherited.slots.is_empty() {
-            budget -= self.resolve_conflicts(now, budget.div_ceil(2));
+            *budget -= self.resolve_conflicts(now, budget.div_ceil(2));
         }
+
         if let Some(key) = self.stalled.pop()
             && let Some(lock) = self.table.find_lock(key.as_ref())
         {
             self.serve_queue(now, lock);
         }
-        let share = budget;
-        while let Some(slot) = self.timers.pop(now, &mut budget) {
+    }
+
+    /// Handles the timers of holders and waiters that are due.
+    fn expire_requests(&mut self, now: Time, budget: &mut usize) {
+        let share = *budget;
+        while let Some(slot) = self.timers.pop(now, budget) {
             self.expire(now, slot);
         }
-        if budget == 0 {
+
+        if *budget == 0 {
             // Users take turns from here on, so that one user's timers cannot hold up the others.
-            let user = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
+            let user_of = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
             let limit = share.saturating_mul(BACKLOG_FILL_RATIO);
-            self.timers.fill_backlog(now, limit, user);
+            self.timers.fill_backlog(now, limit, user_of);
+
             // Nor may they hold up the other kinds of timers.
-            budget = share / 4;
+            *budget = share / OTHER_TIMERS_DIVISOR;
         }
-        while budget > 0
+    }
+
+    /// Ends the grants whose `release_after_disconnect` has elapsed.
+    fn expire_disconnected_holders(&mut self, now: Time, budget: &mut usize) {
+        while *budget > 0
             && let Some(slot) = self.disconnect_timers.pop(now)
         {
             // A waiter is left to its grace period. It gets no grant unless its client retries.
@@ -68,16 +97,18 @@ impl Engine {
                 self.counters.released_after_disconnect += 1;
                 self.expire_grant(now, grant, EndCause::Disconnected);
             }
-            budget -= 1;
+            *budget -= 1;
         }
-        while budget > 0
+    }
+
+    fn expire_dedup_entries(&mut self, now: Time, budget: &mut usize) {
+        while *budget > 0
             && let Some((deadline, request)) = self.next_dedup_expiry()
             && deadline <= now
         {
             self.commit(now, Record::DedupRemoved { request });
-            budget -= 1;
+            *budget -= 1;
         }
-        self.poll_timeout().is_some_and(|deadline| deadline <= now)
     }
 
     fn expire(&mut self, now: Time, slot: RequestSlot) {
@@ -96,7 +127,9 @@ impl Engine {
                 self.report_end(slot, EndCause::Undelivered);
             }
             RequestState::Holding(token) => {
-                return self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
+                // `expire_grant` removes the grant itself, unless `min_hold` retains it.
+                self.expire_grant(now, GrantId { token, slot }, EndCause::Expired);
+                return;
             }
             RequestState::Waiting(_) => {
                 let failure = match self.connections.of_waiter(slot) {
@@ -124,10 +157,8 @@ impl Engine {
 
     fn next_dedup_expiry(&self) -> Option<(Time, RequestId)> {
         let entry = self.table.oldest_dedup_entry()?;
-        Some((
-            entry.inserted.after(self.config.dedup_retention),
-            entry.request,
-        ))
+        let deadline = entry.inserted.after(self.config.dedup_retention);
+        Some((deadline, entry.request))
     }
 
     pub(super) fn revocation_time(&self, slot: RequestSlot) -> Time {

@@ -61,15 +61,16 @@ impl Engine {
     #[inline(always)]
     pub(super) fn redirect_changed_waiter(&mut self, record: &Record) {
         if self.has_redirects() {
-            let redirects = &mut self.redirects;
-            redirects.before_record(&self.table, record, &mut self.completions);
+            self.redirects
+                .before_record(&self.table, record, &mut self.completions);
         }
     }
 
     /// Commits a record that adds a holder or a waiter, and starts its timer.
     pub(super) fn add_request(&mut self, now: Time, hash: Hash32, record: Record) -> RequestSlot {
-        let slot = self.commit_hashed(now, hash, record);
-        let slot = slot.expect("the record adds a request");
+        let slot = self
+            .commit_hashed(now, hash, record)
+            .expect("the record adds a request");
         debug_assert!(
             !self.timers.is_set(slot)
                 && !self.revocations.contains_key(&slot)
@@ -89,15 +90,12 @@ impl Engine {
         }
     }
 
-    pub(super) fn retain_grant(
-        &mut self,
-        now: Time,
-        GrantId { token, slot }: GrantId,
-        reason: EndReason,
-    ) {
+    pub(super) fn retain_grant(&mut self, now: Time, grant: GrantId, reason: EndReason) {
+        let GrantId { token, slot } = grant;
         let request = self.table.request(slot);
         debug_assert_ne!(request.retained, Some(EndReason::Released));
-        let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        let id = self.table.request_id(slot);
+        let attempt = request.attempt;
         let key = self.table.key(slot).clone();
         self.settle_grant(now, slot, reason.into());
         self.disconnect_timers.remove(slot);
@@ -110,12 +108,16 @@ impl Engine {
     fn settle_grant(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
         let delivered = self.revocations.remove(&slot).is_none();
-        if request.retained.is_none() {
-            self.counters.released += u64::from(by == EndedBy::Client);
-            if delivered {
-                self.hold_times
-                    .record(now.0.saturating_sub(self.table.since(slot).0));
-            }
+        if request.retained.is_some() {
+            return;
+        }
+
+        if by == EndedBy::Client {
+            self.counters.released += 1;
+        }
+        if delivered {
+            let held_micros = now.0.saturating_sub(self.table.since(slot).0);
+            self.hold_times.record(held_micros);
         }
     }
 
@@ -128,7 +130,8 @@ impl Engine {
 
     pub(super) fn remove_request(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
-        let (id, attempt) = (self.table.request_id(slot), request.attempt);
+        let id = self.table.request_id(slot);
+        let attempt = request.attempt;
         let user = self.table.owner(slot).user;
         // Only `Released` leaves a tombstone (Clustering 14). A grant that was released during its
         // `min_hold` gets one now: any earlier, and a merge would have freed the key.
@@ -170,7 +173,8 @@ impl Engine {
                 }
             }
             if self.completions.len() + dropped >= self.config.cleanup_batch_size as usize {
-                return self.serve_queue_later(lock);
+                self.serve_queue_later(lock);
+                return;
             }
         }
     }
@@ -197,8 +201,8 @@ impl Engine {
         let token = self.allocate_token()?;
         let request = self.table.request(slot);
         let waiter = request.waiter_id().expect("the request is in a queue");
-        self.wait_times
-            .record(now.0.saturating_sub(self.table.since(slot).0));
+        let waited_micros = now.0.saturating_sub(self.table.since(slot).0);
+        self.wait_times.record(waited_micros);
         self.record_granted_wait(now, slot);
         let (hash, key) = self.table.hashed_key(slot);
         self.commit_hashed(now, hash, Record::WaiterGranted { key, waiter, token });
@@ -237,16 +241,13 @@ impl Engine {
                 lease
             };
             let (hash, key) = self.table.hashed_key(slot);
-            self.commit_hashed(
-                now,
-                hash,
-                Record::Renewed {
-                    key,
-                    token,
-                    lease,
-                    remaining,
-                },
-            );
+            let record = Record::Renewed {
+                key,
+                token,
+                lease,
+                remaining,
+            };
+            self.commit_hashed(now, hash, record);
         }
         self.set_timer(now, slot, self.revocation_time(slot));
     }
@@ -260,20 +261,21 @@ impl Engine {
         attempt: u32,
     ) {
         // No attempt precedes the first, so a request that was never retried needs no entry.
-        let Some(request) = id.filter(|_| attempt > 0) else {
+        if attempt == 0 {
+            return;
+        }
+        let Some(request) = id else {
             return;
         };
+
         let previous = self.table.finished_attempt(request);
-        let attempt = attempt.max(previous.unwrap_or(0));
-        self.commit(
-            now,
-            Record::DedupInserted {
-                request,
-                user,
-                attempt,
-                age: Millis(0),
-            },
-        );
+        let record = Record::DedupInserted {
+            request,
+            user,
+            attempt: attempt.max(previous.unwrap_or(0)),
+            age: Millis(0),
+        };
+        self.commit(now, record);
         let capacity = dedup_capacity(self.config.max_memory);
         for _ in 0..EVICTIONS_PER_INSERT {
             if let Some(request) = self.table.excess_dedup_entry(capacity) {

@@ -16,9 +16,13 @@ use super::collections::{BitSet, Linked, Links, List, RequestSlot, SparseVec};
 use crate::time::Time;
 use std::num::NonZeroU64;
 
+const MICROS_PER_TICK: u64 = 1000;
 const BLOCK_BITS: u32 = 12;
 const ERA_BITS: u32 = 23;
 
+const TICK_LEVEL: usize = 0;
+const BLOCK_LEVEL: usize = 1;
+const ERA_LEVEL: usize = 2;
 /// The queues of the backlog are stored as the buckets of a fourth level.
 const BACKLOG: usize = 3;
 
@@ -37,7 +41,7 @@ const MAX_TICK: u64 = u64::MAX >> u16::BITS;
 
 /// Returns the first tick that is not before `deadline`.
 pub(super) fn tick_of(deadline: Time) -> u64 {
-    deadline.0.div_ceil(1000)
+    deadline.0.div_ceil(MICROS_PER_TICK)
 }
 
 /// Returns the bucket of a tick (level 0), a block (level 1) or an era (level 2).
@@ -121,7 +125,7 @@ impl TimingWheel {
     pub(super) fn set(&mut self, now: Time, slot: RequestSlot, deadline: Time) {
         self.cancel(slot);
         // Skip idle time, so that the level depends on the distance from `now`.
-        let current = now.0 / 1000;
+        let current = now.0 / MICROS_PER_TICK;
         if current >> BLOCK_BITS > self.block()
             && self.next_deadline().is_none_or(|next| next > now)
         {
@@ -169,14 +173,14 @@ impl TimingWheel {
     }
 
     fn pop_earliest(&mut self, now: Time, budget: &mut usize) -> Option<RequestSlot> {
-        let current = now.0 / 1000;
+        let current = now.0 / MICROS_PER_TICK;
         while *budget > 0 {
             if let Some(tick) = self.first_tick()
                 && tick >> BLOCK_BITS == self.block()
                 && tick <= current
             {
                 self.cursor = tick;
-                let slot = self.buckets[bucket_of(0, tick)].first()?;
+                let slot = self.buckets[bucket_of(TICK_LEVEL, tick)].first()?;
                 self.cancel(slot);
                 *budget -= 1;
                 return Some(slot);
@@ -191,7 +195,8 @@ impl TimingWheel {
             };
             // A block must be in level 0 completely before the cursor enters it.
             self.cursor = self.cursor.max((block - 1) << BLOCK_BITS);
-            if self.cascade(budget) {
+            let is_complete = self.cascade(budget);
+            if is_complete {
                 self.cursor = block << BLOCK_BITS;
             }
         }
@@ -200,12 +205,11 @@ impl TimingWheel {
 
     /// Returns when [`Self::pop`] next has work, or `Time(0)` during a cascade or a backlog.
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        if self
+        let is_cascading = self
             .cascading()
             .iter()
-            .any(|&bucket| !self.buckets[bucket].is_empty())
-            || self.occupied.first_from(OFFSETS[BACKLOG]).is_some()
-        {
+            .any(|&bucket| !self.buckets[bucket].is_empty());
+        if is_cascading || self.has_backlog() {
             return Some(Time(0));
         }
         let block = self.first_block().map(|block| (block - 1) << BLOCK_BITS);
@@ -214,19 +218,25 @@ impl TimingWheel {
             .into_iter()
             .flatten()
             .min()?;
-        Some(Time(tick.saturating_mul(1000)))
+        Some(Time(tick.saturating_mul(MICROS_PER_TICK)))
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.occupied.first_from(OFFSETS[BACKLOG]).is_some()
     }
 
     fn insert(&mut self, slot: RequestSlot, tick: u64) {
         let due = tick.max(self.cursor);
-        let (block, era) = (due >> BLOCK_BITS, due >> ERA_BITS);
+        let block = due >> BLOCK_BITS;
+        let era = due >> ERA_BITS;
         let bucket = if block <= self.block() + 1 {
-            bucket_of(0, due)
+            bucket_of(TICK_LEVEL, due)
         } else if era <= self.era() + 1 {
-            bucket_of(1, block)
+            bucket_of(BLOCK_LEVEL, block)
         } else {
             // A timer beyond the last era is reinserted when that era cascades.
-            bucket_of(2, era.min(self.era() + SIZES[2] as u64 - 1))
+            let last_era = self.era() + SIZES[ERA_LEVEL] as u64 - 1;
+            bucket_of(ERA_LEVEL, era.min(last_era))
         };
         self.link(slot, tick, bucket);
     }
@@ -254,7 +264,10 @@ impl TimingWheel {
     }
 
     fn cascading(&self) -> [usize; 2] {
-        [bucket_of(2, self.era() + 1), bucket_of(1, self.block() + 1)]
+        [
+            bucket_of(ERA_LEVEL, self.era() + 1),
+            bucket_of(BLOCK_LEVEL, self.block() + 1),
+        ]
     }
 
     /// Returns the first later block that the cursor must not skip.
@@ -275,20 +288,22 @@ impl TimingWheel {
     }
 
     fn first_tick(&self) -> Option<u64> {
-        self.first_occupied(0, self.cursor)
+        self.first_occupied(TICK_LEVEL, self.cursor)
     }
 
     fn first_block(&self) -> Option<u64> {
-        self.first_occupied(1, self.block() + 1)
+        self.first_occupied(BLOCK_LEVEL, self.block() + 1)
     }
 
     fn first_era(&self) -> Option<u64> {
-        self.first_occupied(2, self.era() + 1)
+        self.first_occupied(ERA_LEVEL, self.era() + 1)
     }
 
     /// Returns the first period of a level, starting at `from`, whose bucket has a timer.
     fn first_occupied(&self, level: usize, from: u64) -> Option<u64> {
-        let (offset, size, start) = (OFFSETS[level], SIZES[level], bucket_of(level, from));
+        let offset = OFFSETS[level];
+        let size = SIZES[level];
+        let start = bucket_of(level, from);
         let search = |start| {
             self.occupied
                 .first_from(start)

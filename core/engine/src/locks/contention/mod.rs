@@ -141,17 +141,9 @@ impl Contention {
             set.push(entry);
             return set.last_mut().expect("the set is not empty");
         }
-        let stuck = set.iter().filter_map(|entry| entry.stuck_since(now, table));
-        let stuck_rank = if stuck.count() <= RESERVED_FOR_STUCK {
-            u64::MAX
-        } else {
-            STUCK_RANK
-        };
-        let entries = set.iter_mut();
-        let least = entries.min_by_key(|entry| entry.eviction_rank(now, table, stuck_rank));
-        let least = least.expect("the set is full");
-        *least = entry;
-        least
+        let victim = entry_to_replace(set, now, table);
+        *victim = entry;
+        victim
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -163,6 +155,23 @@ impl Contention {
         let entry = set.into_iter().flatten().find(|entry| entry.key == *key);
         entry.map_or_else(WaitTotals::default, |entry| entry.recent.totals(now))
     }
+}
+
+/// Returns the least important entry of a full set.
+fn entry_to_replace<'a>(set: &'a mut [Entry], now: Time, table: &LockTable) -> &'a mut Entry {
+    let stuck_count = set
+        .iter()
+        .filter(|entry| entry.stuck_since(now, table).is_some())
+        .count();
+    let stuck_rank = if stuck_count <= RESERVED_FOR_STUCK {
+        u64::MAX
+    } else {
+        STUCK_RANK
+    };
+
+    set.iter_mut()
+        .min_by_key(|entry| entry.eviction_rank(now, table, stuck_rank))
+        .expect("the set is full")
 }
 
 impl Engine {
@@ -181,7 +190,8 @@ impl Engine {
 
     /// Counts a wait that is about to fail.
     pub(super) fn record_failed_wait(&mut self, now: Time, waiter: RequestSlot, how: WaitFailure) {
-        let (table, request) = (&self.table, self.table.request(waiter));
+        let table = &self.table;
+        let request = table.request(waiter);
         let key = table.key(waiter);
         // A leader is meant to keep its key, however long the other candidates wait.
         if request.campaign && table.leader(key.as_ref()).is_some() {
@@ -211,10 +221,12 @@ impl Engine {
 
     /// Returns the duration of the longest ongoing streak of failed waits for one key.
     pub fn longest_failure_streak(&self, now: Time) -> Millis {
-        let entries = self.contention.entries();
-        let streaks = entries.filter_map(|entry| entry.streak.as_ref());
-        let lengths = streaks.map(|streak| streak.length(now, &self.table));
-        lengths.max().unwrap_or_default()
+        self.contention
+            .entries()
+            .filter_map(|entry| entry.streak.as_ref())
+            .map(|streak| streak.length(now, &self.table))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Describes the `limit` keys whose ended waits took the most time, and also the keys in
@@ -241,10 +253,11 @@ impl Engine {
     fn describe(&self, now: Time, key: &Key) -> ContendedKey {
         let table = &self.table;
         let mut recent = self.contention.recent(now, table, key);
-        let queue = table.find_lock(key.as_ref()).map(|lock| table.queue(lock));
-        for waiter in queue.into_iter().flatten().take(COUNTED_WAITERS) {
-            if !table.request(waiter).campaign {
-                recent.add_time(now, table.since(waiter));
+        if let Some(lock) = table.find_lock(key.as_ref()) {
+            for waiter in table.queue(lock).take(COUNTED_WAITERS) {
+                if !table.request(waiter).campaign {
+                    recent.add_time(now, table.since(waiter));
+                }
             }
         }
         ContendedKey {

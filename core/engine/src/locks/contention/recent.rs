@@ -46,7 +46,8 @@ impl RecentWaits {
     }
 
     fn record(&mut self, now: Time, since: Time) -> &mut WaitTotals {
-        if let outdated @ 1.. = self.outdated(now) {
+        let outdated = self.outdated(now);
+        if outdated > 0 {
             self.minutes.rotate_right(outdated);
             self.minutes[..outdated].fill(WaitTotals::default());
             self.latest = now.0 / MICROS_PER_MINUTE;

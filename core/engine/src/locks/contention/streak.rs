@@ -10,6 +10,8 @@ use crate::locks::table::Blockers;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
+const MICROS_PER_SECOND: u64 = 1_000_000;
+
 /// A streak becomes an incident when it is this long.
 const REPORT_AFTER: Millis = Millis(60_000);
 
@@ -59,6 +61,16 @@ pub(super) struct FailedWait {
     pub(super) blockers: Blockers,
 }
 
+impl FailedWait {
+    /// Returns how much this failure counts towards [`STUCK_EVIDENCE`].
+    fn evidence(self) -> u32 {
+        match self.how {
+            WaitFailure::TimedOut => TIMEOUT_EVIDENCE,
+            WaitFailure::Cancelled | WaitFailure::Disconnected => 1,
+        }
+    }
+}
+
 /// The failures behind one holder.
 struct Stuck {
     blockers: Blockers,
@@ -73,19 +85,16 @@ impl Stuck {
             blockers: wait.blockers,
             first: now,
             last: now,
-            evidence: match wait.how {
-                WaitFailure::TimedOut => TIMEOUT_EVIDENCE,
-                WaitFailure::Cancelled | WaitFailure::Disconnected => 1,
-            },
+            evidence: wait.evidence(),
         }
     }
 
     /// Adds a failure, and returns whether the holder has just become reportable.
     fn extend(&mut self, now: Time, wait: FailedWait) -> bool {
         let was_reportable = self.length() >= REPORT_AFTER;
-        let second = |time: Time| time.0 / 1_000_000;
-        if wait.how == WaitFailure::TimedOut || second(now) != second(self.last) {
-            self.evidence = STUCK_EVIDENCE.min(self.evidence + Self::new(now, wait).evidence);
+        let is_new_second = now.0 / MICROS_PER_SECOND != self.last.0 / MICROS_PER_SECOND;
+        if wait.how == WaitFailure::TimedOut || is_new_second {
+            self.evidence = STUCK_EVIDENCE.min(self.evidence + wait.evidence());
         }
         self.blockers = wait.blockers;
         self.last = now;
@@ -157,7 +166,8 @@ impl Overload {
         if elapsed < min_time {
             return false;
         }
-        if !std::mem::take(&mut self.sample).shows_overload(elapsed) {
+        let sample = std::mem::take(&mut self.sample);
+        if !sample.shows_overload(elapsed) {
             *self = Self::new(now);
             return false;
         }

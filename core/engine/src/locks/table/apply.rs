@@ -14,9 +14,9 @@ use crate::locks::collections::{Hash32, LockSlot, RequestSlot, Slab, Slot};
 use crate::locks::memory::request_bytes;
 use crate::locks::tokens::MAX_TERM;
 use crate::record::RecordError::{self, Inconsistent};
-use crate::record::{Grant, Owner, QueuedRequest, Record};
+use crate::record::{EndReason, Grant, Owner, QueuedRequest, Record, WaiterId};
 use crate::time::Time;
-use fairlock_protocol::{Key, Millis, Mode, Value};
+use fairlock_protocol::{Key, Millis, Mode, Token, Value};
 use std::sync::Arc;
 
 impl LockTable {
@@ -39,12 +39,13 @@ impl LockTable {
     ) -> Result<Option<RequestSlot>, RecordError> {
         debug_assert_eq!(hash, self.hash_for(&record));
         // In Raft mode, deadlines are stored on the log's time line, whenever the record arrives.
-        let (arrived, now) = (now, self.time(now));
+        let arrived = now;
+        let now = self.time(arrived);
         match record {
-            Record::Elapsed { micros } => self
-                .clock
-                .get_or_insert(LogClock::starting_at(arrived))
-                .advance(arrived, micros),
+            Record::Elapsed { micros } => {
+                let clock = self.clock.get_or_insert(LogClock::starting_at(arrived));
+                clock.advance(arrived, micros);
+            }
             Record::Seeded { seed } => {
                 self.merge_metadata(Metadata {
                     seed: Some(seed),
@@ -61,21 +62,7 @@ impl LockTable {
             Record::Granted(grant) => return self.add_grant(now, hash, grant).map(Some),
             Record::Enqueued(waiter) => return self.add_waiter(now, hash, waiter).map(Some),
             Record::WaiterGranted { key, waiter, token } => {
-                let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
-                let slot = self.grantable_waiter(lock).ok_or(Inconsistent)?;
-                ensure(self.requests[slot].waiter_id() == Some(waiter))?;
-                ensure(
-                    self.find_by_state(lock, RequestState::Holding(token))
-                        .is_none(),
-                )?;
-                self.unlink(slot);
-                let request = &mut self.requests[slot];
-                request.set_state(RequestState::Holding(token));
-                request.logged_since = now;
-                let lease = request.lease;
-                self.set_lease(slot, lease, now.after(lease));
-                self.min_holds.start(now, slot);
-                self.link(slot);
+                self.grant_waiter(now, hash, &key, waiter, token)?;
             }
             Record::Renewed {
                 key,
@@ -92,11 +79,7 @@ impl LockTable {
             }
             Record::Retained { key, token, reason } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
-                // The request may lose the tag under which it is indexed.
-                self.unlink(slot);
-                let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
-                self.requests[slot].retain(reason, until);
-                self.link(slot);
+                self.retain(slot, reason);
             }
             Record::Outranked { key, token } => {
                 let slot = self.resolve(hash, &key, RequestState::Holding(token))?;
@@ -107,16 +90,17 @@ impl LockTable {
                 self.tombstones.insert_run(first, last);
             }
             Record::ReleaseRemembered { token, release } => {
-                self.tombstones.insert_stale(token, release)
+                self.tombstones.insert_stale(token, release);
             }
             Record::ReleaseForgotten { token, release } => {
-                ensure(self.tombstones.remove_stale(token, release))?
+                let existed = self.tombstones.remove_stale(token, release);
+                ensure(existed)?;
             }
             Record::Expired { key, token } => {
-                self.remove(hash, &key, RequestState::Holding(token))?
+                self.remove(hash, &key, RequestState::Holding(token))?;
             }
             Record::Dequeued { key, waiter } => {
-                self.remove(hash, &key, RequestState::Waiting(waiter))?
+                self.remove(hash, &key, RequestState::Waiting(waiter))?;
             }
             Record::GrantRetried {
                 key,
@@ -144,16 +128,13 @@ impl LockTable {
                 attempt,
                 age,
             } => {
-                let inserted = before(now, age);
-                self.dedup.insert(
-                    self.hasher(),
-                    DedupEntry {
-                        request,
-                        user,
-                        attempt,
-                        inserted,
-                    },
-                );
+                let entry = DedupEntry {
+                    request,
+                    user,
+                    attempt,
+                    inserted: before(now, age),
+                };
+                self.dedup.insert(self.hasher(), entry);
             }
             Record::DedupRemoved { request } => {
                 self.dedup
@@ -173,7 +154,8 @@ impl LockTable {
         loaded: &SnapshotPosition,
     ) -> Result<(), RecordError> {
         if *loaded == SnapshotPosition::End {
-            return self.apply(now, record).map(drop);
+            self.apply(now, record)?;
+            return Ok(());
         }
         let position = self.position_of(&record);
         if position.is_some_and(|position| position >= *loaded) {
@@ -191,7 +173,10 @@ impl LockTable {
             {
                 self.remove(hash, &key, RequestState::Waiting(waiter))
             }
-            record => self.apply_hashed(now, hash, record).map(drop),
+            record => {
+                self.apply_hashed(now, hash, record)?;
+                Ok(())
+            }
         }
     }
 
@@ -220,7 +205,8 @@ impl LockTable {
         let state = RequestState::Holding(grant.token);
         let lock = self.find_or_add_lock(hash, grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
-        let (since, deadline) = (before(now, grant.age), now.after(grant.remaining));
+        let since = before(now, grant.age);
+        let deadline = now.after(grant.remaining);
         let mut request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
         request.retained = grant.retained;
         request.campaign = grant.campaign;
@@ -239,11 +225,13 @@ impl LockTable {
         waiter: QueuedRequest,
     ) -> Result<RequestSlot, RecordError> {
         let lock = self.find_or_add_lock(hash, waiter.key);
-        ensure(self.queues.of(lock).keys().next_back() < Some(&waiter.id))?;
+        let last_waiter = self.queues.of(lock).keys().next_back();
+        ensure(last_waiter.is_none_or(|&last| last < waiter.id))?;
         if let Some(id) = waiter.owner.request_id(waiter.tag) {
             ensure(self.find_request(lock, id).is_none())?;
         }
-        let (state, since) = (RequestState::Waiting(waiter.id), before(now, waiter.age));
+        let state = RequestState::Waiting(waiter.id);
+        let since = before(now, waiter.age);
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
         let mut request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
         request.campaign = waiter.campaign;
@@ -252,16 +240,54 @@ impl LockTable {
         Ok(slot)
     }
 
+    /// Turns the first waiter of a key into a holder.
+    fn grant_waiter(
+        &mut self,
+        now: Time,
+        hash: Hash32,
+        key: &Key,
+        waiter: WaiterId,
+        token: Token,
+    ) -> Result<(), RecordError> {
+        let state = RequestState::Holding(token);
+        let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
+        let slot = self.grantable_waiter(lock).ok_or(Inconsistent)?;
+        ensure(self.requests[slot].waiter_id() == Some(waiter))?;
+        ensure(self.find_by_state(lock, state).is_none())?;
+
+        self.unlink(slot);
+        let request = &mut self.requests[slot];
+        request.set_state(state);
+        request.logged_since = now;
+        let lease = request.lease;
+        self.set_lease(slot, lease, now.after(lease));
+        self.min_holds.start(now, slot);
+        self.link(slot);
+
+        Ok(())
+    }
+
+    /// Ends a grant, but keeps its key held for the rest of its `min_hold`.
+    fn retain(&mut self, slot: RequestSlot, reason: EndReason) {
+        // The request may lose the tag under which it is indexed.
+        self.unlink(slot);
+        let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
+        self.requests[slot].retain(reason, until);
+        self.link(slot);
+    }
+
     fn find_or_add_lock(&mut self, hash: Hash32, key: Key) -> LockSlot {
-        self.find_hashed(hash, key.bytes()).unwrap_or_else(|| {
-            let lock = self.locks.insert(KeyRequests {
-                key,
-                hash,
-                only_holder: OnlyHolder::default(),
-            });
-            self.locks_by_key.insert(lock, |lock| self.locks[lock].hash);
-            lock
-        })
+        if let Some(lock) = self.find_hashed(hash, key.bytes()) {
+            return lock;
+        }
+
+        let lock = self.locks.insert(KeyRequests {
+            key,
+            hash,
+            only_holder: OnlyHolder::default(),
+        });
+        self.locks_by_key.insert(lock, |lock| self.locks[lock].hash);
+        lock
     }
 
     fn add_request(
@@ -278,7 +304,9 @@ impl LockTable {
         request.owner = self.owners.intern(owner);
         let slot = self.requests.insert(request);
         self.modes.insert(slot, mode);
-        self.values.extend(value.map(|value| (slot, value)));
+        if let Some(value) = value {
+            self.values.insert(slot, value);
+        }
         self.link(slot);
         slot
     }
@@ -290,9 +318,12 @@ impl LockTable {
         self.unlink(slot);
         self.min_holds.remove(slot);
         self.outranked.remove(slot.index());
-        let (request, value) = (self.requests.remove(slot), self.values.remove(&slot));
+        let request = self.requests.remove(slot);
+        let value = self.values.remove(&slot);
+        let mode = self.modes.remove(slot);
+
         let user = self.owners.get(request.owner).user;
-        let charge = request_bytes(key, self.modes.remove(slot), value.as_ref());
+        let charge = request_bytes(key, mode, value.as_ref());
         self.memory.remove(user, charge);
         self.owners.release(request.owner);
         if self.holder_set(lock).is_empty() && self.queues.of(lock).is_empty() {
@@ -315,8 +346,8 @@ impl LockTable {
         let owner = self.owners.intern(owner);
         let request = &mut self.requests[slot];
         request.attempt = attempt;
-        self.owners
-            .release(std::mem::replace(&mut request.owner, owner));
+        let previous = std::mem::replace(&mut request.owner, owner);
+        self.owners.release(previous);
         Ok(())
     }
 
@@ -335,7 +366,8 @@ impl LockTable {
         let last = self.clock.map_or(now, |clock| clock.arrived);
         let micros = now.0.saturating_sub(last.0);
         self.apply(now, Record::Elapsed { micros })?;
-        self.apply(now, Record::TermStarted { term }).map(drop)
+        self.apply(now, Record::TermStarted { term })?;
+        Ok(())
     }
 
     pub(crate) fn restart_all_leases(&mut self, time: Time) {
@@ -349,7 +381,9 @@ impl LockTable {
         match request.state() {
             RequestState::Holding(token) => {
                 self.metadata.highest_token = self.metadata.highest_token.max(Some(token));
-                self.held += usize::from(self.holder_set(lock).is_empty());
+                if self.holder_set(lock).is_empty() {
+                    self.held += 1;
+                }
                 let only = &mut self.locks[lock].only_holder;
                 let keys = holder_keys(&self.requests, &self.owners, &self.modes);
                 self.holder_indexes.insert(lock, only, slot, keys);
@@ -375,7 +409,9 @@ impl LockTable {
                 let keys = holder_keys(&self.requests, &self.owners, &self.modes);
                 self.holder_indexes.remove(lock, only, slot, keys);
                 *self.holder_counts.of(self.modes.get(slot)) -= 1;
-                self.held -= usize::from(self.holder_set(lock).is_empty());
+                if self.holder_set(lock).is_empty() {
+                    self.held -= 1;
+                }
             }
             RequestState::Waiting(waiter) => {
                 self.queues.remove(lock, waiter);
@@ -413,7 +449,11 @@ fn waiter_hashes(
 }
 
 fn ensure(consistent: bool) -> Result<(), RecordError> {
-    consistent.then_some(()).ok_or(Inconsistent)
+    if consistent {
+        Ok(())
+    } else {
+        Err(Inconsistent)
+    }
 }
 
 fn before(now: Time, age: Millis) -> Time {

@@ -31,11 +31,15 @@ impl LogClock {
     }
 
     pub(super) fn to_local(self, time: Time) -> Time {
+        if time == Time::NEVER {
+            return time;
+        }
+
         let skew = self.time.0.abs_diff(self.arrived.0);
-        match time {
-            Time::NEVER => time,
-            _ if self.arrived < self.time => Time(time.0.saturating_sub(skew)),
-            _ => Time(time.0.saturating_add(skew)),
+        if self.arrived < self.time {
+            Time(time.0.saturating_sub(skew))
+        } else {
+            Time(time.0.saturating_add(skew))
         }
     }
 }

@@ -54,14 +54,13 @@ impl LockRequest {
         deadline: Time,
     ) -> Self {
         let Tag { number, attempt } = tag.unwrap_or(Tag::first(0));
-        let tagged = tag.is_some();
         let mut request = Self {
             lease,
             logged_since: since,
             logged_deadline: deadline,
             attempt,
             number,
-            tagged,
+            tagged: tag.is_some(),
             ..Self::default()
         };
         request.set_state(state);
@@ -76,7 +75,11 @@ impl LockRequest {
     }
 
     pub(crate) fn token(&self) -> Option<Token> {
-        Token::new(self.token_or_waiter).filter(|_| self.holding)
+        if self.holding {
+            Token::new(self.token_or_waiter)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn waiter_id(&self) -> Option<WaiterId> {
@@ -95,13 +98,16 @@ impl LockRequest {
         self.logged_deadline = until;
         // Without its tag, a released grant cannot be found by a late retry or cancellation, which
         // would cut its `min_hold` short (Minimum hold time 4).
-        self.tagged &= reason != EndReason::Released;
+        if reason == EndReason::Released {
+            self.tagged = false;
+        }
     }
 
     pub(super) fn set_state(&mut self, state: RequestState) {
-        (self.holding, self.token_or_waiter) = match state {
-            RequestState::Waiting(id) => (false, id.0),
-            RequestState::Holding(token) => (true, token.get()),
+        self.holding = matches!(state, RequestState::Holding(_));
+        self.token_or_waiter = match state {
+            RequestState::Waiting(id) => id.0,
+            RequestState::Holding(token) => token.get(),
         };
     }
 }

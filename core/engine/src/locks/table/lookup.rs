@@ -117,10 +117,10 @@ impl LockTable {
         match record {
             Record::WaiterGranted { key, waiter, .. }
             | Record::WaiterRetried { key, waiter, .. }
-            | Record::Dequeued { key, waiter } => self.find_by_state(
-                self.find_lock(key.as_ref())?,
-                RequestState::Waiting(*waiter),
-            ),
+            | Record::Dequeued { key, waiter } => {
+                let lock = self.find_lock(key.as_ref())?;
+                self.find_by_state(lock, RequestState::Waiting(*waiter))
+            }
             _ => None,
         }
     }
@@ -200,9 +200,12 @@ impl LockTable {
 
     /// Returns the mode of the last waiter of a lock, or else of its last holder.
     pub(in crate::locks) fn latest_mode(&self, lock: LockSlot) -> Mode {
-        let waiter = self.queue(lock).next_back();
-        let slot = waiter.or_else(|| Some(self.grants_of(lock, None).next_back()?.slot));
-        self.mode(slot.expect("idle locks are removed"))
+        if let Some(waiter) = self.queue(lock).next_back() {
+            return self.mode(waiter);
+        }
+
+        let holder = self.grants_of(lock, None).next_back();
+        self.mode(holder.expect("idle locks are removed").slot)
     }
 
     /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
@@ -244,13 +247,13 @@ impl LockTable {
         lock: LockSlot,
         id: RequestId,
     ) -> Option<RequestSlot> {
-        let matches = |slot: RequestSlot| {
+        if let Some(holder) = self.holder_set(lock).find_request(id, self.holder_keys()) {
+            return Some(holder);
+        }
+
+        let hash = self.hasher().local((lock, id));
+        self.waiters_by_request.find(hash, |slot| {
             self.requests[slot].lock == lock && self.request_id(slot) == Some(id)
-        };
-        let holders = self.holder_set(lock);
-        holders.find_request(id, self.holder_keys()).or_else(|| {
-            self.waiters_by_request
-                .find(self.hasher().local((lock, id)), matches)
         })
     }
 

@@ -15,36 +15,48 @@ impl LockTable {
         start: &MergePosition,
     ) -> impl Iterator<Item = (MergePosition, Option<Record>)> {
         // The parts that precede `start` begin beyond their last slot, so they are empty.
-        let (first_request, first_entry, tombstone) = match start {
-            MergePosition::Request(slot) => (slot.number(), 0, &SnapshotPosition::START),
-            MergePosition::Dedup(slot) => (u32::MAX, slot.number(), &SnapshotPosition::START),
-            MergePosition::Tombstone(position) => (u32::MAX, u32::MAX, position),
+        let first_request = match start {
+            MergePosition::Request(slot) => slot.number(),
+            MergePosition::Dedup(_) | MergePosition::Tombstone(_) => u32::MAX,
         };
-        let slots = (first_request..self.requests.end()).map(RequestSlot::new);
-        let requests = slots.map(move |slot| {
-            let record = self
-                .requests
-                .get(slot)
-                .and_then(|request| match request.token() {
-                    Some(token) => self.merge_record(now, GrantId { token, slot }),
-                    None => self.attempt_record(slot),
-                });
-            (MergePosition::Request(slot), record)
-        });
-        let finished =
-            self.dedup
-                .slots_from(DedupSlot::new(first_entry))
-                .map(move |(slot, entry)| {
-                    let record = entry.map(|entry| self.dedup_record(now, entry));
-                    (MergePosition::Dedup(slot), record)
-                });
-        let tombstones = self.tombstones.records_from(tombstone).map(|record| {
+        let first_entry = match start {
+            MergePosition::Request(_) => DedupSlot::new(0),
+            MergePosition::Dedup(slot) => *slot,
+            MergePosition::Tombstone(_) => DedupSlot::new(u32::MAX),
+        };
+        let first_tombstone = match start {
+            MergePosition::Request(_) | MergePosition::Dedup(_) => &SnapshotPosition::START,
+            MergePosition::Tombstone(position) => position,
+        };
+
+        let requests = (first_request..self.requests.end())
+            .map(RequestSlot::new)
+            .map(move |slot| (MergePosition::Request(slot), self.slot_record(now, slot)));
+
+        let finished = self
+            .dedup
+            .slots_from(first_entry)
+            .map(move |(slot, entry)| {
+                let record = entry.map(|entry| self.dedup_record(now, entry));
+                (MergePosition::Dedup(slot), record)
+            });
+
+        let tombstones = self.tombstones.records_from(first_tombstone).map(|record| {
             let position = self
                 .position_of(&record)
                 .expect("tombstones have positions");
             (MergePosition::Tombstone(position), Some(record))
         });
+
         requests.chain(finished).chain(tombstones)
+    }
+
+    /// Returns the record that merges the holder or waiter in `slot`, if there is one to merge.
+    fn slot_record(&self, now: Time, slot: RequestSlot) -> Option<Record> {
+        match self.requests.get(slot)?.token() {
+            Some(token) => self.merge_record(now, GrantId { token, slot }),
+            None => self.attempt_record(slot),
+        }
     }
 
     /// Returns the record that merges a grant into another table, unless the grant has expired.
@@ -60,13 +72,18 @@ impl LockTable {
     /// waits and has been retried.
     pub(crate) fn merge_attempt(&self, key: &Key, waiter: WaiterId) -> Option<Record> {
         let lock = self.find_lock(key.as_ref())?;
-        self.attempt_record(self.find_by_state(lock, RequestState::Waiting(waiter))?)
+        let slot = self.find_by_state(lock, RequestState::Waiting(waiter))?;
+        self.attempt_record(slot)
     }
 
     fn attempt_record(&self, slot: RequestSlot) -> Option<Record> {
         let attempt = self.requests[slot].attempt;
+        if attempt == 0 {
+            return None;
+        }
+
         Some(Record::DedupInserted {
-            request: self.request_id(slot).filter(|_| attempt > 0)?,
+            request: self.request_id(slot)?,
             user: self.owner(slot).user,
             attempt,
             age: Millis(0),

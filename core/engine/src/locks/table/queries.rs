@@ -74,11 +74,10 @@ impl LockTable {
     /// Returns a copy of every grant.
     #[cfg(any(test, feature = "test-util"))]
     pub fn grants(&self, now: Time) -> impl Iterator<Item = Grant> {
-        let grants = self
-            .requests
+        self.requests
             .iter()
-            .filter_map(|(slot, _)| self.grant_at(slot));
-        grants.map(move |grant| self.to_grant(now, grant))
+            .filter_map(|(slot, _)| self.grant_at(slot))
+            .map(move |grant| self.to_grant(now, grant))
     }
 
     /// Describes the oldest holder, which is the likeliest to be stuck, unless the key is free.
@@ -94,20 +93,24 @@ impl LockTable {
 
     pub(in crate::locks) fn blockers(&self, lock: LockSlot) -> Blockers {
         let is_semaphore = self.latest_mode(lock).limit().is_some();
-        Blockers {
-            oldest: self.grants_of(lock, None).next().filter(|_| !is_semaphore),
-            newest: self.grants_of(lock, None).next_back(),
-        }
+        let oldest = if is_semaphore {
+            None
+        } else {
+            self.grants_of(lock, None).next()
+        };
+        let newest = self.grants_of(lock, None).next_back();
+        Blockers { oldest, newest }
     }
 
     /// Returns whether one of a key's earlier blockers is unchanged.
     pub(in crate::locks) fn is_still_blocked(&self, earlier: Blockers) -> bool {
         let mut grants = [earlier.oldest, earlier.newest].into_iter().flatten();
-        let held = grants.find(|&grant| self.holds(grant));
-        held.is_some_and(|grant| {
-            self.blockers(self.requests[grant.slot].lock)
-                .overlaps(earlier)
-        })
+        let Some(held) = grants.find(|&grant| self.holds(grant)) else {
+            return false;
+        };
+
+        let lock = self.requests[held.slot].lock;
+        self.blockers(lock).overlaps(earlier)
     }
 
     /// Lists the holders of a key in token order, from the start or after a token.
@@ -157,11 +160,12 @@ impl LockTable {
         key: KeyRef<'_>,
         after: Option<QueueCursor>,
     ) -> impl Iterator<Item = WaiterRow<'a>> + use<'a> {
-        let first = after.map_or(0, |cursor| cursor.waiter.0.saturating_add(1));
+        let first_id = after.map_or(0, |cursor| cursor.waiter.0.saturating_add(1));
+        let first_position = after.map_or(1, |cursor| cursor.position + 1);
         self.find_lock(key)
             .into_iter()
-            .flat_map(move |lock| self.waiters_from(lock, WaiterId(first)))
-            .zip(after.map_or(1, |cursor| cursor.position + 1)..)
+            .flat_map(move |lock| self.waiters_from(lock, WaiterId(first_id)))
+            .zip(first_position..)
             .map(move |((slot, waiter), position)| WaiterRow {
                 position,
                 waited: now.since(self.since(slot)),

@@ -50,7 +50,8 @@ impl Queues {
         for (distance, (&front, &back)) in ends.take(MAX_POSITION_STEPS).enumerate() {
             if front == waiter {
                 return Some(distance as u32 + 1);
-            } else if back == waiter {
+            }
+            if back == waiter {
                 return Some((queue.len() - distance) as u32);
             }
         }

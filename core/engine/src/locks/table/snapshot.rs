@@ -47,8 +47,13 @@ impl LockTable {
     }
 
     pub(super) fn request_position(&self, key: &Key, state: RequestState) -> SnapshotPosition {
-        let (hash, key) = (self.hash(key.as_ref()), key.clone());
-        SnapshotPosition::Shard(hash.shard(), Some(RequestPosition { hash, key, state }))
+        let hash = self.hash(key.as_ref());
+        let request = RequestPosition {
+            hash,
+            key: key.clone(),
+            state,
+        };
+        SnapshotPosition::Shard(hash.shard(), Some(request))
     }
 
     pub(in crate::locks) fn shard_locks(
@@ -66,22 +71,37 @@ impl LockTable {
     ) -> impl Iterator<Item = Record> {
         // Durations count from the last record, so that the log continues the snapshot's time line.
         let now = self.clock.map_or(now, |clock| clock.arrived);
-        let (first, request) = match start {
+        let times = (*start == SnapshotPosition::START).then(|| self.time_records(now));
+
+        let (first_shard, first_request) = match start {
             SnapshotPosition::Shard(shard, request) => (*shard, request.as_ref()),
+            // The other positions follow the last shard.
             _ => (SHARDS, None),
         };
-        let shards = (first..SHARDS).flat_map(move |shard| {
-            self.shard_records(now, shard, request.filter(|_| shard == first))
+        let shards = (first_shard..SHARDS).flat_map(move |shard| {
+            let start = if shard == first_shard {
+                first_request
+            } else {
+                None
+            };
+            self.shard_records(now, shard, start)
         });
-        let elapsed = self.clock.map(|_| Record::Elapsed { micros: 0 });
+
+        let tombstones = self.tombstones.records_from(start);
+        times.into_iter().flatten().chain(shards).chain(tombstones)
+    }
+
+    /// Returns the records that rebuild the log's clock and the last restart of all leases.
+    fn time_records(&self, now: Time) -> impl Iterator<Item = Record> {
+        let elapsed = self
+            .clock
+            .is_some()
+            .then_some(Record::Elapsed { micros: 0 });
         let restart = self.restarted_at.map(|time| Record::LeasesRestarted {
             // Rounding up would shorten the leases.
             age: Millis(self.time(now).0.saturating_sub(time.0) / 1000),
         });
-        let times = elapsed.into_iter().chain(restart);
-        let prefix = times.filter(|_| *start == SnapshotPosition::START);
-        let tombstones = self.tombstones.records_from(start);
-        prefix.chain(shards).chain(tombstones)
+        elapsed.into_iter().chain(restart)
     }
 
     /// Returns the records that rebuild a shard, from its beginning or from the request `start`.
@@ -91,7 +111,34 @@ impl LockTable {
         shard: usize,
         start: Option<&'a RequestPosition>,
     ) -> impl Iterator<Item = Record> {
-        let dedup = start.is_none().then(|| self.dedup.shard(shard));
+        // The deduplication entries of a shard precede all of its requests.
+        let entries = start
+            .is_none()
+            .then(|| self.dedup.shard(shard))
+            .into_iter()
+            .flatten()
+            .map(move |entry| self.dedup_record(now, entry));
+
+        let requests = self
+            .sorted_locks(shard, start)
+            .flat_map(move |lock| {
+                let first = match start {
+                    Some(start) if start.key == self.locks[lock].key => start.state,
+                    _ => RequestState::Waiting(WaiterId(0)),
+                };
+                self.requests_from(lock, first)
+            })
+            .map(move |slot| self.to_record(now, slot));
+
+        entries.chain(requests)
+    }
+
+    /// Returns the locks of a shard in the order of their positions, from the lock of `start` on.
+    fn sorted_locks(
+        &self,
+        shard: usize,
+        start: Option<&RequestPosition>,
+    ) -> impl Iterator<Item = LockSlot> {
         let first = start.map(|start| (start.hash, &start.key));
         let mut locks = Vec::with_capacity(self.locks_by_key.shard(shard).len());
         for lock in self.locks_by_key.shard(shard) {
@@ -100,17 +147,12 @@ impl LockTable {
                 locks.push((*hash, lock));
             }
         }
+
         let key_of = |lock| &self.locks[lock].key;
-        locks.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key_of(a.1).cmp(key_of(b.1))));
-        let requests = locks.into_iter().flat_map(move |(_, lock)| {
-            let start = start.filter(|start| start.key == *key_of(lock));
-            let first = start.map_or(RequestState::Waiting(WaiterId(0)), |start| start.state);
-            self.requests_from(lock, first)
+        locks.sort_unstable_by(|&(a_hash, a), &(b_hash, b)| {
+            a_hash.cmp(&b_hash).then_with(|| key_of(a).cmp(key_of(b)))
         });
-        let entries = dedup.into_iter().flatten();
-        entries
-            .map(move |entry| self.dedup_record(now, entry))
-            .chain(requests.map(move |slot| self.to_record(now, slot)))
+        locks.into_iter().map(|(_, lock)| lock)
     }
 
     /// Returns the waiters and then the holders of a lock whose states are at least `first`.
@@ -119,12 +161,19 @@ impl LockTable {
         lock: LockSlot,
         first: RequestState,
     ) -> impl Iterator<Item = RequestSlot> {
-        let (waiters, after) = match first {
-            RequestState::Waiting(waiter) => (Some(self.waiters_from(lock, waiter)), None),
-            RequestState::Holding(token) => (None, Token::new(token.get() - 1)),
+        let waiters = match first {
+            RequestState::Waiting(waiter) => Some(self.waiters_from(lock, waiter)),
+            RequestState::Holding(_) => None,
         };
         let waiters = waiters.into_iter().flatten().map(|(slot, _)| slot);
-        waiters.chain(self.holder_set(lock).iter(after, self.holder_keys()))
+
+        let after = match first {
+            RequestState::Waiting(_) => None,
+            RequestState::Holding(token) => Token::new(token.get() - 1),
+        };
+        let holders = self.holder_set(lock).iter(after, self.holder_keys());
+
+        waiters.chain(holders)
     }
 
     pub(super) fn dedup_record(&self, now: Time, entry: DedupEntry) -> Record {
@@ -189,7 +238,7 @@ impl LockTable {
     /// Returns the contents in a canonical order, so that tests can compare tables.
     #[cfg(any(test, feature = "test-util"))]
     pub fn to_records(&self, now: Time) -> Vec<Record> {
-        let mut records = Vec::from_iter(self.records_from(now, &SnapshotPosition::START));
+        let mut records: Vec<_> = self.records_from(now, &SnapshotPosition::START).collect();
         records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
         records.push(Record::TermStarted { term: self.term() });
         // The sort is stable, so it preserves the order within a queue.
