@@ -16,8 +16,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+/// The maximum number of pending password checks.
 const MAX_CHECKS: usize = 256;
+/// The maximum number of connections that wait for those checks.
 const MAX_WAITING: usize = 16_384;
+
 // One source cannot use up either limit.
 const MAX_CHECKS_PER_SOURCE: usize = MAX_CHECKS / 4;
 const MAX_WAITING_PER_SOURCE: usize = MAX_WAITING / 4;
@@ -43,6 +46,7 @@ pub struct PasswordCheck {
 pub(crate) struct Login {
     /// `None` for an unrestricted client without a user.
     pub(crate) user: Option<Arc<User>>,
+    /// The hash of the client's credentials, or `None` if the node requires none.
     pub(crate) fingerprint: Option<CredentialHash>,
 }
 
@@ -54,6 +58,7 @@ enum Accepted {
     Hash(Arc<User>, Secret),
 }
 
+/// The result of [`Acl::authenticate`].
 pub(crate) enum AuthResult {
     Accepted(Login),
     Rejected,
@@ -63,6 +68,7 @@ pub(crate) enum AuthResult {
     Pending(Option<PasswordCheck>),
 }
 
+/// A password check that the driver has yet to complete.
 struct PendingCheck {
     id: u64,
     fingerprint: CredentialHash,
@@ -71,6 +77,7 @@ struct PendingCheck {
     /// Whether the users were reloaded after the check started.
     outdated: bool,
     source: IpAddr,
+    /// The connections that wait for the result, each with its source.
     waiting: Vec<(SocketId, IpAddr)>,
 }
 
@@ -121,8 +128,10 @@ impl Acl {
             .into_iter()
             .map(|user| (user.name().to_owned(), Arc::new(user)))
             .collect();
+
         let longest = self.users.values().max_by_key(|user| user.hashes().count());
         self.decoy_hashes = longest.map_or_else(Vec::new, |user| user.hashes().cloned().collect());
+
         self.rebuild();
     }
 
@@ -138,6 +147,7 @@ impl Acl {
                 self.cache(fingerprint, user.name(), hash);
             }
         }
+
         for user in self.users.values() {
             for credential in user.credentials() {
                 if let Credential::Password(password) = credential {
@@ -147,10 +157,12 @@ impl Acl {
                 }
             }
         }
+
         for secret in &self.secrets {
             let fingerprint = self.fingerprint(secret.as_bytes());
             self.accepted.insert(fingerprint, Accepted::SharedSecret);
         }
+
         for check in &mut self.checks {
             check.outdated = true;
         }
@@ -209,12 +221,14 @@ impl Acl {
         let Some(auth) = auth else {
             return AuthResult::Rejected;
         };
+
         match self.login(&self.fingerprint(auth)) {
             Some(login) => AuthResult::Accepted(login),
             None => self.start_check(socket, source_of(address), auth),
         }
     }
 
+    /// Starts a check of the password in `auth`, or joins a pending check of the same credentials.
     fn start_check(&mut self, socket: SocketId, source: IpAddr, auth: &[u8]) -> AuthResult {
         // If no user has a hash, there is nothing to check the password against.
         if self.decoy_hashes.is_empty() {
@@ -226,15 +240,18 @@ impl Acl {
         if self.too_many_waiting(source) {
             return AuthResult::Busy;
         }
+
         let fingerprint = self.fingerprint(auth);
         let mut checks = self.checks.iter_mut();
         if let Some(check) = checks.find(|check| check.fingerprint == fingerprint) {
             check.waiting.push((socket, source));
             return AuthResult::Pending(None);
         }
+
         if self.too_many_checks(source) {
             return AuthResult::Busy;
         }
+
         self.last_check_id += 1;
         let user = self.claimed_user(auth).cloned();
         let hashes = self.padded_hashes(user.as_deref());
@@ -246,6 +263,7 @@ impl Acl {
             source,
             waiting: vec![(socket, source)],
         });
+
         AuthResult::Pending(Some(PasswordCheck {
             id: self.last_check_id,
             password: Secret::new(&auth[colon + 1..]),
@@ -293,11 +311,15 @@ impl Acl {
     ) -> Option<(Vec<SocketId>, bool)> {
         let position = self.checks.iter().position(|check| check.id == id)?;
         let check = self.checks.remove(position);
+
         if let Some(user) = &check.user
             && let Some(hash) = matched.and_then(|index| user.hashes().nth(index))
         {
             self.cache(check.fingerprint, user.name(), hash.clone());
         }
+
+        // If the credentials were reloaded, the check may have used outdated hashes, so its failure
+        // is not final.
         let rejected = !self.accepted.contains_key(&check.fingerprint) && !check.outdated;
         let sockets = check.waiting.into_iter().map(|(socket, _)| socket);
         Some((sockets.collect(), rejected))

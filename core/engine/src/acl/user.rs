@@ -50,6 +50,7 @@ pub struct User {
     id: UserId,
     name: String,
     credentials: Vec<Credential>,
+    /// Indexed by [`Permission`].
     permissions: [bool; Permission::ALL.len()],
     key_prefixes: Option<Vec<Key>>,
     max_memory: Option<u64>,
@@ -129,6 +130,7 @@ impl User {
         ClientId(derive_id(&input))
     }
 
+    /// Returns whether the user has every permission on every key.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.key_prefixes.is_none() && !self.permissions.contains(&false)
     }
@@ -137,6 +139,7 @@ impl User {
         self.permissions[Permission::Lock as usize]
     }
 
+    /// Returns whether the user has a permission on `key`.
     pub(crate) fn can(&self, permission: Permission, key: KeyRef<'_>) -> bool {
         if !self.permissions[permission as usize] {
             return false;
@@ -193,6 +196,7 @@ impl User {
                 return Ok(());
             }
         };
+
         if allowed { Ok(()) } else { Err(message) }
     }
 
@@ -208,6 +212,8 @@ impl User {
         }
     }
 
+    /// Returns whether the user may renew or attach a grant. If `token` does not hold `key`, the
+    /// permission to lock the key is enough.
     fn can_renew(&self, table: &LockTable, key: KeyRef<'_>, token: Token) -> bool {
         if self.can(Permission::ReleaseOthers, key) {
             return true;

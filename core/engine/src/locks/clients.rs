@@ -80,6 +80,7 @@ impl Engine {
         let grace_end = now.after(self.config.reconnect_grace);
         let used_timer = self.connections.uses_disconnect_timer(connection);
         let owner = self.connections.close(connection, grace_end)?;
+
         if let Some(client) = owner.identity() {
             if used_timer {
                 self.disconnect_timers.closed(client, by);
@@ -88,10 +89,12 @@ impl Engine {
                 self.disconnect_timers.disconnected(now, client);
             }
         }
+
         self.observers.close(connection);
         if self.is_running() {
             self.unbind_closing(now, self.config.cleanup_batch_size as usize);
         }
+
         Some(owner)
     }
 
@@ -105,6 +108,7 @@ impl Engine {
         }
     }
 
+    /// Marks a grant as undelivered, so that it is revoked at `time`.
     pub(super) fn schedule_revocation(&mut self, now: Time, slot: RequestSlot, time: Time) {
         // A release proves that the grant was delivered.
         if self.is_active() && self.table.request(slot).retained != Some(EndReason::Released) {
@@ -147,9 +151,11 @@ impl Engine {
         let unchecked = std::iter::from_fn(|| self.connections.pop_unchecked(connection));
         let mut waiters: Vec<_> = unchecked.take(limit).collect();
         let examined = waiters.len();
+
         waiters.retain(|&slot| !allowed(self.table.key(slot).as_ref()));
         waiters.reverse();
         self.reject(now, waiters, RejectReason::Denied);
+
         examined
     }
 
@@ -158,6 +164,7 @@ impl Engine {
         for &slot in &waiters {
             self.complete(slot, WaitOutcome::Rejected(reason));
         }
+
         if reason != RejectReason::ShuttingDown {
             for slot in waiters {
                 self.finish(now, slot, EndedBy::Node);

@@ -5,7 +5,8 @@
 //! stays in the table until it is released or expires, because its client may still be working.
 //!
 //! A node that is cut off also keeps grants that no application uses. Such *abandoned* grants are
-//! visited last, so they outrank no real holder. They are not removed, because a node cannot be sure.
+//! visited last, so they outrank no real holder. They are not removed, because a node cannot be
+//! sure that they are unused.
 //!
 //! The decision is a record, so it survives a failover, and also the end of the winner's grant.
 
@@ -40,6 +41,7 @@ struct HolderScan {
     last: Option<Token>,
     /// The holders that were passed over, highest token first.
     abandoned: VecDeque<GrantId>,
+    /// The modes of the holders that keep their locks.
     winners: ModeUsage,
     winning_requests: BTreeSet<RequestId>,
     /// The client of the highest token, which the incidents name.
@@ -76,6 +78,7 @@ impl Engine {
         limit
     }
 
+    /// Starts a scan of a key, unless its holders are compatible.
     fn start_scan(&self, key: Key) -> Option<HolderScan> {
         let lock = self.table.find_lock(key.as_ref())?;
         if self.table.holder_set(lock).are_compatible() {
@@ -95,6 +98,7 @@ impl Engine {
     /// Returns the scan, unless its key has no holder left to visit.
     fn visit_next_holder(&mut self, now: Time, mut scan: HolderScan) -> Option<HolderScan> {
         let lock = self.table.find_lock(scan.key.as_ref())?;
+
         if let Some(grant) = self.table.grant_before(lock, scan.last) {
             scan.last = Some(grant.token);
             if self.is_abandoned(now, grant) {
@@ -103,6 +107,7 @@ impl Engine {
                 self.outrank(now, grant, EndCause::Outranked { by });
             }
         } else {
+            // Only the abandoned grants are left. They may have ended since they were passed over.
             let grant = scan.abandoned.pop_front()?;
             if self.table.holds(grant) {
                 let outranked_by = self.rank(now, grant, &mut scan);
@@ -111,6 +116,7 @@ impl Engine {
                 }
             }
         }
+
         Some(scan)
     }
 
@@ -123,6 +129,7 @@ impl Engine {
         if is_duplicate || self.has_ended(now, grant) {
             return None;
         }
+
         let mode = self.table.mode(grant.slot);
         scan.winners.add(mode);
         let owner = self.table.owner(grant.slot);
@@ -131,6 +138,7 @@ impl Engine {
             scan.winners.remove(mode);
             return Some(first.clone());
         }
+
         if let Some(id) = request {
             scan.winning_requests.insert(id);
         }
@@ -145,7 +153,8 @@ impl Engine {
             || self.conflicts.revived.contains(&token)
     }
 
-    /// Also covers a grant that an overdue timer or an unfinished merge has yet to remove.
+    /// Returns whether a grant is no longer valid. That includes one that an overdue timer or an
+    /// unfinished merge has yet to remove.
     fn has_ended(&self, now: Time, GrantId { token, slot }: GrantId) -> bool {
         let key = self.table.key(slot).as_ref();
         let owner = self.table.owner(slot);

@@ -32,6 +32,7 @@ enum ClientPresence {
     Disconnected(Time),
 }
 
+/// The requests of one client that have the option turned on.
 #[derive(Default)]
 struct ClientTimer {
     presence: ClientPresence,
@@ -49,6 +50,7 @@ impl ClientTimer {
     }
 }
 
+/// The timers of all clients. See the [module documentation](self).
 #[derive(Default)]
 pub(super) struct DisconnectTimers {
     /// The client and delay of each request that has used the option. A zero delay means that the
@@ -56,6 +58,7 @@ pub(super) struct DisconnectTimers {
     requests: BTreeMap<RequestSlot, (ClientIdentity, Millis)>,
     /// The clients that have a request with a nonzero delay.
     clients: BTreeMap<ClientIdentity, ClientTimer>,
+    /// The next deadline of each disconnected client.
     deadlines: BTreeSet<(Time, ClientIdentity)>,
 }
 
@@ -68,6 +71,7 @@ impl DisconnectTimers {
             Some(&current) if current == (client, delay) => return,
             _ => self.remove(slot),
         }
+
         self.requests.insert(slot, (client, delay));
         if delay > Millis(0) {
             self.clients.entry(client).or_default();
@@ -129,9 +133,11 @@ impl DisconnectTimers {
     #[cfg(any(test, feature = "test-util"))]
     pub(super) fn check_invariants(&self, is_valid: impl Fn(RequestSlot) -> bool) {
         assert!(self.requests.keys().all(|&slot| is_valid(slot)));
+
         let enabled = self.requests.values().filter(|(_, delay)| delay.0 > 0);
         let indexed = self.clients.values().map(|timer| timer.requests.len());
         assert_eq!(enabled.count(), indexed.sum::<usize>());
+
         let deadlines = self
             .clients
             .iter()
@@ -144,6 +150,7 @@ impl DisconnectTimers {
         let Some(timer) = self.clients.get_mut(&client) else {
             return;
         };
+
         if let Some(deadline) = timer.deadline() {
             self.deadlines.remove(&(deadline, client));
         }

@@ -14,12 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const REQUEST_BYTES: u64 = 1344;
 /// A key with several holders, or with an observer, has B-trees of its own.
 const INDEX_BYTES: u64 = 512;
+/// A key or a value has a copy in the table, in a snapshot and in the log.
 const COPIES: u64 = 3;
+
 /// A deduplication entry, or the tombstone of a stale release.
 pub(super) const HISTORY_ENTRY_BYTES: u64 = 256;
-/// Each of those two kinds may use this fraction of `max_memory`.
+/// Each of those two kinds may use `max_memory` divided by this.
 const HISTORY_DIVISOR: u64 = 16;
 const MAX_STALE_RELEASES: usize = 100_000;
+
 /// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
 /// eviction is a record, because the nodes may have different limits.
 pub(super) const EVICTIONS_PER_INSERT: usize = 2;
@@ -89,6 +92,7 @@ impl MemoryUsage {
 /// therefore displaces its own entries. `K` identifies an entry, and is ordered by age.
 pub(super) struct EvictionOrder<K> {
     by_user: BTreeMap<Option<UserId>, BTreeSet<K>>,
+    /// The users, ordered by their numbers of entries.
     by_count: BTreeSet<(usize, Option<UserId>)>,
 }
 
@@ -112,8 +116,10 @@ impl<K: Ord> EvictionOrder<K> {
     pub(super) fn remove(&mut self, user: Option<UserId>, entry: &K) {
         let entries = self.by_user.get_mut(&user).expect("the entry was inserted");
         self.by_count.remove(&(entries.len(), user));
+
         let removed = entries.remove(entry);
         debug_assert!(removed);
+
         if entries.is_empty() {
             self.by_user.remove(&user);
         } else {
@@ -121,6 +127,7 @@ impl<K: Ord> EvictionOrder<K> {
         }
     }
 
+    /// Returns the entry to evict next.
     pub(super) fn next(&self) -> Option<&K> {
         let (_, user) = self.by_count.last()?;
         self.by_user[user].first()

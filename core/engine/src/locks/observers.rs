@@ -44,6 +44,7 @@ impl ObserverKey {
 /// The observers of this node.
 #[derive(Default)]
 pub(crate) struct Observers {
+    /// The observers of each connection, by key and tag number.
     by_connection: BTreeMap<ConnectionId, BTreeMap<(Key, u64), PendingObserve>>,
     by_key: BTreeMap<Key, BTreeSet<ObserverKey>>,
     /// Observed keys whose leader may have changed.
@@ -94,11 +95,13 @@ impl Observers {
         if observers.is_empty() {
             self.by_connection.remove(&connection);
         }
+
         let entries = self.by_key.get_mut(&observer.key).expect("indexed by key");
         entries.remove(&ObserverKey::of(&observer));
         if entries.is_empty() {
             self.by_key.remove(&observer.key);
         }
+
         self.len -= 1;
         self.memory
             .remove(observer.user, observer_bytes(&observer.key));
@@ -156,14 +159,17 @@ impl Observers {
     pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<PendingObserve> {
         let key = self.changed.pop().or_else(|| self.pop_unchecked())?;
         let entries = self.by_key.get(&key)?;
+
         let leader = table.leader(key.as_ref()).map(|leader| leader.token);
         let mut ends = entries.first().into_iter().chain(entries.last());
         let outdated = *ends.find(|observer| observer.known != leader)?;
+
         // The key may have more outdated observers. They wait until the other keys have had a turn.
         self.changed.push(&key);
         self.remove(outdated.connection, key.as_ref(), outdated.number)
     }
 
+    /// Schedules a check of a record's key, if it has observers.
     pub(super) fn mark_changed(&mut self, record: &Record) {
         if let Some(key) = record.key()
             && self.by_key.contains_key(key)
@@ -172,10 +178,12 @@ impl Observers {
         }
     }
 
+    /// Schedules a check of every observed key.
     pub(super) fn mark_all_changed(&mut self) {
         self.unchecked = (self.len > 0).then_some(Bound::Unbounded);
     }
 
+    /// Returns the next key of the pass that [`Self::mark_all_changed`] started.
     fn pop_unchecked(&mut self) -> Option<Key> {
         let keys = (self.unchecked.take()?, Bound::Unbounded);
         let (key, _) = self.by_key.range(keys).next()?;

@@ -15,6 +15,7 @@ const KEYS_PER_CALL: usize = 1024;
 #[derive(Clone, Debug)]
 pub struct ListCursor {
     prefix: Box<[u8]>,
+    /// The last key that was visited.
     after: Option<Key>,
     next_shard: usize,
     /// The remaining matches of the previous shard, in descending order.
@@ -55,10 +56,12 @@ impl ListCursor {
                 }
                 self.after = Some(key);
             }
+
             let more = !self.buffer.is_empty() || self.next_shard < SHARDS;
             if !more || limit == 0 || examined >= KEYS_PER_CALL {
                 return more;
             }
+
             // Visiting a shard counts as one key, even if the shard is empty.
             let shard_size = self.fill_buffer(table);
             examined += 1 + shard_size;
@@ -81,12 +84,14 @@ impl ListCursor {
             .as_ref()
             .map(|key| (table.shard_of_key(key.as_ref()), key));
         let shard = self.next_shard.max(after.map_or(0, |(shard, _)| shard));
+
         let keys = table.shard_locks(shard).map(|lock| &lock.key);
         let size = keys.len();
         let matches =
             keys.filter(|&key| Some((shard, key)) > after && key.bytes().starts_with(&self.prefix));
         self.buffer.extend(matches.cloned());
         self.buffer.sort_unstable_by(|a, b| b.cmp(a));
+
         self.next_shard = shard + 1;
         size
     }

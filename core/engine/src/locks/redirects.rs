@@ -19,6 +19,7 @@ struct PendingRedirects {
 }
 
 impl PendingRedirects {
+    /// Removes a waiter and returns its reply, or `None` if it is not among the remaining ones.
     fn redirect(&mut self, current: &LockTable, slot: RequestSlot) -> Option<WaitCompletion> {
         let table = self.table.as_deref().unwrap_or(current);
         let connection = self.waiters.remove(slot)?;
@@ -32,6 +33,7 @@ impl PendingRedirects {
     }
 }
 
+/// The demotions that have waiters left, oldest first.
 #[derive(Default)]
 pub(super) struct Redirects {
     demotions: VecDeque<PendingRedirects>,
@@ -60,6 +62,7 @@ impl Redirects {
             if let Some(slot) = demotion.waiters.first() {
                 return demotion.redirect(current, slot);
             }
+
             let finished = self.demotions.pop_front()?;
             if let Some(table) = finished.table {
                 garbage.push(Garbage::new(table));
@@ -84,6 +87,8 @@ impl Redirects {
         }
     }
 
+    /// Keeps the table that the engine has just replaced, for the demotions whose waiters are in
+    /// it.
     pub(super) fn table_replaced(&mut self, old: &Arc<LockTable>) {
         for demotion in &mut self.demotions {
             if demotion.table.is_none() {

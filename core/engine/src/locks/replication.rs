@@ -36,6 +36,7 @@ impl Engine {
         let payload = self
             .has_records()
             .then(|| Bytes::copy_from_slice(&self.records));
+
         self.records.clear();
         self.records.shrink_to(RETAINED_RECORD_BYTES);
         payload
@@ -50,6 +51,7 @@ impl Engine {
         if self.is_active() {
             return Err(RecordError::Inconsistent);
         }
+
         for record in record::decode(payload) {
             let record = record?;
             self.redirect_changed_waiter(&record);
@@ -62,8 +64,10 @@ impl Engine {
     pub fn install(&mut self, table: LockTable) {
         self.demote();
         self.records.clear();
+
         let old = Arc::new(std::mem::replace(&mut self.table, table));
         self.redirects.table_replaced(&old);
+        // A table that needs a seed has no keys, so it is cheap to drop here.
         if !old.needs_seed() {
             self.discard(old);
         }

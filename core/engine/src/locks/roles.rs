@@ -34,6 +34,7 @@ impl Engine {
         self.tokens.has_term()
     }
 
+    /// Returns whether the engine is active and not paused.
     pub(super) fn is_running(&self) -> bool {
         self.is_active() && !self.paused
     }
@@ -54,6 +55,7 @@ impl Engine {
         self.paused = false;
         // The table may have changed while the engine was inactive.
         self.observers.mark_all_changed();
+
         if self.table.needs_seed() {
             self.commit(now, Record::Seeded { seed: self.seed });
         }
@@ -61,11 +63,13 @@ impl Engine {
         if leases == Leases::Restart {
             self.commit(now, Record::LeasesRestarted { age: Millis(0) });
         }
+
         self.inherited = Inherited {
             slots: 0..self.table.requests().end(),
             grace_end: now.after(grace),
         };
         self.adopt_inherited(now, self.config.cleanup_batch_size as usize);
+
         Ok(())
     }
 
@@ -78,11 +82,13 @@ impl Engine {
             let Some(request) = self.table.requests().get(slot) else {
                 continue;
             };
+
             let is_grant = request.token().is_some();
             if is_grant {
                 // The previous active node may have failed during a merge.
                 self.check_for_conflict(slot);
             }
+
             // Requests since the promotion may have renewed, retried or replaced it.
             if self.timers.is_set(slot) || self.connections.is_bound(slot) {
                 continue;
@@ -109,6 +115,7 @@ impl Engine {
         if !self.is_active() {
             return;
         }
+
         for completion in &mut self.completions {
             if let WaitOutcome::Granted(_) = completion.outcome {
                 completion.outcome = WaitOutcome::Redirected;
@@ -116,9 +123,12 @@ impl Engine {
         }
         self.redirects.push(self.connections.take_waiters());
         self.redirect_waiters();
+
         self.tokens = TokenAllocator::default();
         self.inherited = Inherited::default();
         self.paused = false;
+
+        // These can be as large as the table, so the caller drops them outside of the step.
         let local_state = (
             take(&mut self.timers),
             take(&mut self.revocations),

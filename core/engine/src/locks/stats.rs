@@ -20,6 +20,7 @@ impl HolderCounts {
         self.exclusive + self.shared + self.permit
     }
 
+    /// Returns the count for the holders in `mode`.
     pub(super) fn of(&mut self, mode: Mode) -> &mut u64 {
         match mode {
             Mode::Shared => &mut self.shared,
@@ -80,6 +81,7 @@ const BUCKETS: usize = u64::BITS as usize;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Histogram {
     counts: [u64; BUCKETS],
+    /// The sum of the samples.
     micros: u64,
 }
 

@@ -11,8 +11,8 @@ use crate::time::Time;
 /// because it creates no record and no reply.
 const BACKLOG_FILL_RATIO: usize = 64;
 
-/// If the timers of requests use up their budget, the other kinds of timers still get this fraction
-/// of it.
+/// If the timers of requests use up their budget, the other kinds of timers get that budget divided
+/// by this.
 const OTHER_TIMERS_DIVISOR: usize = 4;
 
 impl Engine {
@@ -24,6 +24,7 @@ impl Engine {
         if self.has_postponed_work() {
             return Some(Time::IMMEDIATELY);
         }
+
         let dedup = self.next_dedup_expiry().map(|(deadline, _)| deadline);
         let disconnect = self.disconnect_timers.next_deadline();
         let deadlines = [self.timers.next_deadline(), disconnect, dedup];
@@ -36,6 +37,7 @@ impl Engine {
         if !self.is_running() {
             return false;
         }
+
         self.resume_postponed_work(now, &mut budget);
         self.expire_requests(now, &mut budget);
         self.expire_disconnected_holders(now, &mut budget);
@@ -111,6 +113,7 @@ impl Engine {
         }
     }
 
+    /// Ends a request whose timer has fired.
     fn expire(&mut self, now: Time, slot: RequestSlot) {
         let request = self.table.request(slot);
         // A waiter's timer may be the end of its grace period or of a retry's wait instead.
@@ -119,6 +122,7 @@ impl Engine {
                 || self.table.deadline(slot).min(self.revocation_time(slot)) <= now,
             "a timer would end a grant early"
         );
+
         match request.state() {
             // Its end was counted and reported when it was retained.
             RequestState::Holding(_) if request.retained.is_some() => {}
@@ -140,6 +144,7 @@ impl Engine {
                 self.complete(slot, WaitOutcome::TimedOut);
             }
         }
+
         self.finish(now, slot, EndedBy::Node);
     }
 
@@ -147,6 +152,7 @@ impl Engine {
     fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
         self.counters.expired += 1;
         self.report_end(grant.slot, cause);
+
         // The client never received this grant, so `min_hold` does not apply (Minimum hold time 4).
         if self.revocations.contains_key(&grant.slot) {
             self.finish(now, grant.slot, EndedBy::Node);
@@ -161,6 +167,7 @@ impl Engine {
         Some((deadline, entry.request))
     }
 
+    /// Returns when an undelivered grant will be revoked, or `Time::NEVER` for any other request.
     pub(super) fn revocation_time(&self, slot: RequestSlot) -> Time {
         self.revocations.get(&slot).copied().unwrap_or(Time::NEVER)
     }

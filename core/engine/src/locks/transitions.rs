@@ -43,6 +43,7 @@ impl Engine {
         self.append(now, hash, record)
     }
 
+    /// Encodes a record for the log and applies it, without logging the time first.
     pub(super) fn append(
         &mut self,
         now: Time,
@@ -50,14 +51,17 @@ impl Engine {
         record: Record,
     ) -> Option<RequestSlot> {
         debug_assert!(self.is_active());
+
         record.encode(&mut self.records);
         self.observers.mark_changed(&record);
         self.redirect_changed_waiter(&record);
+
         self.table
             .apply_hashed(now, hash, record)
             .expect("the record was derived from this table")
     }
 
+    /// Redirects a waiter from before a demotion, if `record` is about to change it.
     #[inline(always)]
     pub(super) fn redirect_changed_waiter(&mut self, record: &Record) {
         if self.has_redirects() {
@@ -77,6 +81,7 @@ impl Engine {
                 && !self.connections.is_bound(slot),
             "the slot's previous request was not cleaned up"
         );
+
         self.set_timer(now, slot, Time::NEVER);
         slot
     }
@@ -90,6 +95,7 @@ impl Engine {
         }
     }
 
+    /// Ends a grant, but keeps its key held until its `min_hold` has elapsed.
     pub(super) fn retain_grant(&mut self, now: Time, grant: GrantId, reason: EndReason) {
         let GrantId { token, slot } = grant;
         let request = self.table.request(slot);
@@ -97,6 +103,7 @@ impl Engine {
         let id = self.table.request_id(slot);
         let attempt = request.attempt;
         let key = self.table.key(slot).clone();
+
         self.settle_grant(now, slot, reason.into());
         self.disconnect_timers.remove(slot);
         self.commit(now, Record::Retained { key, token, reason });
@@ -128,11 +135,13 @@ impl Engine {
         self.serve_queue(now, lock);
     }
 
+    /// Like [`Self::finish`], but leaves it to the caller to serve the queue.
     pub(super) fn remove_request(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
         let id = self.table.request_id(slot);
         let attempt = request.attempt;
         let user = self.table.owner(slot).user;
+
         // Only `Released` leaves a tombstone (Clustering 14). A grant that was released during its
         // `min_hold` gets one now: any earlier, and a merge would have freed the key.
         let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
@@ -142,12 +151,14 @@ impl Engine {
             RequestState::Holding(token) if released => Record::Released { key, token },
             RequestState::Holding(token) => Record::Expired { key, token },
         };
+
         if request.token().is_some() {
             self.settle_grant(now, slot, by);
         }
         self.timers.cancel(slot);
         self.disconnect_timers.remove(slot);
         self.connections.unbind(slot);
+
         self.commit_hashed(now, hash, record);
         self.remember_attempt(now, user, id, attempt);
     }
@@ -172,6 +183,7 @@ impl Engine {
                     }
                 }
             }
+
             if self.completions.len() + dropped >= self.config.cleanup_batch_size as usize {
                 self.serve_queue_later(lock);
                 return;
@@ -187,12 +199,14 @@ impl Engine {
         latest > Some(self.table.request(slot).attempt)
     }
 
+    /// Leaves a queue to [`Self::handle_timeout`], if its first waiter could be granted the key.
     pub(super) fn serve_queue_later(&mut self, lock: LockSlot) {
         if let Some(waiter) = self.table.grantable_waiter(lock) {
             self.stalled.push(self.table.key(waiter));
         }
     }
 
+    /// Turns the first waiter of a key into a holder. The caller sends the reply.
     pub(super) fn grant_to_waiter(
         &mut self,
         now: Time,
@@ -201,13 +215,16 @@ impl Engine {
         let token = self.allocate_token()?;
         let request = self.table.request(slot);
         let waiter = request.waiter_id().expect("the request is in a queue");
+
         let waited_micros = now.0.saturating_sub(self.table.since(slot).0);
         self.wait_times.record(waited_micros);
         self.record_granted_wait(now, slot);
+
         let (hash, key) = self.table.hashed_key(slot);
         self.commit_hashed(now, hash, Record::WaiterGranted { key, waiter, token });
         self.connections.unbind(slot);
         self.set_timer(now, slot, Time::NEVER);
+
         self.counters.granted += 1;
         self.counters.waiter_grants += 1;
         Ok(GrantId { token, slot })
@@ -231,6 +248,7 @@ impl Engine {
         let GrantId { token, slot } = grant;
         // A retained grant's deadline is the end of its `min_hold`, which no renewal may move.
         debug_assert!(self.table.holds(grant) && self.table.request(slot).retained.is_none());
+
         let requested = now.after(remaining);
         if requested >= self.table.deadline_without_restart(slot) {
             // Record even a renewal that a restart of leases covers, because this node's merge
@@ -240,6 +258,7 @@ impl Engine {
             } else {
                 lease
             };
+
             let (hash, key) = self.table.hashed_key(slot);
             let record = Record::Renewed {
                 key,
@@ -249,6 +268,7 @@ impl Engine {
             };
             self.commit_hashed(now, hash, record);
         }
+
         self.set_timer(now, slot, self.revocation_time(slot));
     }
 
@@ -276,6 +296,7 @@ impl Engine {
             age: Millis(0),
         };
         self.commit(now, record);
+
         let capacity = dedup_capacity(self.config.max_memory);
         for _ in 0..EVICTIONS_PER_INSERT {
             if let Some(request) = self.table.excess_dedup_entry(capacity) {

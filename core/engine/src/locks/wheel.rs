@@ -17,7 +17,9 @@ use crate::time::Time;
 use std::num::NonZeroU64;
 
 const MICROS_PER_TICK: u64 = 1000;
+/// The base-2 logarithm of the number of ticks in a block.
 const BLOCK_BITS: u32 = 12;
+/// The base-2 logarithm of the number of ticks in an era.
 const ERA_BITS: u32 = 23;
 
 const TICK_LEVEL: usize = 0;
@@ -83,13 +85,16 @@ impl Linked for WheelTimer {
     }
 }
 
+/// The timers of requests. See the [module documentation](self).
 pub(super) struct TimingWheel {
     /// The current tick. All earlier timers have been popped or are in the backlog.
     cursor: u64,
     /// The queue of the backlog whose turn is next.
     turn: u64,
     timers: SparseVec<RequestSlot, WheelTimer>,
+    /// The buckets of all levels, laid out according to [`OFFSETS`].
     buckets: Box<[List]>,
+    /// The buckets that are not empty.
     occupied: BitSet,
 }
 
@@ -124,6 +129,7 @@ impl TimingWheel {
     /// Sets or replaces the timer of `slot`.
     pub(super) fn set(&mut self, now: Time, slot: RequestSlot, deadline: Time) {
         self.cancel(slot);
+
         // Skip idle time, so that the level depends on the distance from `now`.
         let current = now.0 / MICROS_PER_TICK;
         if current >> BLOCK_BITS > self.block()
@@ -131,6 +137,7 @@ impl TimingWheel {
         {
             self.cursor = current;
         }
+
         if tick_of(deadline) <= MAX_TICK {
             self.insert(slot, tick_of(deadline));
         }
@@ -140,6 +147,7 @@ impl TimingWheel {
         let Some(bucket) = self.timers.get(slot).map(WheelTimer::bucket) else {
             return;
         };
+
         self.buckets[bucket].remove(&mut self.timers, slot);
         self.timers.remove(slot);
         if self.buckets[bucket].is_empty() {
@@ -153,6 +161,7 @@ impl TimingWheel {
         let Some(queue) = self.first_occupied(BACKLOG, self.turn) else {
             return self.pop_earliest(now, budget);
         };
+
         *budget = budget.checked_sub(1)?;
         self.turn = queue + 1;
         let slot = self.buckets[bucket_of(BACKLOG, queue)].first()?;
@@ -172,6 +181,7 @@ impl TimingWheel {
         }
     }
 
+    /// Like [`Self::pop`], but ignores the backlog.
     fn pop_earliest(&mut self, now: Time, budget: &mut usize) -> Option<RequestSlot> {
         let current = now.0 / MICROS_PER_TICK;
         while *budget > 0 {
@@ -185,6 +195,9 @@ impl TimingWheel {
                 *budget -= 1;
                 return Some(slot);
             }
+
+            // Nothing in the current block is due. Move on to the next block with work, but not
+            // beyond the present.
             let Some(block) = self
                 .next_block()
                 .filter(|&block| block <= current >> BLOCK_BITS)
@@ -193,6 +206,7 @@ impl TimingWheel {
                 self.cascade(budget);
                 break;
             };
+
             // A block must be in level 0 completely before the cursor enters it.
             self.cursor = self.cursor.max((block - 1) << BLOCK_BITS);
             let is_complete = self.cascade(budget);
@@ -212,6 +226,8 @@ impl TimingWheel {
         if is_cascading || self.has_backlog() {
             return Some(Time(0));
         }
+
+        // A block or an era needs attention one period early, when it starts to cascade.
         let block = self.first_block().map(|block| (block - 1) << BLOCK_BITS);
         let era = self.first_era().map(|era| (era - 1) << ERA_BITS);
         let tick = [self.first_tick(), block, era]
@@ -225,10 +241,12 @@ impl TimingWheel {
         self.occupied.first_from(OFFSETS[BACKLOG]).is_some()
     }
 
+    /// Adds a timer to the lowest level that covers its tick.
     fn insert(&mut self, slot: RequestSlot, tick: u64) {
         let due = tick.max(self.cursor);
         let block = due >> BLOCK_BITS;
         let era = due >> ERA_BITS;
+
         let bucket = if block <= self.block() + 1 {
             bucket_of(TICK_LEVEL, due)
         } else if era <= self.era() + 1 {
@@ -255,6 +273,7 @@ impl TimingWheel {
                     return false;
                 }
                 *budget -= 1;
+
                 let tick = self.timers[slot].tick();
                 self.cancel(slot);
                 self.insert(slot, tick);
@@ -263,6 +282,8 @@ impl TimingWheel {
         true
     }
 
+    /// Returns the buckets of the next era and of the next block, in the order in which they
+    /// cascade.
     fn cascading(&self) -> [usize; 2] {
         [
             bucket_of(ERA_LEVEL, self.era() + 1),
@@ -304,6 +325,8 @@ impl TimingWheel {
         let offset = OFFSETS[level];
         let size = SIZES[level];
         let start = bucket_of(level, from);
+
+        // The buckets of a level form a ring, so the search wraps around to the first one.
         let search = |start| {
             self.occupied
                 .first_from(start)

@@ -2,6 +2,7 @@
 
 const WORD: usize = u64::BITS as usize;
 
+/// A set of small integers, which grows to fit its highest member.
 #[derive(Default)]
 pub(crate) struct BitSet {
     words: Vec<u64>,
@@ -35,6 +36,7 @@ impl BitSet {
         let Some(word) = self.words.get_mut(index) else {
             return;
         };
+
         *word &= !(1 << (member % WORD));
         if *word == 0
             && let Some(summary) = &mut self.summary
@@ -56,6 +58,7 @@ impl BitSet {
             index = self.summary.as_ref()?.first_from(index + 1)?;
             word = self.words[index];
         }
+
         Some(index * WORD + word.trailing_zeros() as usize)
     }
 }

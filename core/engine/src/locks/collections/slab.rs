@@ -8,6 +8,7 @@ use std::ops::{Index, IndexMut};
 /// Large enough for the allocator to map pages separately, so that freeing one shrinks the process.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// The values of a range of consecutive slots.
 struct Page<T> {
     /// Has no storage while `len` is 0.
     values: Vec<Option<T>>,
@@ -50,6 +51,7 @@ impl<S: Slot, T> SparseVec<S, T> {
     /// Fills a vacant slot.
     pub(crate) fn insert(&mut self, slot: S, value: T) {
         debug_assert!(self.get(slot).is_none());
+
         let index = slot.index() / Self::PAGE_LEN;
         while self.pages.len() <= index {
             self.pages.push(Page {
@@ -57,12 +59,14 @@ impl<S: Slot, T> SparseVec<S, T> {
                 len: 0,
             });
         }
+
         let page = &mut self.pages[index];
         if page.len == 0 {
             page.values = std::mem::take(&mut self.spare);
             page.values
                 .reserve_exact(Self::PAGE_LEN - page.values.len());
         }
+
         let offset = slot.index() % Self::PAGE_LEN;
         if page.values.len() <= offset {
             page.values.resize_with(offset + 1, || None);
@@ -78,6 +82,7 @@ impl<S: Slot, T> SparseVec<S, T> {
         let value = page.values[slot.index() % Self::PAGE_LEN].take();
         page.len -= 1;
         self.len -= 1;
+
         if page.len == 0 {
             self.spare = std::mem::take(&mut page.values);
         }
@@ -142,9 +147,11 @@ impl<S: Slot, T> Slab<S, T> {
             .first_from(self.search_from as usize)
             .map_or(self.end, |index| index as u32);
         let slot = S::new(number);
+
         self.vacant.remove(slot.index());
         self.search_from = number + 1;
         self.end = self.end.max(number + 1);
+
         self.values.insert(slot, value);
         slot
     }

@@ -3,8 +3,8 @@
 //! Totals cannot show a stuck or overloaded key, because it disappears among the busy ones. This
 //! table is local to the active node, and changes only when a wait ends.
 //!
-//! It is a set-associative cache: a key belongs to the set of its hash shard, and replaces the least
-//! important entry there. That bounds both the memory and the cost of a wait. Clients cannot
+//! It is a set-associative cache: a key belongs to the set of its hash shard, and replaces the
+//! least important entry there. That bounds both the memory and the cost of a wait. Clients cannot
 //! predict the hash, but a listing reveals which keys share a shard; see `docs/security.md`.
 
 mod recent;
@@ -30,6 +30,7 @@ const FAILURE_RANK: u64 = 8;
 const RESERVED_FOR_STUCK: usize = ENTRIES_PER_SET / 2;
 /// The least rank of a key that may be stuck, once a set has more of them.
 const STUCK_RANK: u64 = 2 * FAILURE_RANK;
+
 /// The maximum number of a key's present waiters whose time is added to its total.
 const COUNTED_WAITERS: usize = 1000;
 
@@ -82,6 +83,7 @@ pub struct ContendedKey {
     pub held_for: Option<Millis>,
 }
 
+/// The statistics of one key in the cache.
 struct Entry {
     hash: Hash32,
     key: Key,
@@ -123,6 +125,7 @@ impl Contention {
         if self.sets.is_empty() {
             self.sets.resize_with(SHARDS, Vec::new);
         }
+
         let (hash, key) = table.hashed_key(waiter);
         let set = &mut self.sets[hash.shard()];
         if let Some(index) = set
@@ -131,6 +134,7 @@ impl Contention {
         {
             return &mut set[index];
         }
+
         let entry = Entry {
             hash,
             key,
@@ -141,6 +145,7 @@ impl Contention {
             set.push(entry);
             return set.last_mut().expect("the set is not empty");
         }
+
         let victim = entry_to_replace(set, now, table);
         *victim = entry;
         victim
@@ -181,6 +186,7 @@ impl Engine {
         if self.table.request(waiter).campaign {
             return;
         }
+
         let entry = self.contention.entry(now, &self.table, waiter);
         entry.recent.record_grant(now, self.table.since(waiter));
         if let Some(streak) = &mut entry.streak {
@@ -193,13 +199,16 @@ impl Engine {
         let table = &self.table;
         let request = table.request(waiter);
         let key = table.key(waiter);
+
         // A leader is meant to keep its key, however long the other candidates wait.
         if request.campaign && table.leader(key.as_ref()).is_some() {
             return;
         }
+
         self.counters.failed_waits[how as usize] += 1;
         let entry = self.contention.entry(now, table, waiter);
         entry.recent.record_failure(now, table.since(waiter));
+
         let wait = FailedWait {
             how,
             waited: now.since(table.since(waiter)),
@@ -242,9 +251,11 @@ impl Engine {
             ranked.select_nth_unstable_by_key(limit, |(totals, _)| Reverse(totals.micros));
             ranked.truncate(limit);
         }
+
         let mut keys: Vec<_> = ranked.iter().map(|(_, key)| *key).chain(queued).collect();
         keys.sort_unstable();
         keys.dedup();
+
         let mut rows: Vec<_> = keys.iter().map(|key| self.describe(now, key)).collect();
         rows.sort_by_key(|row| Reverse(row.recent.micros));
         rows
@@ -253,6 +264,8 @@ impl Engine {
     fn describe(&self, now: Time, key: &Key) -> ContendedKey {
         let table = &self.table;
         let mut recent = self.contention.recent(now, table, key);
+
+        // The recorded totals cover only the waits that have ended.
         if let Some(lock) = table.find_lock(key.as_ref()) {
             for waiter in table.queue(lock).take(COUNTED_WAITERS) {
                 if !table.request(waiter).campaign {
@@ -260,6 +273,7 @@ impl Engine {
                 }
             }
         }
+
         ContendedKey {
             key: key.clone(),
             recent,

@@ -45,6 +45,7 @@ impl RecentWaits {
         self.record(now, since).failed += 1;
     }
 
+    /// Adds the duration of a wait to the present minute, and returns that minute's totals.
     fn record(&mut self, now: Time, since: Time) -> &mut WaitTotals {
         let outdated = self.outdated(now);
         if outdated > 0 {
@@ -52,6 +53,7 @@ impl RecentWaits {
             self.minutes[..outdated].fill(WaitTotals::default());
             self.latest = now.0 / MICROS_PER_MINUTE;
         }
+
         self.minutes[0].add_time(now, since);
         &mut self.minutes[0]
     }

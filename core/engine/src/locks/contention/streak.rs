@@ -1,8 +1,8 @@
 //! Decides whether the waits for one key keep failing, and why. Two detectors see every failure:
 //!
 //! - [`Stuck`] follows the failures behind one holder. No wait succeeds there, so few are enough.
-//! - [`Overload`] follows them across holders. The key may then merely be busy, so the failures must
-//!   be a noticeable share of both the waits and the time.
+//! - [`Overload`] follows them across holders. The key may then merely be busy, so the failures
+//!   must be a noticeable share of both the waits and the time.
 
 use super::WaitFailure;
 use crate::locks::LockTable;
@@ -15,15 +15,18 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 /// A streak becomes an incident when it is this long.
 const REPORT_AFTER: Millis = Millis(60_000);
 
-/// The longest time between two failures behind one holder. A scheduled job fails only once per run.
+/// The longest time between two failures behind one holder. A scheduled job fails only once per
+/// run.
 const MAX_STUCK_GAP: Millis = Millis(15 * 60_000);
 /// The evidence for a stuck holder: two timeouts, or other failures in six different seconds. A
-/// waiter that leaves says less than one that times out, because its process may just be restarting.
+/// waiter that leaves is weaker evidence than one that times out, because its process may just be
+/// restarting.
 const STUCK_EVIDENCE: u32 = 6;
 const TIMEOUT_EVIDENCE: u32 = 3;
 
 /// The longest time between two failures in an overload. It covers a stampede once a minute.
 const MAX_OVERLOAD_GAP: Millis = Millis(90_000);
+/// The least duration of a sample, until the failures have been reported.
 const MIN_SAMPLE_TIME: Millis = Millis(20_000);
 /// One burst of failures fills only one sample, so it is no overload.
 const MIN_SAMPLES: u32 = 2;
@@ -76,6 +79,7 @@ struct Stuck {
     blockers: Blockers,
     first: Time,
     last: Time,
+    /// The sum of the failures' evidence, up to [`STUCK_EVIDENCE`].
     evidence: u32,
 }
 
@@ -92,12 +96,14 @@ impl Stuck {
     /// Adds a failure, and returns whether the holder has just become reportable.
     fn extend(&mut self, now: Time, wait: FailedWait) -> bool {
         let was_reportable = self.length() >= REPORT_AFTER;
+
         let is_new_second = now.0 / MICROS_PER_SECOND != self.last.0 / MICROS_PER_SECOND;
         if wait.how == WaitFailure::TimedOut || is_new_second {
             self.evidence = STUCK_EVIDENCE.min(self.evidence + wait.evidence());
         }
         self.blockers = wait.blockers;
         self.last = now;
+
         !was_reportable && self.length() >= REPORT_AFTER
     }
 
@@ -166,13 +172,16 @@ impl Overload {
         if elapsed < min_time {
             return false;
         }
+
         let sample = std::mem::take(&mut self.sample);
         if !sample.shows_overload(elapsed) {
             *self = Self::new(now);
             return false;
         }
+
         self.complete_samples = self.complete_samples.saturating_add(1);
         self.sampled_until = now;
+
         let is_new = !self.is_reported && self.length() >= REPORT_AFTER;
         self.is_reported |= is_new;
         is_new
@@ -212,11 +221,14 @@ impl FailureStreak {
         } else {
             self.overload = Overload::new(now);
         }
+
         if self.failed_within(now, MAX_STUCK_GAP) && self.stuck.blockers.overlaps(wait.blockers) {
             let is_stuck = self.stuck.extend(now, wait);
             self.overload.is_reported |= is_stuck;
             return is_stuck.then_some(FailureCause::StuckHolder);
         }
+
+        // The holder has changed, or the last failure is too long ago.
         self.stuck = Stuck::new(now, wait);
         let is_overloaded = self.overload.end_sample(now);
         is_overloaded.then_some(FailureCause::Overloaded)

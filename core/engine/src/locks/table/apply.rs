@@ -38,9 +38,11 @@ impl LockTable {
         record: Record,
     ) -> Result<Option<RequestSlot>, RecordError> {
         debug_assert_eq!(hash, self.hash_for(&record));
+
         // In Raft mode, deadlines are stored on the log's time line, whenever the record arrives.
         let arrived = now;
         let now = self.time(arrived);
+
         match record {
             Record::Elapsed { micros } => {
                 let clock = self.clock.get_or_insert(LogClock::starting_at(arrived));
@@ -142,6 +144,7 @@ impl LockTable {
                     .ok_or(Inconsistent)?;
             }
         }
+
         Ok(None)
     }
 
@@ -157,10 +160,12 @@ impl LockTable {
             self.apply(now, record)?;
             return Ok(());
         }
+
         let position = self.position_of(&record);
         if position.is_some_and(|position| position >= *loaded) {
             return Ok(());
         }
+
         // Two records also create something at a later position. If that is not loaded yet, only
         // the removal applies, or the later chunk would add a duplicate.
         let hash = self.hash_for(&record);
@@ -187,12 +192,14 @@ impl LockTable {
         }
         // The indexes and the order of a snapshot depend on the seed.
         ensure(other.seed == self.metadata.seed || self.needs_seed())?;
+
         self.cluster_id = other.seed.map(|seed| SeededHasher(seed).cluster_id());
         let own = &mut self.metadata;
         own.seed = other.seed;
         own.term = own.term.max(other.term);
         own.highest_token = own.highest_token.max(other.highest_token);
         own.last_waiter = own.last_waiter.max(other.last_waiter);
+
         Ok(())
     }
 
@@ -205,16 +212,19 @@ impl LockTable {
         let state = RequestState::Holding(grant.token);
         let lock = self.find_or_add_lock(hash, grant.key);
         ensure(self.find_by_state(lock, state).is_none())?;
+
         let since = before(now, grant.age);
         let deadline = now.after(grant.remaining);
         let mut request = LockRequest::new(state, grant.tag, grant.lease, since, deadline);
         request.retained = grant.retained;
         request.campaign = grant.campaign;
+
         let slot = self.add_request(lock, grant.owner, grant.mode, grant.value, request);
         self.min_holds.add_holder(now, slot, grant.min_hold);
         if grant.outranked {
             self.outranked.insert(slot.index());
         }
+
         Ok(slot)
     }
 
@@ -230,13 +240,16 @@ impl LockTable {
         if let Some(id) = waiter.owner.request_id(waiter.tag) {
             ensure(self.find_request(lock, id).is_none())?;
         }
+
         let state = RequestState::Waiting(waiter.id);
         let since = before(now, waiter.age);
         let deadline = waiter.remaining.map_or(Time::NEVER, |wait| now.after(wait));
         let mut request = LockRequest::new(state, waiter.tag, waiter.lease, since, deadline);
         request.campaign = waiter.campaign;
+
         let slot = self.add_request(lock, waiter.owner, waiter.mode, waiter.value, request);
         self.min_holds.add_waiter(slot, waiter.min_hold);
+
         Ok(slot)
     }
 
@@ -290,6 +303,7 @@ impl LockTable {
         lock
     }
 
+    /// Stores a request, charges its user for it, and links it to its lock.
     fn add_request(
         &mut self,
         lock: LockSlot,
@@ -300,6 +314,7 @@ impl LockTable {
     ) -> RequestSlot {
         let charge = request_bytes(&self.locks[lock].key, mode, value.as_ref());
         self.memory.add(owner.user, charge);
+
         request.lock = lock;
         request.owner = self.owners.intern(owner);
         let slot = self.requests.insert(request);
@@ -307,6 +322,7 @@ impl LockTable {
         if let Some(value) = value {
             self.values.insert(slot, value);
         }
+
         self.link(slot);
         slot
     }
@@ -315,6 +331,7 @@ impl LockTable {
     fn remove(&mut self, hash: Hash32, key: &Key, state: RequestState) -> Result<(), RecordError> {
         let lock = self.find_hashed(hash, key.bytes()).ok_or(Inconsistent)?;
         let slot = self.find_by_state(lock, state).ok_or(Inconsistent)?;
+
         self.unlink(slot);
         self.min_holds.remove(slot);
         self.outranked.remove(slot.index());
@@ -326,13 +343,16 @@ impl LockTable {
         let charge = request_bytes(key, mode, value.as_ref());
         self.memory.remove(user, charge);
         self.owners.release(request.owner);
+
         if self.holder_set(lock).is_empty() && self.queues.of(lock).is_empty() {
             self.locks_by_key.remove(lock, |lock| self.locks[lock].hash);
             self.locks.remove(lock);
         }
+
         Ok(())
     }
 
+    /// Transfers a request to the owner of a new attempt, which must be from the same client.
     fn retry(
         &mut self,
         slot: RequestSlot,
@@ -340,14 +360,17 @@ impl LockTable {
         attempt: u32,
     ) -> Result<(), RecordError> {
         ensure(self.request_id(slot).is_some() && self.owner(slot).client == owner.client)?;
+
         let charge = self.charge(slot);
         self.memory.remove(self.owner(slot).user, charge);
         self.memory.add(owner.user, charge);
+
         let owner = self.owners.intern(owner);
         let request = &mut self.requests[slot];
         request.attempt = attempt;
         let previous = std::mem::replace(&mut request.owner, owner);
         self.owners.release(previous);
+
         Ok(())
     }
 
@@ -370,6 +393,7 @@ impl LockTable {
         Ok(())
     }
 
+    /// Makes every lease start again at `time`, unless there has been a later restart.
     pub(crate) fn restart_all_leases(&mut self, time: Time) {
         self.restarted_at = self.restarted_at.max(Some(time));
     }
@@ -384,6 +408,7 @@ impl LockTable {
                 if self.holder_set(lock).is_empty() {
                     self.held += 1;
                 }
+
                 let only = &mut self.locks[lock].only_holder;
                 let keys = holder_keys(&self.requests, &self.owners, &self.modes);
                 self.holder_indexes.insert(lock, only, slot, keys);
@@ -400,6 +425,7 @@ impl LockTable {
         }
     }
 
+    /// Reverses [`Self::link`]. The request's state and tag must not have changed since.
     fn unlink(&mut self, slot: RequestSlot) {
         let request = &self.requests[slot];
         let lock = request.lock;
@@ -448,6 +474,7 @@ fn waiter_hashes(
     }
 }
 
+/// Rejects a record that is not consistent with the table.
 fn ensure(consistent: bool) -> Result<(), RecordError> {
     if consistent {
         Ok(())
@@ -456,6 +483,7 @@ fn ensure(consistent: bool) -> Result<(), RecordError> {
     }
 }
 
+/// Returns the time that is `age` before `now`.
 fn before(now: Time, age: Millis) -> Time {
     Time(now.0.saturating_sub(age.micros()))
 }

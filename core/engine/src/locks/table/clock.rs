@@ -25,11 +25,13 @@ impl LogClock {
         }
     }
 
+    /// Moves to a record that was created `micros` after the last one, and that arrived at `now`.
     pub(super) fn advance(&mut self, now: Time, micros: u64) {
         self.time = Time(self.time.0.saturating_add(micros));
         self.arrived = self.arrived.max(now);
     }
 
+    /// Converts a time on the log's time line to local time.
     pub(super) fn to_local(self, time: Time) -> Time {
         if time == Time::NEVER {
             return time;

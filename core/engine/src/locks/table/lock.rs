@@ -19,6 +19,7 @@ pub(crate) struct KeyRequests {
     pub(super) only_holder: OnlyHolder,
 }
 
+/// Identifies a request within its key. The order puts the waiters before the holders.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum RequestState {
     Waiting(WaiterId),
@@ -39,8 +40,11 @@ pub(crate) struct LockRequest {
     /// Set if the grant has ended, and only its `min_hold` keeps the key held.
     pub(crate) retained: Option<EndReason>,
     pub(crate) campaign: bool,
+
+    /// The number of the tag, if `tagged` is set.
     number: u64,
     tagged: bool,
+    /// The token if `holding` is set, and otherwise the waiter ID.
     token_or_waiter: u64,
     holding: bool,
 }
@@ -93,9 +97,11 @@ impl LockRequest {
         }
     }
 
+    /// Marks a grant as ended, although it holds its key until `until`.
     pub(super) fn retain(&mut self, reason: EndReason, until: Time) {
         self.retained = Some(reason);
         self.logged_deadline = until;
+
         // Without its tag, a released grant cannot be found by a late retry or cancellation, which
         // would cut its `min_hold` short (Minimum hold time 4).
         if reason == EndReason::Released {

@@ -32,10 +32,12 @@ impl LockTable {
         self.clock.map_or(time, |clock| clock.to_local(time))
     }
 
+    /// Returns whether the table has no seed, and has hashed nothing that a seed would invalidate.
     pub(in crate::locks) fn needs_seed(&self) -> bool {
         self.metadata.seed.is_none() && self.locks.len() == 0 && self.dedup.len() == 0
     }
 
+    /// Returns the ID for a new waiter, unless the IDs are exhausted.
     pub(in crate::locks) fn next_waiter_id(&self) -> Option<WaiterId> {
         self.metadata.last_waiter.0.checked_add(1).map(WaiterId)
     }
@@ -91,6 +93,7 @@ impl LockTable {
     pub(in crate::locks) fn deadline(&self, slot: RequestSlot) -> Time {
         let request = &self.requests[slot];
         let mut deadline = request.logged_deadline;
+
         // A restart extends only leases, not waits or the rest of a `min_hold`.
         if let Some(time) = self.restarted_at
             && request.token().is_some()
@@ -98,6 +101,7 @@ impl LockTable {
         {
             deadline = deadline.max(time.after(request.lease));
         }
+
         self.to_local(deadline)
     }
 
@@ -147,6 +151,7 @@ impl LockTable {
         self.holder_indexes.of(lock, self.locks[lock].only_holder)
     }
 
+    /// Returns the grant in an occupied slot, or `None` if the request is a waiter.
     pub(in crate::locks) fn grant_at(&self, slot: RequestSlot) -> Option<GrantId> {
         self.requests[slot]
             .token()
@@ -208,7 +213,8 @@ impl LockTable {
         self.mode(holder.expect("idle locks are removed").slot)
     }
 
-    /// Returns the first waiter of a lock that still exists, if it is compatible with the holders.
+    /// Returns the first waiter of a lock, if it is compatible with the holders. The lock may have
+    /// been removed, and then has no waiter.
     pub(in crate::locks) fn grantable_waiter(&self, lock: LockSlot) -> Option<RequestSlot> {
         let slot = self.queue(lock).next()?;
         self.admits(lock, self.mode(slot)).then_some(slot)
@@ -224,6 +230,7 @@ impl LockTable {
         self.find_hashed(self.hash(key), &key.bytes())
     }
 
+    /// Like [`Self::find_lock`], for a caller that already has the key's hash.
     #[inline]
     pub(in crate::locks) fn find_hashed(&self, hash: Hash32, key: &[u8]) -> Option<LockSlot> {
         self.locks_by_key
@@ -257,6 +264,7 @@ impl LockTable {
         })
     }
 
+    /// Finds a holder by its token, or a waiter by its ID.
     #[inline(always)]
     pub(super) fn find_by_state(&self, lock: LockSlot, state: RequestState) -> Option<RequestSlot> {
         match state {
@@ -292,6 +300,7 @@ impl LockTable {
         self.memory.of(user)
     }
 
+    /// Returns the bytes that a request counts towards `max_memory`.
     pub(super) fn charge(&self, slot: RequestSlot) -> u64 {
         request_bytes(self.key(slot), self.mode(slot), self.values.get(&slot))
     }

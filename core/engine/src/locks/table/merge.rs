@@ -64,18 +64,20 @@ impl LockTable {
         let request = &self.requests[grant.slot];
         let deadline = self.deadline_without_restart(grant.slot);
         let unexpired = deadline.max(self.min_hold_end(grant.slot)) > now;
+
         // A retained grant has no tombstone yet.
         (unexpired || request.retained.is_some()).then(|| self.grant_record(now, grant))
     }
 
-    /// Returns the record that makes a waiter's earlier attempts stale in another table, if it still
-    /// waits and has been retried.
+    /// Returns the record that makes a waiter's earlier attempts stale in another table, if it
+    /// still waits and has been retried.
     pub(crate) fn merge_attempt(&self, key: &Key, waiter: WaiterId) -> Option<Record> {
         let lock = self.find_lock(key.as_ref())?;
         let slot = self.find_by_state(lock, RequestState::Waiting(waiter))?;
         self.attempt_record(slot)
     }
 
+    /// Returns the record that makes a waiter's earlier attempts stale, if it has any.
     fn attempt_record(&self, slot: RequestSlot) -> Option<Record> {
         let attempt = self.requests[slot].attempt;
         if attempt == 0 {

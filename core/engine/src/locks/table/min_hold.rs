@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct MinHolds {
+    /// The duration that each waiter has requested.
     waiters: BTreeMap<RequestSlot, Millis>,
+    /// The end of each holder's minimum hold time.
     holders: BTreeMap<RequestSlot, Time>,
 }
 

@@ -91,6 +91,7 @@ impl LockTable {
         Some(self.row(now, grant))
     }
 
+    /// Returns the grants by which to tell later whether the key has been stuck.
     pub(in crate::locks) fn blockers(&self, lock: LockSlot) -> Blockers {
         let is_semaphore = self.latest_mode(lock).limit().is_some();
         let oldest = if is_semaphore {

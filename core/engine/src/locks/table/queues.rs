@@ -24,6 +24,7 @@ impl Queues {
         self.waiters
     }
 
+    /// Returns the queue of a lock, which is empty if it has no waiters.
     pub(super) fn of(&self, lock: LockSlot) -> &Queue {
         static EMPTY: Queue = Queue::new();
         self.by_lock.get(&lock).unwrap_or(&EMPTY)
@@ -46,6 +47,7 @@ impl Queues {
     /// Returns a waiter's position, starting at 1, unless it is far from both ends of its queue.
     pub(super) fn position(&self, lock: LockSlot, waiter: WaiterId) -> Option<u32> {
         let queue = self.of(lock);
+        // Search from both ends at once.
         let ends = queue.keys().zip(queue.keys().rev());
         for (distance, (&front, &back)) in ends.take(MAX_POSITION_STEPS).enumerate() {
             if front == waiter {

@@ -12,16 +12,18 @@ pub struct GrantId {
     pub(in crate::locks) slot: RequestSlot,
 }
 
-/// The grants of which at least one stays the same for as long as their key is stuck.
+/// The oldest and the newest grant of a key. While the key is stuck, at least one stays the same.
 #[derive(Clone, Copy)]
 pub(in crate::locks) struct Blockers {
-    /// One reader is enough to block every writer. One permit blocks nobody, so it is left out.
+    /// One shared holder is enough to block every exclusive request. That is not true of a permit,
+    /// so this is `None` for a semaphore.
     pub(super) oldest: Option<GrantId>,
     /// This stays the same while the key grants nothing.
     pub(super) newest: Option<GrantId>,
 }
 
 impl Blockers {
+    /// Returns whether the oldest or the newest grant is the same in both.
     pub(in crate::locks) fn overlaps(self, other: Self) -> bool {
         (self.oldest.is_some() && self.oldest == other.oldest)
             || (self.newest.is_some() && self.newest == other.newest)

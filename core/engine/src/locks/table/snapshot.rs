@@ -71,6 +71,7 @@ impl LockTable {
     ) -> impl Iterator<Item = Record> {
         // Durations count from the last record, so that the log continues the snapshot's time line.
         let now = self.clock.map_or(now, |clock| clock.arrived);
+
         let times = (*start == SnapshotPosition::START).then(|| self.time_records(now));
 
         let (first_shard, first_request) = match start {
@@ -185,6 +186,7 @@ impl LockTable {
         }
     }
 
+    /// Returns the record that adds the holder or waiter in `slot` to another table.
     fn to_record(&self, now: Time, slot: RequestSlot) -> Record {
         let request = &self.requests[slot];
         match request.state() {
@@ -241,6 +243,7 @@ impl LockTable {
         let mut records: Vec<_> = self.records_from(now, &SnapshotPosition::START).collect();
         records.extend(self.metadata.seed.map(|seed| Record::Seeded { seed }));
         records.push(Record::TermStarted { term: self.term() });
+
         // The sort is stable, so it preserves the order within a queue.
         records.sort_by_cached_key(|record| match record {
             Record::Granted(Grant { key, .. }) => (Some((key.clone(), 0)), None),
