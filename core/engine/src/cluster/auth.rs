@@ -87,7 +87,11 @@ impl Transcript {
     }
 
     fn receive_nonce(&mut self, line: &[u8]) -> Option<()> {
-        field(fields(line)?, "nonce").filter(|nonce| nonce.len() == HEX_LEN)?;
+        let nonce = field(fields(line)?, "nonce")?;
+        if nonce.len() != HEX_LEN {
+            return None;
+        }
+
         self.push(line);
         Some(())
     }
@@ -118,10 +122,12 @@ impl Transcript {
     ) -> Option<&'a str> {
         let (fields, given) = fields(line)?.rsplit_once(PROOF_FIELD)?;
         let expected = Secret::new(self.proof(secret, from, fields));
-        expected.matches(given.as_bytes()).then(|| {
-            self.push(line);
-            fields
-        })
+        if !expected.matches(given.as_bytes()) {
+            return None;
+        }
+
+        self.push(line);
+        Some(fields)
     }
 }
 
@@ -202,16 +208,20 @@ impl OutboundHandshake {
         if let Some(Reply::Error { text, .. }) = Reply::parse(line) {
             return Err(DialError::Rejected(sanitize(text)));
         }
-        let (secret, transcript) = (self.secret.as_ref(), &mut self.transcript);
+
+        let secret = self.secret.as_ref();
         if let Some(request) = self.request.take() {
-            transcript.receive_nonce(line).ok_or_else(stranger)?;
+            self.transcript.receive_nonce(line).ok_or_else(stranger)?;
             // The listener sends nothing more until it has the proof.
             self.input.clear();
-            let line = transcript.send_proof(secret, Direction::FromDialer, &request);
+            let line = self
+                .transcript
+                .send_proof(secret, Direction::FromDialer, &request);
             return Ok(HandshakeStep::Send(line));
         }
         let unproved = || DialError::Rejected("peer did not prove the cluster secret".to_owned());
-        let fields = transcript
+        let fields = self
+            .transcript
             .receive_proof(secret, Direction::FromListener, line)
             .ok_or_else(unproved)?;
         let verdict = HandshakeVerdict::parse(fields).ok_or_else(stranger)?;
@@ -247,19 +257,20 @@ impl InboundHandshake {
         line: &'a [u8],
     ) -> Option<AuthenticatedDialer<'a>> {
         let Self(mut transcript) = self;
+
         // All secrets are accepted, so that nodes can switch to a new one in any order. The empty
         // key is accepted only if there is no secret.
         let empty_key = secrets.is_empty().then_some(None);
-        let mut keys = secrets.iter().map(Some).chain(empty_key);
-        let (secret, request) = keys.find_map(|secret| {
-            let request = transcript.receive_proof(secret, Direction::FromDialer, line)?;
-            Some((secret, request))
-        })?;
-        Some(AuthenticatedDialer {
-            secret,
-            transcript,
-            request,
-        })
+        for secret in secrets.iter().map(Some).chain(empty_key) {
+            if let Some(request) = transcript.receive_proof(secret, Direction::FromDialer, line) {
+                return Some(AuthenticatedDialer {
+                    secret,
+                    transcript,
+                    request,
+                });
+            }
+        }
+        None
     }
 }
 

@@ -96,12 +96,10 @@ impl HandshakeVerdict {
 
 impl fmt::Display for HandshakeVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (incarnation, standing) = (self.responder.incarnation, self.responder.standing);
-        write!(
-            f,
-            "incarnation={incarnation} standing={}",
-            standing.as_str()
-        )?;
+        let incarnation = self.responder.incarnation;
+        let standing = self.responder.standing.as_str();
+        write!(f, "incarnation={incarnation} standing={standing}")?;
+
         match &self.outcome {
             Err(reason) => {
                 let reason = EscapedText::encode(&sanitize(reason));
@@ -251,11 +249,12 @@ impl<'a> PeerHandshake<'a> {
 
     /// Returns the format version for this connection. No other field can be relied on without one.
     pub(crate) fn negotiate(&self) -> Result<u32, HandshakeError> {
-        let error = || HandshakeError::Version {
-            server: self.server.to_owned(),
-            versions: self.versions,
-        };
-        FORMATS.negotiate(self.versions).ok_or_else(error)
+        FORMATS
+            .negotiate(self.versions)
+            .ok_or_else(|| HandshakeError::Version {
+                server: self.server.to_owned(),
+                versions: self.versions,
+            })
     }
 
     fn check_mode(&self, own: &'static str) -> Result<(), HandshakeError> {
@@ -269,8 +268,10 @@ impl<'a> PeerHandshake<'a> {
     /// Without this check, a listener at a stale address could relay the proof to another node.
     fn check_recipient(&self, own: &str) -> Result<(), HandshakeError> {
         if self.to != own {
-            let (to, own) = (self.to.to_owned(), own.to_owned());
-            return Err(HandshakeError::Misdirected { to, own });
+            return Err(HandshakeError::Misdirected {
+                to: self.to.to_owned(),
+                own: own.to_owned(),
+            });
         }
         Ok(())
     }
@@ -284,28 +285,31 @@ impl<'a> PeerHandshake<'a> {
     /// Checks the request on a node in priority mode, and returns the sender's id.
     pub(crate) fn identify(&self, own: &Membership) -> Result<NodeId, HandshakeError> {
         self.check_mode(PRIORITY)?;
-        let (node, list) = (self.node.to_owned(), self.list.to_owned());
-        let to = self.to.to_owned();
         if own.peers().next().is_none() {
-            return Err(HandshakeError::NoPeers(to));
+            return Err(HandshakeError::NoPeers(self.to.to_owned()));
         }
         self.check_recipient(own.own_address())?;
         if !(1..=limits::ADDRESS_BYTES).contains(&self.public.len()) {
             return Err(HandshakeError::InvalidAdvertise(self.public.to_owned()));
         }
         // The sender has dialed itself, or two processes have the same `node`.
-        if node == to {
-            return Err(HandshakeError::DuplicateName(node));
+        if self.node == self.to {
+            return Err(HandshakeError::DuplicateName(self.node.to_owned()));
         }
+
         match Membership::new(self.list.split(','), self.node) {
             Ok(other) if own.is_compatible(&other) => Ok(other.own_id()),
             Ok(_) => Err(HandshakeError::Incompatible {
-                node,
-                to,
+                node: self.node.to_owned(),
+                to: self.to.to_owned(),
                 own: own.to_string(),
-                other: list,
+                other: self.list.to_owned(),
             }),
-            Err(error) => Err(HandshakeError::InvalidList { node, list, error }),
+            Err(error) => Err(HandshakeError::InvalidList {
+                node: self.node.to_owned(),
+                list: self.list.to_owned(),
+                error,
+            }),
         }
     }
 }
@@ -320,7 +324,10 @@ impl fmt::Display for PeerHandshake<'_> {
         if self.mode == PRIORITY {
             write!(f, " list={} public={}", self.list, self.public)?;
         }
-        f.write_str(if self.silent { " silent=1" } else { "" })
+        if self.silent {
+            f.write_str(" silent=1")?;
+        }
+        Ok(())
     }
 }
 

@@ -151,9 +151,9 @@ impl Membership {
     /// Returns whether two nodes may connect. Their lists can differ during a rolling change, but
     /// must agree on the ids of these two nodes and on the order of all common entries.
     pub fn is_compatible(&self, other: &Self) -> bool {
-        [self.own, other.own]
-            .into_iter()
-            .all(|id| self.address(id) == other.address(id))
+        let same_entry = |id| self.address(id) == other.address(id);
+        same_entry(self.own)
+            && same_entry(other.own)
             && self.shared_with(other).eq(other.shared_with(self))
     }
 
@@ -176,13 +176,15 @@ impl fmt::Display for Membership {
 }
 
 fn is_address(text: &str) -> bool {
-    text.len() <= limits::ADDRESS_BYTES
+    let Some((host, port)) = text.rsplit_once(':') else {
+        return false;
+    };
+
+    let is_listable = text.len() <= limits::ADDRESS_BYTES
         && text
             .bytes()
-            .all(|byte| byte.is_ascii_graphic() && byte != b',')
-        && text.rsplit_once(':').is_some_and(|(host, port)| {
-            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
-        })
+            .all(|byte| byte.is_ascii_graphic() && byte != b',');
+    is_listable && !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 #[cfg(test)]

@@ -35,19 +35,30 @@ pub(crate) fn describe(
     failures: &[DialFailure],
     nodes: &[NodeAddresses<'_>],
 ) -> Option<String> {
-    let problems = describe_failures(own, failures)
+    let problems: Vec<_> = describe_failures(own, failures)
         .into_iter()
-        .chain(describe_duplicate(nodes));
-    let text = Vec::from_iter(problems).join("; ");
-    (!text.is_empty()).then(|| sanitize(&text))
+        .chain(describe_duplicate(nodes))
+        .collect();
+    if problems.is_empty() {
+        return None;
+    }
+
+    Some(sanitize(&problems.join("; ")))
 }
 
 fn describe_failures(own: &str, failures: &[DialFailure]) -> Option<String> {
-    (!failures.is_empty()).then(|| {
-        let describe = |failure: &DialFailure| format!("{} ({})", failure.peer, failure.reason);
-        let peers = Vec::from_iter(failures.iter().map(describe)).join(", ");
-        format!("{own} cannot connect to {peers}; check `listen`, DNS, firewalls and credentials")
-    })
+    if failures.is_empty() {
+        return None;
+    }
+
+    let peers = failures
+        .iter()
+        .map(|failure| format!("{} ({})", failure.peer, failure.reason))
+        .collect::<Vec<_>>()
+        .join(", ");
+    Some(format!(
+        "{own} cannot connect to {peers}; check `listen`, DNS, firewalls and credentials"
+    ))
 }
 
 fn describe_duplicate(nodes: &[NodeAddresses<'_>]) -> Option<String> {

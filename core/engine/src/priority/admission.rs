@@ -49,24 +49,37 @@ pub(super) struct Admission<'a> {
 impl<'a> Admission<'a> {
     /// Returns why this node must neither serve nor be promoted.
     pub(super) fn exclusion(&self) -> Option<AdmissionError<'a>> {
+        self.links.values().find_map(|link| self.exclusion_by(link))
+    }
+
+    /// Returns the exclusion that follows from the latest handshake with `link`'s peer.
+    fn exclusion_by(&self, link: &'a Link) -> Option<AdmissionError<'a>> {
+        let result = link.last_handshake()?;
+        let responder = result.responder()?;
+        let peer = link.address();
         let node = self.node;
-        self.links.values().find_map(|link| {
-            let (peer, result) = (link.address(), link.last_handshake()?);
-            let responder = result.responder()?;
-            match result {
-                // For an established node, the likelier cause is a wrong DNS record of the peer.
-                _ if responder.incarnation == self.incarnation => self
-                    .joining
-                    .then_some(AdmissionError::DialedSelf { peer, node }),
-                _ if responder.standing != Standing::Active => None,
+
+        if responder.incarnation == self.incarnation {
+            // For an established node, the likelier cause is a wrong DNS record of the peer.
+            return self
+                .joining
+                .then_some(AdmissionError::DialedSelf { peer, node });
+        }
+        if responder.standing != Standing::Active {
+            return None;
+        }
+
+        match result {
+            HandshakeResult::Rejected(_, reason) => {
                 // A Raft leader never yields, however many nodes accept this one.
-                HandshakeResult::Rejected(_, reason) => (responder.is_raft()
-                    || !self.is_accepted())
-                .then_some(AdmissionError::Rejected { peer, reason }),
-                HandshakeResult::Accepted(_) => (self.joining && link.is_one_way())
-                    .then_some(AdmissionError::Unreachable { peer, node }),
+                let excludes = responder.is_raft() || !self.is_accepted();
+                excludes.then_some(AdmissionError::Rejected { peer, reason })
             }
-        })
+            HandshakeResult::Accepted(_) => {
+                let excludes = self.joining && link.is_one_way();
+                excludes.then_some(AdmissionError::Unreachable { peer, node })
+            }
+        }
     }
 
     /// Returns the rejection by `link`'s peer, unless that peer cannot be or become active.
@@ -85,10 +98,13 @@ impl<'a> Admission<'a> {
 
     /// Returns the error to show to the operator.
     pub(super) fn error(&self) -> Option<AdmissionError<'a>> {
-        self.exclusion().or_else(|| {
-            let mut links = self.links.values().filter(|_| self.joining);
-            links.find_map(|link| self.startup_blocker(link))
-        })
+        match self.exclusion() {
+            None if self.joining => self
+                .links
+                .values()
+                .find_map(|link| self.startup_blocker(link)),
+            exclusion => exclusion,
+        }
     }
 
     /// Describes this node in the reply to `sender`.

@@ -5,7 +5,7 @@ use super::frame::Frame;
 use super::link::Link;
 use super::message::ElectionMessage;
 use super::{Priority, ServingMode, replica_status, trace};
-use crate::cluster::{ClusterContext, ClusterOutput, RESTART_GRACE};
+use crate::cluster::{ClusterContext, ClusterOutput, NodeId, RESTART_GRACE};
 use crate::locks::{Leases, Term, TermError, term_of};
 use crate::log_rate_limited;
 use crate::time::Time;
@@ -35,9 +35,10 @@ impl Priority {
             }
         }
         let mode = self.mode();
-        if std::mem::replace(&mut self.announced_mode, mode) != mode {
-            let (redirects_to, merging) = (self.active(), self.election.is_merging());
-            let active = redirects_to.map(|node| self.address(node));
+        if mode != self.announced_mode {
+            self.announced_mode = mode;
+            let active = self.active().map(|node| self.address(node));
+            let merging = self.election.is_merging();
             tracing::debug!(?mode, active, merging, "serving mode changed");
             self.outputs.push_back(ClusterOutput::ServingChanged);
         }
@@ -52,12 +53,15 @@ impl Priority {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
         let is_serving = serving_term.is_some();
-        let mut merges = self.merges.values();
-        let merging = merges.any(|merge| merge.defers_requests(cx.now.time));
+        let merging = self
+            .merges
+            .values()
+            .any(|merge| merge.defers_requests(cx.now.time));
+        let is_peer_absent = self.election.peers(cx.now.time).any(|(.., alive)| !alive);
         let renewal_due = self.term_renewal.poll(
             cx.now.time,
             serving_term,
-            self.election.peers(cx.now.time).any(|(.., alive)| !alive),
+            is_peer_absent,
             cx.engine.leases_started(),
         );
         let client_ahead = self
@@ -113,35 +117,9 @@ impl Priority {
                 }
             }
             Effect::Promote { term, reason } => self.promote(cx, term, reason),
-            Effect::AdvanceTerm(term) => {
-                let reported = self.client_terms.highest_term();
-                if (cx.engine.term()..term).contains(&reported) {
-                    log_rate_limited!(
-                        now,
-                        info,
-                        term,
-                        reported,
-                        "advanced term past a client's token"
-                    );
-                }
-                log_term_error(now, cx.engine.advance_term(now, self.token_term(term)));
-                self.seal(cx);
-            }
+            Effect::AdvanceTerm(term) => self.advance_term(cx, term),
             Effect::Follow(active) => self.replica.follow(now, active),
-            Effect::StepDown { to } => {
-                self.demote(cx);
-                // If `to` was reachable when this node paused, it took over during the pause.
-                let split_brain = !self.pause.began_with(to);
-                let peer = self.address(to);
-                if split_brain {
-                    tracing::warn!(peer, "split brain detected, stepping down");
-                    self.report_split_brain(now);
-                } else {
-                    tracing::warn!(peer, "replaced during a pause, stepping down");
-                }
-                self.replica.step_down(now, split_brain);
-                self.replica.follow(now, to);
-            }
+            Effect::StepDown { to } => self.step_down(cx, to),
             Effect::Retire { to } => {
                 self.demote(cx);
                 // The successor may have taken over by failover instead, without the last entries.
@@ -173,14 +151,51 @@ impl Priority {
                 (Leases::Restart, self.config.failover_grace)
             }
         };
+
         let now = cx.now.time;
-        log_term_error(
-            now,
-            cx.engine.promote(now, self.token_term(term), leases, grace),
-        );
+        let result = cx.engine.promote(now, self.token_term(term), leases, grace);
+        log_term_error(now, result);
         self.seal(cx);
+
         self.replica.promote();
         self.promoted_at = Some(now);
+    }
+
+    fn advance_term(&mut self, cx: &mut ClusterContext<'_>, term: u32) {
+        let now = cx.now.time;
+        let reported = self.client_terms.highest_term();
+        if (cx.engine.term()..term).contains(&reported) {
+            log_rate_limited!(
+                now,
+                info,
+                term,
+                reported,
+                "advanced term past a client's token"
+            );
+        }
+
+        let result = cx.engine.advance_term(now, self.token_term(term));
+        log_term_error(now, result);
+        self.seal(cx);
+    }
+
+    /// Gives up the active role in favour of `to`, and starts to merge into that node.
+    fn step_down(&mut self, cx: &mut ClusterContext<'_>, to: NodeId) {
+        let now = cx.now.time;
+        self.demote(cx);
+
+        // If `to` was reachable when this node paused, it took over during the pause.
+        let split_brain = !self.pause.began_with(to);
+        let peer = self.address(to);
+        if split_brain {
+            tracing::warn!(peer, "split brain detected, stepping down");
+            self.report_split_brain(now);
+        } else {
+            tracing::warn!(peer, "replaced during a pause, stepping down");
+        }
+
+        self.replica.step_down(now, split_brain);
+        self.replica.follow(now, to);
     }
 
     fn demote(&mut self, cx: &mut ClusterContext<'_>) {

@@ -22,9 +22,10 @@ impl ReplicaStatus {
     /// Indexes continue across terms, but a later term may have branched off before this replica's
     /// last entry. Only entries of the same term and node are known to share a history.
     pub(super) fn can_catch_up_with(&self, other: &Self) -> bool {
-        let (own, target) = (self.position, other.position);
-        own >= target
-            || ((own.term, own.node) == (target.term, target.node) && own.index >= other.base.index)
+        let own = self.position;
+        let target = other.position;
+        let same_history = own.term == target.term && own.node == target.node;
+        own >= target || (same_history && own.index >= other.base.index)
     }
 }
 

@@ -26,11 +26,11 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn push(&mut self, frame: &Frame) {
-        self.overflow = if self.has_room() {
-            0
+        if self.has_room() {
+            self.overflow = 0;
         } else {
-            self.overflow + 1
-        };
+            self.overflow += 1;
+        }
         frame.encode(&mut self.queued);
     }
 
@@ -61,8 +61,12 @@ impl Outbox {
 
     /// Takes the queued bytes, which count as unsent until [`sent`](Self::sent) reports them.
     pub(super) fn take(&mut self) -> Option<Bytes> {
+        if self.queued.is_empty() {
+            return None;
+        }
+
         self.in_flight += self.queued.len();
-        (!self.queued.is_empty()).then(|| buffer::take(&mut self.queued, RETAINED_BYTES))
+        Some(buffer::take(&mut self.queued, RETAINED_BYTES))
     }
 
     pub(super) fn sent(&mut self, len: usize) {

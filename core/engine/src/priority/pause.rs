@@ -15,12 +15,15 @@ pub(super) struct Pause {
 impl Pause {
     /// Records a pause and the peers that were `alive` before it, unless one is recorded already.
     pub(super) fn record(&mut self, alive: impl Iterator<Item = NodeId>) {
-        if self.alive.is_none() {
-            let peers = self.alive.insert(NodeSet::default());
-            for peer in alive {
-                peers.insert(peer);
-            }
+        if self.alive.is_some() {
+            return;
         }
+
+        let mut peers = NodeSet::default();
+        for peer in alive {
+            peers.insert(peer);
+        }
+        self.alive = Some(peers);
     }
 
     pub(super) fn clear(&mut self) {

@@ -72,33 +72,37 @@ impl Priority {
                     self.standbys.remove(&peer);
                     self.resync(peer);
                 }
-                // A misconfigured peer must not keep the others from starting.
-                Some(Incoming::Event(LinkEvent::Rejected))
-                    if self
-                        .admission()
-                        .startup_blocker(&self.links[&peer])
-                        .is_none() => {}
-                Some(Incoming::Event(event)) => {
-                    // Frames on the previous outbound connection may have been lost.
-                    if matches!(
-                        event,
-                        LinkEvent::Connected(_) | LinkEvent::OutboundClosed | LinkEvent::Refused
-                    ) {
-                        self.standbys.remove(&peer);
-                    }
-                    if matches!(event, LinkEvent::Connected(_)) {
-                        self.resync(peer);
-                    }
-                    self.dispatch(cx, ElectionEvent::Link(peer, event));
-                }
+                Some(Incoming::Event(event)) => self.handle_link_event(cx, peer, event),
                 None => break,
             }
         }
     }
 
+    fn handle_link_event(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, event: LinkEvent) {
+        match event {
+            // A misconfigured peer must not keep the others from starting.
+            LinkEvent::Rejected => {
+                let link = &self.links[&peer];
+                if self.admission().startup_blocker(link).is_none() {
+                    return;
+                }
+            }
+            // In these cases, frames on the previous outbound connection may have been lost.
+            LinkEvent::Connected(_) => {
+                self.standbys.remove(&peer);
+                self.resync(peer);
+            }
+            LinkEvent::OutboundClosed | LinkEvent::Refused => {
+                self.standbys.remove(&peer);
+            }
+            LinkEvent::HandshakeAborted | LinkEvent::InboundClosed => {}
+        }
+
+        self.dispatch(cx, ElectionEvent::Link(peer, event));
+    }
+
     fn handle_frame(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, frame: Frame) {
         let from_source = self.replica.source() == Some(peer);
-        let mut applied = Ok(None);
         match frame {
             Frame::Election(message) => {
                 // Report the entries that preceded the message first.
@@ -123,36 +127,47 @@ impl Priority {
                     .start(cx, start, self.links[&peer].client_address())
             }
             Frame::SnapshotChunk(chunk) if from_source => {
-                applied = self.replica.load_chunk(cx, &chunk)
+                let applied = self.replica.load_chunk(cx, &chunk);
+                self.after_apply(cx.now.time, peer, applied);
             }
-            Frame::Append(append) if from_source => applied = self.replica.append(cx, append),
+            Frame::Append(append) if from_source => {
+                let applied = self.replica.append(cx, append);
+                self.after_apply(cx.now.time, peer, applied);
+            }
             // Once a node is active, a late entry of its predecessor could fork this node's log.
             Frame::CatchUp(append)
                 if self.election.active().is_none() && !cx.engine.is_active() =>
             {
-                applied = self.replica.catch_up(cx, append)
+                let applied = self.replica.catch_up(cx, append);
+                self.after_apply(cx.now.time, peer, applied);
             }
             Frame::Merge { from, to, message } if to == self.own_id() => {
                 self.handle_merge(cx, from, peer, message)
             }
             // The sender restarts its merge if the frame is dropped here.
             Frame::Merge { from, to, .. } if from == peer => {
-                let outbox = self.links.get_mut(&to).and_then(Link::outbox);
-                if let Some(outbox) = outbox.filter(|outbox| outbox.has_room()) {
+                if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox)
+                    && outbox.has_room()
+                {
                     outbox.push(&frame);
                 }
             }
             // The frame was meant for a role that this node no longer has.
             _ => {}
         }
-        self.after_apply(cx.now.time, peer, applied);
     }
 
     fn after_apply(&mut self, now: Time, peer: NodeId, applied: Applied) {
         match applied {
             Ok(output) => self.outputs.extend(output),
             Err(error) => {
-                log_rate_limited!(now, warn, peer = self.address(peer), %error, "replication failed, resyncing");
+                log_rate_limited!(
+                    now,
+                    warn,
+                    peer = self.address(peer),
+                    %error,
+                    "replication failed, resyncing"
+                );
                 self.resync(peer);
             }
         }

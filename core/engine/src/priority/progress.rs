@@ -24,12 +24,12 @@ use fairlock_protocol::Millis;
 const SEND_INTERVAL: Millis = Millis(1);
 
 enum ProgressState {
+    /// It receives a snapshot, along with the entries that are appended meanwhile.
     Snapshot(SnapshotCursor),
     /// Only entries are left to send, but the standby has not caught up yet.
     CatchingUp,
-    Synced {
-        acknowledged: u64,
-    },
+    /// It has caught up, and has acknowledged the entries up to this index.
+    Synced { acknowledged: u64 },
 }
 
 /// The replication state of one standby. It ends with the connection to that standby.
@@ -52,7 +52,8 @@ pub(super) struct StandbyProgress {
 impl StandbyProgress {
     /// Answers a standby's request.
     pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
-        let (round, last) = (request.round, log.last());
+        let round = request.round;
+        let last = log.last();
         let in_history = log.contains(request.position);
         let snapshot = request.snapshot || log.entries_after(request.position).is_none();
         outbox.push(&Frame::SyncStart(SyncStart {
@@ -61,17 +62,20 @@ impl StandbyProgress {
             snapshot,
             in_history,
         }));
+
         let sent = if snapshot { last } else { request.position };
+        let state = if snapshot {
+            ProgressState::Snapshot(SnapshotCursor::default())
+        } else {
+            ProgressState::CatchingUp
+        };
         Self {
             round,
             start_index: sent.index,
             sent,
-            state: match snapshot {
-                true => ProgressState::Snapshot(SnapshotCursor::default()),
-                false => ProgressState::CatchingUp,
-            },
+            state,
             lagging_until: 0,
-            next_send: Time(0),
+            next_send: Time::IMMEDIATELY,
             delayed: false,
             sent_chunk: false,
         }
@@ -151,7 +155,9 @@ impl StandbyProgress {
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
         // A full outbox needs no timer: the node flushes again when the socket accepts data.
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
-        if !((wants_chunk && due) || (wants_entries && (due || urgent))) {
+        let send_chunk = wants_chunk && due;
+        let send_entries = wants_entries && (due || urgent);
+        if !send_chunk && !send_entries {
             return;
         }
         if due {
@@ -180,10 +186,7 @@ impl StandbyProgress {
             self.sent = entry.1.position;
         }
 
-        if wants_chunk
-            && due
-            && let ProgressState::Snapshot(cursor) = &mut self.state
-        {
+        if send_chunk && let ProgressState::Snapshot(cursor) = &mut self.state {
             if let Some(chunk) = cursor.next_chunk(cx.engine.table(), now, chunk_bytes) {
                 outbox.push(&Frame::SnapshotChunk(chunk));
             }

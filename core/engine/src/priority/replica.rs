@@ -52,20 +52,21 @@ enum Confirmation {
 }
 
 enum SyncPhase {
+    /// Waiting for the source's answer to a sync request.
     Requesting,
+    /// Sending this node's grants and releases to the source.
     Merging(MergeSender),
     /// The source has this node's grants, but is reachable only through a relay.
     Merged,
+    /// Loading a snapshot, which reflects the entries up to `position`.
     Loading {
         loader: Box<SnapshotLoader>,
         position: Position,
     },
-    CatchingUp {
-        target: u64,
-    },
-    Streaming {
-        acknowledged: Option<Position>,
-    },
+    /// Applying the entries up to the index at which the source's log ended when it answered.
+    CatchingUp { target: u64 },
+    /// Applying and acknowledging new entries as they arrive.
+    Streaming { acknowledged: Option<Position> },
 }
 
 /// Keeps the engine and the log in step with the active node.
@@ -105,18 +106,19 @@ pub(super) type Applied = Result<Option<ClusterOutput>, RecordError>;
 
 impl LocalReplica {
     pub(super) fn new(cx: &ClusterContext<'_>, first_round: u64, config: &ClusterConfig) -> Self {
-        let recovered = cx.engine.table().held() > 0;
+        let condition = if cx.engine.table().held() > 0 {
+            Condition::Recovered
+        } else {
+            Condition::Stale
+        };
+
         Self {
             id: config.membership.own_id(),
             source: None,
             relay: None,
             phase: SyncPhase::Requesting,
             interrupted: Vec::new(),
-            condition: if recovered {
-                Condition::Recovered
-            } else {
-                Condition::Stale
-            },
+            condition,
             round: first_round,
             ack_interval: match config.sync_standbys {
                 0 => ACK_INTERVAL,
@@ -126,7 +128,7 @@ impl LocalReplica {
             failure_timeout: config.timing.failure_timeout,
             confirmation: Confirmation::Settled,
             split_brain: false,
-            next_send: Time(0),
+            next_send: Time::IMMEDIATELY,
         }
     }
 
@@ -164,7 +166,8 @@ impl LocalReplica {
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
         // The new source may lack grants that this node has. A holder that was redirected too early
         // would be told that its lock is lost (Clustering 17).
-        if self.source.replace(source) != Some(source) {
+        if self.source != Some(source) {
+            self.source = Some(source);
             let deadline = now.after(self.failure_timeout);
             match self.confirmation {
                 Confirmation::Required(_) => self.confirmation = Confirmation::Required(deadline),
@@ -179,7 +182,7 @@ impl LocalReplica {
     pub(super) fn restart(&mut self) {
         self.reset_phase();
         self.round = self.round.wrapping_add(1);
-        self.next_send = Time(0);
+        self.next_send = Time::IMMEDIATELY;
     }
 
     fn reset_phase(&mut self) {
@@ -227,7 +230,9 @@ impl LocalReplica {
 
     /// Handles a merge message from the source.
     pub(super) fn handle_merge(&mut self, cx: &ClusterContext<'_>, message: MergeMessage) {
-        let (now, current) = (cx.now.time, self.round);
+        let now = cx.now.time;
+        let current = self.round;
+
         match (message, &mut self.phase) {
             (MergeMessage::Request { round, history }, SyncPhase::Requesting)
                 if round == current =>
@@ -287,8 +292,15 @@ impl LocalReplica {
                 "replacing recovered locks with the active node's state"
             );
         }
-        let (index, last, snapshot) = (cx.log.last().index, start.last.index, start.snapshot);
-        tracing::debug!(active, index, last, snapshot, "replication started");
+
+        let snapshot = start.snapshot;
+        tracing::debug!(
+            active,
+            index = cx.log.last().index,
+            last = start.last.index,
+            snapshot,
+            "replication started"
+        );
         // This also happens within a round, if this node falls out of the source's backlog.
         self.reset_phase();
         if snapshot {
@@ -313,7 +325,9 @@ impl LocalReplica {
         if !loader.is_complete() {
             return Ok(None);
         }
-        cx.engine.install(std::mem::take(loader).finish()?);
+
+        let table = std::mem::take(loader).finish()?;
+        cx.engine.install(table);
         cx.log.reset(position);
         self.start_streaming();
         Ok(Some(ClusterOutput::SnapshotInstalled(position)))
@@ -369,9 +383,13 @@ impl LocalReplica {
 
     /// Queues the request or acknowledgement that is due, and returns when to call again.
     pub(super) fn send(&mut self, cx: &ClusterContext<'_>, outbox: &mut Outbox) -> Option<Time> {
-        let (now, round, position) = (cx.now.time, self.round, cx.log.last());
-        let (from, to) = (self.id, self.source?);
+        let from = self.id;
+        let to = self.source?;
         let merge = |message| Frame::Merge { from, to, message };
+
+        let now = cx.now.time;
+        let round = self.round;
+        let position = cx.log.last();
         match &mut self.phase {
             // The source takes the first acknowledgement to mean that this node is synced.
             SyncPhase::Merged | SyncPhase::Loading { .. } | SyncPhase::CatchingUp { .. } => None,
@@ -387,10 +405,11 @@ impl LocalReplica {
             _ if now < self.next_send => Some(self.next_send),
             SyncPhase::Requesting => {
                 let request = self.request(cx);
-                outbox.push(&match self.relay {
+                let frame = match self.relay {
                     Some(_) => merge(MergeMessage::Offer(request)),
                     None => Frame::SyncRequest(request),
-                });
+                };
+                outbox.push(&frame);
                 self.next_send = now.after(RETRY_INTERVAL);
                 Some(self.next_send)
             }
@@ -425,6 +444,6 @@ impl LocalReplica {
         self.phase = SyncPhase::Streaming { acknowledged: None };
         self.condition = Condition::Synced;
         self.split_brain = false;
-        self.next_send = Time(0);
+        self.next_send = Time::IMMEDIATELY;
     }
 }

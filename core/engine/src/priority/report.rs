@@ -18,26 +18,37 @@ pub(super) enum DiscoveryReport {
 impl Priority {
     /// Logs a wait for peers once it has lasted for `failure_timeout`.
     pub(super) fn report_discovery(&mut self, now: Time) {
-        self.discovery = match self.discovery {
-            _ if self.election.discovery().is_none() => DiscoveryReport::Idle,
+        if self.election.discovery().is_none() {
+            self.discovery = DiscoveryReport::Idle;
+            return;
+        }
+
+        match self.discovery {
             DiscoveryReport::Idle => {
-                DiscoveryReport::DueAt(now.after(self.config.timing.failure_timeout))
+                let due = now.after(self.config.timing.failure_timeout);
+                self.discovery = DiscoveryReport::DueAt(due);
             }
             DiscoveryReport::DueAt(due) if now >= due => {
                 let reason = self.describe_discovery();
                 tracing::warn!(reason, "no active node found, not serving yet");
-                DiscoveryReport::Reported
+                self.discovery = DiscoveryReport::Reported;
             }
-            unchanged => unchanged,
-        };
+            DiscoveryReport::DueAt(_) | DiscoveryReport::Reported => {}
+        }
     }
 
     pub(super) fn describe_discovery(&self) -> Option<String> {
         let (awaited, end) = self.election.discovery()?;
+
         let members = &self.config.membership;
-        let peers = members.peers().filter(|peer| awaited.contains(*peer));
-        let peers = Vec::from_iter(peers.filter_map(|peer| members.address(peer))).join(", ");
+        let addresses: Vec<_> = members
+            .peers()
+            .filter(|peer| awaited.contains(*peer))
+            .filter_map(|peer| members.address(peer))
+            .collect();
+        let peers = addresses.join(", ");
         let seconds = end.since(self.last_tick).0.div_ceil(1000);
+
         Some(format!(
             "waiting up to {seconds}s more for {peers}, which may be active or have newer locks; \
              `discovery_timeout` limits the wait for an absent peer"
@@ -55,18 +66,7 @@ impl Priority {
     pub(super) fn log_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {
-            Notice::RoleChanged(change) => {
-                let previous = self.role_change.replace(change);
-                let from = previous.map_or(Role::Starting, RoleChange::role);
-                let (to, reason) = (change.role(), change.reason());
-                let successor = self.election.active().filter(|node| *node != self.own_id());
-                let active = successor.map(|node| self.address(node));
-                let term = (to == Role::Active).then_some(cx.engine.term());
-                if change == RoleChange::Promoted(PromotionReason::Failover) {
-                    tracing::warn!(term, "failover, this node is now active");
-                }
-                tracing::info!(%from, %to, term, active, reason, "role changed");
-            }
+            Notice::RoleChanged(change) => self.record_role_change(cx, change),
             Notice::Excluded(true) => {
                 let reason = self.problem();
                 log_rate_limited!(now, error, reason, "configuration conflict, not serving")
@@ -87,5 +87,21 @@ impl Priority {
                 "no complete replica available, locks may be lost"
             ),
         }
+    }
+
+    /// Logs a change of role, and keeps it for the status.
+    fn record_role_change(&mut self, cx: &ClusterContext<'_>, change: RoleChange) {
+        let previous = self.role_change.replace(change);
+        let from = previous.map_or(Role::Starting, RoleChange::role);
+        let to = change.role();
+        let reason = change.reason();
+        let successor = self.election.active().filter(|node| *node != self.own_id());
+        let active = successor.map(|node| self.address(node));
+        let term = (to == Role::Active).then_some(cx.engine.term());
+
+        if change == RoleChange::Promoted(PromotionReason::Failover) {
+            tracing::warn!(term, "failover, this node is now active");
+        }
+        tracing::info!(%from, %to, term, active, reason, "role changed");
     }
 }

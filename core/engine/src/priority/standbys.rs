@@ -56,9 +56,8 @@ impl Priority {
         for (peer, progress) in &mut self.standbys {
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
                 progress.send(cx, outbox, urgent, self.config.snapshot_chunk_bytes);
-                self.next_flush = self
-                    .next_flush
-                    .min(progress.poll_timeout().unwrap_or(Time::NEVER));
+                let next_send = progress.poll_timeout().unwrap_or(Time::NEVER);
+                self.next_flush = self.next_flush.min(next_send);
             }
         }
     }
@@ -71,8 +70,11 @@ impl Priority {
         via: NodeId,
         message: MergeMessage,
     ) {
+        if !self.links.contains_key(&peer) {
+            return;
+        }
+
         match message {
-            _ if !self.links.contains_key(&peer) => {}
             MergeMessage::Offer(request) if cx.engine.is_active() => {
                 self.answer_standby(cx, peer, via, request)
             }
@@ -105,29 +107,32 @@ impl Priority {
         }
         // A position in this log's history shows that the standby has nothing that this node lacks.
         if cx.log.contains(request.position) {
-            return self.accept_standby(cx, peer, via, request);
+            self.accept_standby(cx, peer, via, request);
+            return;
         }
         // A standby that cannot receive the request must not delay the clients.
         if self.links.get_mut(&via).and_then(Link::outbox).is_none() {
             return;
         }
-        let (now, round) = (cx.now.time, request.round);
+
+        let round = request.round;
         let previous = self.merges.get(&peer);
         // A repeated request must not discard the parts that have been merged.
         if previous.is_none_or(|merge| merge.request().round != round) {
             let timeout = self.config.timing.failure_timeout;
-            let merge = MergeReceiver::new(now, request, via, timeout, previous);
+            let merge = MergeReceiver::new(cx.now.time, request, via, timeout, previous);
             self.merges.insert(peer, merge);
+
             let relay = (via != peer).then(|| self.address(via));
-            let (peer, Position { term, index, .. }) = (self.address(peer), request.position);
             tracing::debug!(
-                peer,
+                peer = self.address(peer),
                 relay,
-                term,
-                index,
+                term = request.position.term,
+                index = request.position.index,
                 "requesting a merge from a standby"
             );
         }
+
         let history = cx.log.history().collect();
         self.send_merge(peer, via, MergeMessage::Request { round, history });
     }
@@ -143,14 +148,16 @@ impl Priority {
         if let Some(parts) = self.merges.remove(&peer).map(|merge| merge.parts()) {
             tracing::debug!(peer = self.address(peer), parts, "merge finished");
         }
-        let (index, last) = (request.position.index, cx.log.last().index);
+
+        let index = request.position.index;
+        let last = cx.log.last().index;
         tracing::debug!(peer = self.address(peer), index, last, "standby accepted");
         if via != peer {
             let round = request.round;
             self.send_merge(peer, via, MergeMessage::Done { round });
         } else if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
-            self.standbys
-                .insert(peer, StandbyProgress::start(request, cx.log, outbox));
+            let progress = StandbyProgress::start(request, cx.log, outbox);
+            self.standbys.insert(peer, progress);
         }
     }
 
@@ -163,24 +170,31 @@ impl Priority {
     ) -> Option<u64> {
         // A suspended node must not extend its log, because its successor would miss the entry.
         let active = self.election.node_state() == NodeState::Active;
-        let merge = self.merges.get_mut(&peer);
-        let merge = merge.filter(|merge| active && merge.expects(part))?;
-        let now = cx.now.time;
-        let merged = merge
-            .merge(cx, part)
-            .inspect_err(|error| log_rate_limited!(now, warn, %error, "merge failed"));
-        let (end, parts) = (merge.request().position, merge.parts());
-        self.seal(cx);
-        // If both nodes issued tokens in the current term, only a higher one exceeds them all.
-        let (term, highest) = (cx.engine.term(), cx.engine.table().highest_token());
-        let mut issuers = highest
-            .map(|token| (term_of(token), node_of(token)))
-            .into_iter()
-            .chain([(end.term, end.node)]);
-        if issuers.any(|(used, node)| used == term && node != self.own_id().0) {
-            self.dispatch(cx, ElectionEvent::TermSeen(term + 1));
+        let merge = self.merges.get_mut(&peer)?;
+        if !active || !merge.expects(part) {
+            return None;
         }
-        merged.ok().map(|()| parts)
+
+        // Even a part that fails may have changed the table, so the steps below apply to it too.
+        let merged = merge.merge(cx, part);
+        if let Err(error) = &merged {
+            log_rate_limited!(cx.now.time, warn, %error, "merge failed");
+        }
+        let sender_end = merge.request().position;
+        let parts = merge.parts();
+        self.seal(cx);
+
+        // If both nodes issued tokens in the current term, only a higher one exceeds them all.
+        let current_term = cx.engine.term();
+        let is_shared = |term, node| term == current_term && node != self.own_id().0;
+        let highest = cx.engine.table().highest_token();
+        if highest.is_some_and(|token| is_shared(term_of(token), node_of(token)))
+            || is_shared(sender_end.term, sender_end.node)
+        {
+            self.dispatch(cx, ElectionEvent::TermSeen(current_term + 1));
+        }
+
+        merged.is_ok().then_some(parts)
     }
 
     /// Applies a bounded number of merged releases, and accepts the standbys that have none left.
@@ -188,14 +202,15 @@ impl Priority {
         if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
             return;
         }
-        let merges = self.merges.iter_mut();
-        let finished: Vec<_> = merges
-            .filter_map(|(peer, merge)| {
-                let standby = (*peer, merge.via(), merge.request());
-                merge.sweep(cx).then_some(standby)
-            })
-            .collect();
+
+        let mut finished = Vec::new();
+        for (peer, merge) in &mut self.merges {
+            if merge.sweep(cx) {
+                finished.push((*peer, merge.via(), merge.request()));
+            }
+        }
         self.seal(cx);
+
         for (peer, via, request) in finished {
             self.accept_standby(cx, peer, via, request);
         }

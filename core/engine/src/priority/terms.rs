@@ -7,9 +7,9 @@ use crate::time::{Now, Time};
 use fairlock_protocol::{Millis, Token};
 
 /// How far a client's term may be ahead of the wall clock: one year.
-const MAX_CLIENT_LEAD: u32 = 31_536_000;
+const MAX_CLIENT_LEAD: u32 = 365 * 24 * 60 * 60;
 /// Limits how often clients can make the active node wait for an fsync.
-const INTERVAL: Millis = Millis(1000);
+const ADVANCE_INTERVAL: Millis = Millis(1000);
 /// How long a term lasts once a peer has been absent during it.
 const RENEWAL_DELAY: Millis = Millis(30_000);
 
@@ -28,7 +28,7 @@ impl ClientTerms {
             initial,
             highest: None,
             pending: false,
-            next_advance: Time(0),
+            next_advance: Time::IMMEDIATELY,
         }
     }
 
@@ -62,7 +62,7 @@ impl ClientTerms {
         }
         self.pending = false;
         if is_serving {
-            self.next_advance = now.after(INTERVAL);
+            self.next_advance = now.after(ADVANCE_INTERVAL);
         }
         Some(term_to_exceed(self.highest?, engine))
     }

@@ -40,12 +40,21 @@ impl ElectionTrace {
                 let peer = members.address(peer);
                 debug!(peer, ?content, "received election message");
             }
-            ElectionEvent::Link(peer, event) if self.links.insert(peer, event) != Some(event) => {
-                debug!(peer = members.address(peer), ?event, "peer link changed");
+            ElectionEvent::Link(peer, event) => {
+                let previous = self.links.insert(peer, event);
+                if previous != Some(event) {
+                    debug!(peer = members.address(peer), ?event, "peer link changed");
+                }
             }
             ElectionEvent::TermWritten(term) => debug!(term, "term persisted"),
             _ => {}
         }
+
+        self.peer_changes(now, members, election);
+    }
+
+    /// Logs each peer whose summary has changed since it was last logged.
+    fn peer_changes(&mut self, now: Time, members: &Membership, election: &PriorityElection) {
         for (peer, heartbeat, alive) in election.peers(now) {
             let summary = PeerSummary {
                 alive,
@@ -55,7 +64,9 @@ impl ElectionTrace {
                 synced: heartbeat.replica.synced,
                 eligible: heartbeat.eligible,
             };
-            if self.peers.insert(peer, summary) != Some(summary) {
+
+            let previous = self.peers.insert(peer, summary);
+            if previous != Some(summary) {
                 debug!(
                     peer = members.address(peer),
                     alive,

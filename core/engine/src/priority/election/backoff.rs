@@ -21,10 +21,9 @@ impl PreemptBackoff {
 
     pub(super) fn increase(&mut self, now: Time, timing: &Timing) {
         let doubled = Millis(self.delay(now, timing).0.saturating_mul(2));
-        self.penalty = Some((
-            doubled.min(timing.preempt_delay_max),
-            now.after(timing.backoff_reset_after),
-        ));
+        let delay = doubled.min(timing.preempt_delay_max);
+        let reset_at = now.after(timing.backoff_reset_after);
+        self.penalty = Some((delay, reset_at));
     }
 }
 

@@ -118,12 +118,13 @@ impl ElectionContext {
 
     /// Returns the term for a promotion, and starts persisting it if necessary.
     pub(super) fn prepare_promotion(&mut self) -> Option<u32> {
-        let spare = self.terms.spare(self.wall);
-        spare.or_else(|| {
-            let term = self.write_next_term()?;
-            self.await_term(term);
-            Some(term)
-        })
+        if let Some(term) = self.terms.spare(self.wall) {
+            return Some(term);
+        }
+
+        let term = self.write_next_term()?;
+        self.await_term(term);
+        Some(term)
     }
 
     /// Returns a heartbeat that names no active node.
