@@ -64,6 +64,7 @@ pub(crate) fn is_greeting(line: &[u8]) -> bool {
     line.starts_with(b"J ")
 }
 
+/// The sender of a proof.
 #[derive(Clone, Copy)]
 enum Direction {
     FromDialer,
@@ -86,6 +87,7 @@ impl Transcript {
         self.push(format!("J nonce={}", hex(&nonce)).as_bytes())
     }
 
+    /// Adds the other side's nonce. Returns `None` if `line` has no valid one.
     fn receive_nonce(&mut self, line: &[u8]) -> Option<()> {
         let nonce = field(fields(line)?, "nonce")?;
         if nonce.len() != HEX_LEN {
@@ -96,6 +98,7 @@ impl Transcript {
         Some(())
     }
 
+    /// Returns the proof for a line with `fields` that follows the lines so far.
     fn proof(&self, secret: Option<&Secret>, direction: Direction, fields: &str) -> String {
         let label = match direction {
             Direction::FromDialer => "fairlock dialer\n",
@@ -108,6 +111,7 @@ impl Transcript {
         hex(&mac.finalize().into_bytes())
     }
 
+    /// Adds a line with `fields` and their proof, and returns it.
     fn send_proof(&mut self, secret: Option<&Secret>, from: Direction, fields: &str) -> Vec<u8> {
         let proof = self.proof(secret, from, fields);
         self.push(format!("J {fields}{PROOF_FIELD}{proof}").as_bytes())
@@ -121,6 +125,7 @@ impl Transcript {
         line: &'a [u8],
     ) -> Option<&'a str> {
         let (fields, given) = fields(line)?.rsplit_once(PROOF_FIELD)?;
+        // `Secret` compares in constant time.
         let expected = Secret::new(self.proof(secret, from, fields));
         if !expected.matches(given.as_bytes()) {
             return None;
@@ -160,8 +165,9 @@ fn hex(bytes: &[u8]) -> String {
 pub struct OutboundHandshake {
     secret: Option<Secret>,
     transcript: Transcript,
-    /// `None` once it has been sent.
+    /// The request to send with the proof, or `None` once it has been sent.
     request: Option<String>,
+    /// The received bytes of the current line.
     input: Vec<u8>,
 }
 
@@ -200,10 +206,12 @@ impl OutboundHandshake {
     /// Fails if the listener is no fairlock server, or answers without proving the secret.
     pub fn receive(&mut self, data: &[u8]) -> Result<HandshakeStep, DialError> {
         let stranger = || DialError::Unresolved("not a fairlock server".to_owned());
+
         self.input.extend_from_slice(data);
         let Some((line, _)) = split_line(&self.input).map_err(|_| stranger())? else {
             return Ok(HandshakeStep::Receive);
         };
+
         // Anyone can send this, so it has no `Responder` and cannot exclude this node.
         if let Some(Reply::Error { text, .. }) = Reply::parse(line) {
             return Err(DialError::Rejected(sanitize(text)));
@@ -219,6 +227,7 @@ impl OutboundHandshake {
                 .send_proof(secret, Direction::FromDialer, &request);
             return Ok(HandshakeStep::Send(line));
         }
+
         let unproved = || DialError::Rejected("peer did not prove the cluster secret".to_owned());
         let fields = self
             .transcript

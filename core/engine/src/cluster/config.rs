@@ -73,6 +73,7 @@ impl ClusterConfig {
         }
     }
 
+    /// Returns the address that this node advertises to clients.
     pub(crate) fn client_address(&self) -> &str {
         self.advertise
             .as_deref()

@@ -15,16 +15,19 @@ use crate::version::{FORMATS, Formats, RELEASE};
 use fairlock_protocol::{EscapedText, limits};
 use std::fmt;
 
+// The values of the `mode` field.
 pub(super) const PRIORITY: &str = "priority";
 const RAFT: &str = "raft";
 
 /// Keeps a rejection within one protocol line, even when it is escaped.
 const MAX_REASON_BYTES: usize = 768;
+/// The longest software version that a request may name.
 const MAX_SERVER_BYTES: usize = 64;
 
 /// A responder's place in the cluster that it is configured for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
+    /// It is active or, in Raft mode, knows a leader.
     Active,
     /// It is not active, and a peer accepts it.
     Member,
@@ -75,6 +78,7 @@ impl HandshakeVerdict {
         self.responder.standing == Standing::Active
     }
 
+    /// Parses a verdict. Returns `None` if a required field is missing or malformed.
     pub(super) fn parse(fields: &str) -> Option<Self> {
         let standing = field(fields, "standing")?;
         let responder = Responder {
@@ -83,6 +87,7 @@ impl HandshakeVerdict {
                 .into_iter()
                 .find(|known| known.as_str() == standing)?,
         };
+
         let outcome = match field(fields, "error") {
             Some(reason) => Err(sanitize(&EscapedText(reason.as_bytes()).decode())),
             None => match field(fields, "version")?.parse().ok()? {
@@ -90,6 +95,7 @@ impl HandshakeVerdict {
                 version => Err(format!("peer chose unsupported format version {version}")),
             },
         };
+
         Some(Self { responder, outcome })
     }
 }
@@ -133,6 +139,7 @@ pub struct PeerHandshake<'a> {
     pub(crate) versions: Formats,
     /// The sender's software version, which is only displayed.
     pub(crate) server: &'a str,
+    /// The sender's cluster mode.
     pub(crate) mode: &'a str,
     /// The sender's `node` setting.
     pub(crate) node: &'a str,
@@ -265,7 +272,8 @@ impl<'a> PeerHandshake<'a> {
         Ok(())
     }
 
-    /// Without this check, a listener at a stale address could relay the proof to another node.
+    /// Checks that the sender has dialed this node. Otherwise, a listener at a stale address could
+    /// relay the proof to another node.
     fn check_recipient(&self, own: &str) -> Result<(), HandshakeError> {
         if self.to != own {
             return Err(HandshakeError::Misdirected {
@@ -289,6 +297,7 @@ impl<'a> PeerHandshake<'a> {
             return Err(HandshakeError::NoPeers(self.to.to_owned()));
         }
         self.check_recipient(own.own_address())?;
+
         if !(1..=limits::ADDRESS_BYTES).contains(&self.public.len()) {
             return Err(HandshakeError::InvalidAdvertise(self.public.to_owned()));
         }

@@ -65,6 +65,7 @@ pub enum MembershipError {
 /// The peer list and this node's place in it. Displays as a comma-separated list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
+    /// The entries by node id. A removed node's is `None`.
     addresses: Vec<Option<Box<str>>>,
     own: NodeId,
 }
@@ -93,11 +94,13 @@ impl Membership {
                 membership.addresses.push(Some(entry.into()));
             }
         }
+
         match membership.id_count() {
             0 => return Err(MembershipError::Empty),
             1..=MAX_NODES => {}
             count => return Err(MembershipError::TooMany(count)),
         }
+
         membership.own = membership
             .find(own)
             .ok_or_else(|| MembershipError::NotListed(own.to_owned()))?;
@@ -157,6 +160,7 @@ impl Membership {
             && self.shared_with(other).eq(other.shared_with(self))
     }
 
+    /// Returns the addresses that `other` lists too, in this list's order.
     fn shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
         self.addresses
             .iter()
@@ -175,6 +179,7 @@ impl fmt::Display for Membership {
     }
 }
 
+/// Returns whether `text` is a `host:port` that can be part of a comma-separated list.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;

@@ -61,6 +61,7 @@ fn describe_failures(own: &str, failures: &[DialFailure]) -> Option<String> {
     ))
 }
 
+/// Describes the first two nodes that advertise the same address.
 fn describe_duplicate(nodes: &[NodeAddresses<'_>]) -> Option<String> {
     nodes.iter().enumerate().find_map(|(index, first)| {
         let mut others = nodes[index + 1..].iter();
@@ -77,10 +78,12 @@ fn describe_duplicate(nodes: &[NodeAddresses<'_>]) -> Option<String> {
 pub(crate) struct ProblemLog(Option<String>);
 
 impl ProblemLog {
+    /// Records the current problem, and logs it if it differs from the previous one.
     pub(crate) fn update(&mut self, now: Time, problem: Option<String>) {
         if problem == self.0 {
             return;
         }
+
         match &problem {
             Some(reason) if self.0.is_none() => tracing::warn!(reason, "problem between nodes"),
             // The error can differ for every dial.

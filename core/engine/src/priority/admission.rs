@@ -41,6 +41,7 @@ pub(super) struct Admission<'a> {
     /// This node's entry in the peer list.
     pub(super) node: &'a str,
     pub(super) incarnation: u64,
+    /// Whether this node has the active role, even if it is excluded.
     pub(super) active: bool,
     /// Whether this node has neither a synced replica nor an active node to follow.
     pub(super) joining: bool,
@@ -87,6 +88,7 @@ impl<'a> Admission<'a> {
         let HandshakeResult::Rejected(responder, reason) = link.last_handshake()? else {
             return None;
         };
+
         let blocks = match responder.map(|responder| responder.standing) {
             Some(Standing::Excluded) => false,
             Some(Standing::Alone) => !self.is_accepted(),
@@ -110,6 +112,7 @@ impl<'a> Admission<'a> {
     /// Describes this node in the reply to `sender`.
     pub(super) fn responder(&self, sender: &PeerHandshake<'_>) -> Responder {
         let excluded = self.exclusion().is_some();
+
         // If two active nodes exclude each other, the one with the greater address stops claiming
         // to be active, which lets the other resume.
         let yields = excluded
@@ -118,6 +121,7 @@ impl<'a> Admission<'a> {
                 .results()
                 .filter_map(HandshakeResult::responder)
                 .any(|responder| responder.incarnation == sender.incarnation);
+
         let standing = if self.active && !yields {
             Standing::Active
         } else if excluded {
@@ -133,6 +137,7 @@ impl<'a> Admission<'a> {
         }
     }
 
+    /// Returns whether any peer has accepted this node's latest dial.
     fn is_accepted(&self) -> bool {
         self.results()
             .any(|result| matches!(result, HandshakeResult::Accepted(_)))

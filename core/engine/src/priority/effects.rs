@@ -13,6 +13,7 @@ use fairlock_protocol::Token;
 use std::cmp::Ordering;
 
 impl Priority {
+    /// Passes an event to the election, and executes the resulting effects.
     pub(super) fn dispatch(&mut self, cx: &mut ClusterContext<'_>, event: ElectionEvent) {
         self.election.handle(cx.now, event);
         if tracing::enabled!(tracing::Level::DEBUG) {
@@ -34,6 +35,7 @@ impl Priority {
                 break;
             }
         }
+
         let mode = self.mode();
         if mode != self.announced_mode {
             self.announced_mode = mode;
@@ -42,6 +44,7 @@ impl Priority {
             tracing::debug!(?mode, active, merging, "serving mode changed");
             self.outputs.push_back(ClusterOutput::ServingChanged);
         }
+
         let dials = self.links.values().filter_map(Link::poll_timeout);
         let deadlines = dials
             .chain(self.election.poll_timeout())
@@ -49,6 +52,7 @@ impl Priority {
         self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
     }
 
+    /// Returns an event for the first local fact that the election does not know yet.
     fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
@@ -67,6 +71,7 @@ impl Priority {
         let client_ahead = self
             .returned_token
             .is_some_and(|token| is_newer_than_replica(token, cx));
+
         if cx.engine.highest_term() > self.election.used_term() {
             Some(ElectionEvent::TermSeen(cx.engine.highest_term()))
         } else if self.admission().exclusion().is_some() != self.election.is_excluded() {
@@ -98,6 +103,7 @@ impl Priority {
     fn execute(&mut self, cx: &mut ClusterContext<'_>, effect: Effect) {
         let now = cx.now.time;
         trace::effect(&self.config.membership, effect);
+
         match effect {
             Effect::Send(peer, message) => self.send(peer, &Frame::Election(message)),
             Effect::Dial(peer) => {
@@ -201,6 +207,7 @@ impl Priority {
     fn demote(&mut self, cx: &mut ClusterContext<'_>) {
         self.seal(cx);
         cx.engine.demote();
+
         self.promoted_at = None;
         self.standbys.clear();
         self.merges.clear();
@@ -215,7 +222,8 @@ impl Priority {
     }
 }
 
-/// The election knows every term in the table, so the engine is not expected to refuse one.
+/// Logs that the engine has refused a term. That is not expected, because the election knows every
+/// term in the table.
 fn log_term_error(now: Time, result: Result<(), TermError>) {
     if let Err(error) = result {
         log_rate_limited!(now, error, %error, "cannot advance term");

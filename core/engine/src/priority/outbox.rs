@@ -8,10 +8,12 @@ use bytes::{Bytes, BytesMut};
 
 /// Entries and merges are queued only while fewer bytes than this are unsent.
 const WINDOW: usize = 4 << 20;
+
 /// Control frames are queued even if the window is full, up to this many in a row.
 const MAX_OVERFLOW: usize = 1000;
-/// Covers what a busy node queues between two writes. The allocator would map and unmap a buffer
-/// of that size each time.
+
+/// The buffer capacity to keep. It covers what a busy node queues between two writes, for which the
+/// allocator would otherwise map and unmap a buffer each time.
 const RETAINED_BYTES: usize = 1 << 20;
 
 /// The send queue of one connection.
@@ -25,6 +27,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    /// Queues a frame even if the window is full, which counts towards a stall.
     pub(super) fn push(&mut self, frame: &Frame) {
         if self.has_room() {
             self.overflow = 0;
@@ -54,7 +57,7 @@ impl Outbox {
         self.unsent() < WINDOW
     }
 
-    /// Whether the peer has stopped reading. One large entry or chunk does not count as that.
+    /// Returns whether the peer has stopped reading. One large entry or chunk does not count.
     pub(super) fn is_stalled(&self) -> bool {
         self.overflow > MAX_OVERFLOW
     }
@@ -69,6 +72,7 @@ impl Outbox {
         Some(buffer::take(&mut self.queued, RETAINED_BYTES))
     }
 
+    /// Records that the socket has accepted `len` more bytes.
     pub(super) fn sent(&mut self, len: usize) {
         self.in_flight = self.in_flight.saturating_sub(len);
     }

@@ -26,6 +26,7 @@ impl Pause {
         self.alive = Some(peers);
     }
 
+    /// Forgets the pause, because the node serves again.
     pub(super) fn clear(&mut self) {
         self.alive = None;
     }

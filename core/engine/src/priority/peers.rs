@@ -33,6 +33,7 @@ impl Priority {
         if link.has_other_incarnation(request.incarnation) {
             return Err(HandshakeError::DuplicateName(request.node.to_owned()));
         }
+
         Ok(link.accept(now, request))
     }
 
@@ -46,6 +47,7 @@ impl Priority {
         }
     }
 
+    /// Applies `update` to the link to `peer`, if there is one, and handles the resulting events.
     pub(super) fn with_link(
         &mut self,
         cx: &mut ClusterContext<'_>,
@@ -58,13 +60,16 @@ impl Priority {
         }
     }
 
+    /// Handles the pending events and frames of the link to `peer`, in order.
     pub(super) fn drain_link(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId) {
         while let Some(link) = self.links.get_mut(&peer) {
+            // A frame can change this node's role, and with it the limit.
             let max_frame = if cx.engine.is_active() {
                 MAX_CONTROL_FRAME
             } else {
                 MAX_DATA_FRAME
             };
+
             match link.poll_incoming(cx.now.time, max_frame) {
                 Some(Incoming::Frame(frame)) => self.handle_frame(cx, peer, frame),
                 Some(Incoming::Reconnected) => {
@@ -144,7 +149,7 @@ impl Priority {
             Frame::Merge { from, to, message } if to == self.own_id() => {
                 self.handle_merge(cx, from, peer, message)
             }
-            // The sender restarts its merge if the frame is dropped here.
+            // Relay the frame. The sender restarts its merge if the frame is dropped here.
             Frame::Merge { from, to, .. } if from == peer => {
                 if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox)
                     && outbox.has_room()
@@ -157,6 +162,7 @@ impl Priority {
         }
     }
 
+    /// Journals what the replica has applied, or resyncs if it has failed.
     fn after_apply(&mut self, now: Time, peer: NodeId, applied: Applied) {
         match applied {
             Ok(output) => self.outputs.extend(output),
@@ -173,12 +179,14 @@ impl Priority {
         }
     }
 
+    /// Queues a frame, or drops it if `peer` is not connected.
     pub(super) fn send(&mut self, peer: NodeId, frame: &Frame) {
         if let Some(outbox) = self.links.get_mut(&peer).and_then(Link::outbox) {
             outbox.push(frame);
         }
     }
 
+    /// Restarts replication if `peer` is this node's source.
     fn resync(&mut self, peer: NodeId) {
         if self.replica.source() == Some(peer) {
             self.replica.restart();

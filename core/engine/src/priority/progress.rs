@@ -23,6 +23,7 @@ use fairlock_protocol::Millis;
 /// waiting for.
 const SEND_INTERVAL: Millis = Millis(1);
 
+/// How far a standby has come in the current round.
 enum ProgressState {
     /// It receives a snapshot, along with the entries that are appended meanwhile.
     Snapshot(SnapshotCursor),
@@ -42,6 +43,7 @@ pub(super) struct StandbyProgress {
     state: ProgressState,
     /// The standby counts for `sync_standbys` once it has acknowledged this index.
     lagging_until: u64,
+    /// The earliest time for the next chunk, or for entries that are not urgent.
     next_send: Time,
     /// Whether there is data to send at `next_send`.
     delayed: bool,
@@ -113,6 +115,7 @@ impl StandbyProgress {
             .filter(|index| *index >= self.lagging_until)
     }
 
+    /// Stops counting the standby until it catches up, if it has not acknowledged `index`.
     pub(super) fn mark_lagging(&mut self, index: u64, log: &Log) {
         if self.acknowledged() < Some(index) {
             // Require the whole log, not just `index`. Otherwise a slow standby would count again
@@ -144,15 +147,18 @@ impl StandbyProgress {
     ) {
         debug_assert!(self.acknowledged() <= Some(self.sent.index));
         let now = cx.now.time;
+
         // Encoding can take longer than the interval, and the node must read its sockets before
         // the next chunk. So the interval starts afterwards.
         if std::mem::take(&mut self.sent_chunk) {
             self.next_send = now.after(SEND_INTERVAL);
         }
+
         let due = now >= self.next_send;
         // Keep few chunks queued, because heartbeats and entries wait behind them.
         let wants_chunk = self.is_sending_snapshot() && outbox.unsent() < 2 * chunk_bytes;
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
+
         // A full outbox needs no timer: the node flushes again when the socket accepts data.
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
         let send_chunk = wants_chunk && due;
@@ -177,6 +183,7 @@ impl StandbyProgress {
             *self = Self::start(request, cx.log, outbox);
             return;
         };
+
         for entry in entries {
             if !outbox.has_room() {
                 // No chunk may follow while entries are missing.

@@ -51,6 +51,7 @@ enum Confirmation {
     Required(Time),
 }
 
+/// The progress of the current round.
 enum SyncPhase {
     /// Waiting for the source's answer to a sync request.
     Requesting,
@@ -83,6 +84,7 @@ enum SyncPhase {
 ///   stays eligible for a failover while it reconnects or loads a snapshot.
 pub(super) struct LocalReplica {
     id: NodeId,
+    /// The active node that this node follows.
     source: Option<NodeId>,
     /// The peer that relays this round's messages, if the source is unreachable.
     relay: Option<NodeId>,
@@ -92,6 +94,7 @@ pub(super) struct LocalReplica {
     condition: Condition,
     round: u64,
     ack_interval: Millis,
+    /// The target size of a merge's parts.
     merge_bytes: usize,
     failure_timeout: Millis,
     confirmation: Confirmation,
@@ -163,6 +166,7 @@ impl LocalReplica {
         !matches!(self.confirmation, Confirmation::Required(_)) && !self.awaits_confirmation(now)
     }
 
+    /// Starts a new round with `source` as the active node.
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
         // The new source may lack grants that this node has. A holder that was redirected too early
         // would be told that its lock is lost (Clustering 17).
@@ -175,6 +179,7 @@ impl LocalReplica {
                 _ => {}
             }
         }
+
         self.restart();
     }
 
@@ -199,6 +204,7 @@ impl LocalReplica {
         }
     }
 
+    /// Stops following, because this node has become active.
     pub(super) fn promote(&mut self) {
         self.source = None;
         self.confirmation = Confirmation::Settled;
@@ -207,6 +213,7 @@ impl LocalReplica {
         self.split_brain = false;
     }
 
+    /// Marks the table as outdated, because this node has given way to another active one.
     pub(super) fn step_down(&mut self, now: Time, split_brain: bool) {
         self.split_brain = split_brain;
         self.condition = Condition::Stale;
@@ -282,8 +289,10 @@ impl LocalReplica {
         if start.round != self.round {
             return;
         }
+
         // The source starts replication only once it has this node's history or its merge.
         self.confirmation = Confirmation::Settled;
+
         if self.condition == Condition::Recovered && !start.in_history {
             let held = cx.engine.table().held();
             tracing::warn!(
@@ -301,6 +310,7 @@ impl LocalReplica {
             snapshot,
             "replication started"
         );
+
         // This also happens within a round, if this node falls out of the source's backlog.
         self.reset_phase();
         if snapshot {
@@ -316,10 +326,12 @@ impl LocalReplica {
         }
     }
 
+    /// Loads a chunk of the snapshot, and installs the table after the last one.
     pub(super) fn load_chunk(&mut self, cx: &mut ClusterContext<'_>, chunk: &[u8]) -> Applied {
         let SyncPhase::Loading { loader, position } = &mut self.phase else {
             return Ok(None);
         };
+
         let position = *position;
         loader.load_chunk(cx.now.time, position.index, chunk)?;
         if !loader.is_complete() {
@@ -362,20 +374,24 @@ impl LocalReplica {
         if append.previous != cx.log.last() {
             return Ok(None);
         }
+
         // The source may not have this entry.
         self.restart();
         self.apply(cx, append)
     }
 
+    /// Applies an entry that continues the log to the table, and appends it.
     fn apply(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         if self.condition == Condition::Inconsistent {
             return Ok(None);
         }
+
         let created = append.created(cx.now.time);
         if let Err(error) = cx.engine.apply(created, &append.entry.payload) {
             self.condition = Condition::Inconsistent;
             return Err(error);
         }
+
         cx.log.append(created, append.entry.clone());
         self.check_caught_up(cx);
         Ok(Some(ClusterOutput::Append(append.entry)))

@@ -10,8 +10,11 @@ use fairlock_protocol::Role;
 /// Whether to report a wait for peers (Clustering 3). An ordinary start waits only briefly.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiscoveryReport {
+    /// This node is not waiting.
     Idle,
+    /// It is waiting, which is logged if it lasts until this time.
     DueAt(Time),
+    /// The current wait has been logged.
     Reported,
 }
 
@@ -37,6 +40,7 @@ impl Priority {
         }
     }
 
+    /// Names the peers that this node waits for, if any, and the time that is left.
     pub(super) fn describe_discovery(&self) -> Option<String> {
         let (awaited, end) = self.election.discovery()?;
 

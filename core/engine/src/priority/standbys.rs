@@ -23,6 +23,8 @@ impl Priority {
         if required == 0 {
             return u64::MAX;
         }
+
+        // Find the highest index that at least `required` standbys have reached.
         indexes()
             .filter(|index| indexes().filter(|other| other >= index).count() >= required)
             .fold(0, u64::max)
@@ -46,11 +48,13 @@ impl Priority {
         }
     }
 
+    /// Queues entries and chunks for the standbys, and schedules the next flush.
     pub(super) fn flush_active(&mut self, cx: &mut ClusterContext<'_>) {
         let serving = self.mode() == ServingMode::Serve;
         let merges = self.merges.values();
         let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
         self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
+
         // Batching would delay replies that wait for a standby, or the successor in a handoff.
         let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
@@ -105,11 +109,13 @@ impl Priority {
         if request.split_brain || has_later_term {
             self.report_split_brain(cx.now.time);
         }
+
         // A position in this log's history shows that the standby has nothing that this node lacks.
         if cx.log.contains(request.position) {
             self.accept_standby(cx, peer, via, request);
             return;
         }
+
         // A standby that cannot receive the request must not delay the clients.
         if self.links.get_mut(&via).and_then(Link::outbox).is_none() {
             return;
@@ -152,6 +158,7 @@ impl Priority {
         let index = request.position.index;
         let last = cx.log.last().index;
         tracing::debug!(peer = self.address(peer), index, last, "standby accepted");
+
         if via != peer {
             let round = request.round;
             self.send_merge(peer, via, MergeMessage::Done { round });

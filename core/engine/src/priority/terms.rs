@@ -8,8 +8,10 @@ use fairlock_protocol::{Millis, Token};
 
 /// How far a client's term may be ahead of the wall clock: one year.
 const MAX_CLIENT_LEAD: u32 = 365 * 24 * 60 * 60;
+
 /// Limits how often clients can make the active node wait for an fsync.
 const ADVANCE_INTERVAL: Millis = Millis(1000);
+
 /// How long a term lasts once a peer has been absent during it.
 const RENEWAL_DELAY: Millis = Millis(30_000);
 
@@ -17,8 +19,11 @@ const RENEWAL_DELAY: Millis = Millis(30_000);
 pub(super) struct ClientTerms {
     /// Replaces an implausible wall clock. Clients cannot move it.
     initial: u32,
+    /// The highest token that was reported and accepted.
     highest: Option<Token>,
+    /// Whether the election has yet to learn of `highest`.
     pending: bool,
+    /// The earliest time at which an active node passes on another report.
     next_advance: Time,
 }
 
@@ -32,11 +37,13 @@ impl ClientTerms {
         }
     }
 
+    /// Records a client's token, unless its term is already exceeded or is implausibly high.
     pub(super) fn report(&mut self, now: Now, token: Token, engine: &Engine) {
         let term = term_to_exceed(token, engine);
         if term <= engine.term() || Some(token) <= self.highest {
             return;
         }
+
         let base = if now.wall == 0 {
             self.initial
         } else {
@@ -51,6 +58,7 @@ impl ClientTerms {
             );
             return;
         }
+
         self.highest = Some(token);
         self.pending = true;
     }
@@ -60,6 +68,7 @@ impl ClientTerms {
         if !self.pending || (is_serving && now < self.next_advance) {
             return None;
         }
+
         self.pending = false;
         if is_serving {
             self.next_advance = now.after(ADVANCE_INTERVAL);
@@ -71,6 +80,7 @@ impl ClientTerms {
         self.pending.then_some(self.next_advance)
     }
 
+    /// Returns the term of the highest accepted token, or 0.
     pub(super) fn highest_term(&self) -> u32 {
         self.highest.map_or(0, term_of)
     }
@@ -96,7 +106,9 @@ fn term_to_exceed(token: Token, engine: &Engine) -> u32 {
 /// still serves clients thus has the later term, and its journal wins after a full outage.
 #[derive(Default)]
 pub(super) struct TermRenewal {
+    /// The term to which the other fields refer.
     term: Option<u32>,
+    /// The end of the delay, which starts when a peer is first absent during the term.
     delayed_until: Option<Time>,
     /// The number of leases that had started by the end of the delay.
     leases_started: u64,
@@ -115,9 +127,11 @@ impl TermRenewal {
             self.term = term;
             self.delayed_until = None;
         }
+
         if term.is_some() && is_peer_absent {
             self.delayed_until.get_or_insert(now.after(RENEWAL_DELAY));
         }
+
         if self.delayed_until.is_none_or(|end| now < end) {
             self.leases_started = leases_started;
         }

@@ -12,6 +12,7 @@ pub(super) struct PreemptBackoff {
 }
 
 impl PreemptBackoff {
+    /// Returns the delay that applies at `now`.
     pub(super) fn delay(&self, now: Time, timing: &Timing) -> Millis {
         match self.penalty {
             Some((delay, reset_at)) if now < reset_at => delay,
@@ -19,6 +20,7 @@ impl PreemptBackoff {
         }
     }
 
+    /// Doubles the delay, up to its limit, and postpones its reset.
     pub(super) fn increase(&mut self, now: Time, timing: &Timing) {
         let doubled = Millis(self.delay(now, timing).0.saturating_mul(2));
         let delay = doubled.min(timing.preempt_delay_max);

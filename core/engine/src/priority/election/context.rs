@@ -8,6 +8,7 @@ use crate::priority::message::{ElectionMessage, HandoffStep, Heartbeat, NodeStat
 use crate::time::Time;
 use std::collections::VecDeque;
 
+/// The state that the rules of every role read, and the queue of their effects.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct ElectionContext {
     pub(super) id: NodeId,
@@ -31,6 +32,7 @@ pub(super) struct ElectionContext {
     /// Whether this node is behind with TLS handshakes.
     pub(super) overloaded: bool,
     pub(super) replica: ReplicaStatus,
+    /// Whether this node keeps a journal. Its peers are assumed to do the same.
     pub(super) has_journal: bool,
     /// The replica that was recovered from the journal, if any.
     pub(super) recovered: Option<ReplicaStatus>,
@@ -38,8 +40,9 @@ pub(super) struct ElectionContext {
     pub(super) client_returned_at: Option<Time>,
     /// Whether such a token is newer than the replica.
     pub(super) client_ahead: bool,
-    /// Set after a pause, like Redis Sentinel's TILT mode.
+    /// Delays elections after a pause, like Redis Sentinel's TILT mode.
     pub(super) no_election_until: Time,
+    /// The round of this node's latest request.
     pub(super) last_round: u64,
     pub(super) effects: VecDeque<Effect>,
 }
@@ -66,6 +69,7 @@ impl ElectionContext {
             .extend(self.peers.iter().map(|peer| Effect::Send(peer.id, message)));
     }
 
+    /// Returns the round for a new request, which its replies echo.
     pub(super) fn new_round(&mut self) -> u64 {
         self.last_round = self.last_round.wrapping_add(1);
         self.last_round
@@ -89,6 +93,7 @@ impl ElectionContext {
         self.live_peers().any(|peer| peer.id == id)
     }
 
+    /// Doubles the time for which the peer `id` must be synced before it may preempt this node.
     pub(super) fn increase_backoff(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(id) {
             peer.backoff.increase(self.now, &self.timing);

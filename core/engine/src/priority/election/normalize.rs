@@ -12,6 +12,7 @@ pub(super) trait Normalize {
     fn normalize(&mut self, n: &Normalizer<'_>);
 }
 
+/// The reference points of one node: its current time, and the latest round of every node.
 pub(super) struct Normalizer<'a> {
     pub(super) now: Time,
     pub(super) timing: Timing,
@@ -34,6 +35,7 @@ impl Normalizer<'_> {
         }
     }
 
+    /// Replaces a round by the number of rounds that its issuer has started since.
     pub(super) fn round(&self, issuer: NodeId, round: &mut u64) {
         *round = self.last_rounds[issuer.index()].wrapping_sub(*round);
     }
@@ -47,6 +49,7 @@ impl Normalize for ElectionContext {
         n.deadlines([&mut self.no_election_until]);
         n.round(self.id, &mut self.last_round);
         self.disk.normalize(n);
+
         for peer in self.peers.iter_mut() {
             n.deadlines([&mut peer.incarnation_trusted_until]);
             n.ages(&mut peer.synced_since, n.timing.preempt_delay_max);
@@ -65,6 +68,7 @@ impl Normalize for PriorityElection {
         if let Some(handoff) = &mut self.incoming {
             n.round(handoff.from, &mut handoff.round);
         }
+
         match &mut self.state {
             ElectionState::Searching { since } => n.ages([since], n.timing.discovery_timeout),
             ElectionState::Candidate(candidate) => candidate.normalize(n),

@@ -8,11 +8,13 @@ use crate::locks::MAX_TERM;
 use crate::time::Time;
 use fairlock_protocol::Millis;
 
+/// How often a disk that has failed to persist a term is tested with another write.
 const DISK_RETRY_INTERVAL: Millis = Millis(1000);
 
 /// How many seconds an unused term may fall behind the wall clock (Fencing tokens 3).
 const MAX_TERM_AGE: u32 = 30;
 
+/// The highest terms that this node knows of, by their source.
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Terms {
     /// The highest term in which tokens may have been issued.
@@ -22,6 +24,7 @@ pub(super) struct Terms {
     used_anywhere: u32,
     /// The highest term that clients have reported to nodes that were not active.
     reported: u32,
+    /// The highest term that this node has fsynced.
     persisted: u32,
 }
 
