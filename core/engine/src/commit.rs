@@ -63,6 +63,41 @@ enum ReplyKind {
     Charge(usize),
 }
 
+/// Where a reply was when it left the gate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// It left in the step that created it.
+    Stage,
+    /// It was delayed.
+    Lane,
+}
+
+/// Which leases must stay at the gate in the node's current state, even if they are ready.
+struct WithheldLeases {
+    delayed: bool,
+    staged: bool,
+}
+
+impl WithheldLeases {
+    fn in_state(state: ServingState) -> Self {
+        match state {
+            // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
+            // another node may have taken over. In a handoff the successor inherits them, and a
+            // redirect would strand the lock of a client without an ID.
+            ServingState::Frozen { after_pause } => Self {
+                delayed: true,
+                staged: after_pause,
+            },
+            // After a step-down, leases become redirects. A client must not follow one before the
+            // active node has this node's grants (Clustering 17).
+            _ => Self {
+                delayed: state.is_merging(),
+                staged: state.is_merging(),
+            },
+        }
+    }
+}
+
 struct GatedReply {
     socket: SocketId,
     /// Selects the lane.
@@ -108,7 +143,7 @@ impl GatedReply {
         line: &'a [u8],
         now: Time,
         store: &'a mut Store,
-        delayed: bool,
+        origin: Origin,
     ) -> Option<Reply<'a>> {
         let ReplyKind::Lease(delivery) = self.kind else {
             return None;
@@ -131,10 +166,17 @@ impl GatedReply {
         }
         // Time at the gate does not count against the lease of a grant. A renewal or an attach has
         // no `grant`, and is sent unchanged.
-        (delayed && !store.engine.restart_lease(now, grant?)).then(|| {
-            let text = "lease expired before the grant was replicated";
-            subject().error(ErrorCode::Unavailable, text)
-        })
+        if origin == Origin::Lane
+            && let Some(grant) = grant
+        {
+            let still_held = store.engine.restart_lease(now, grant);
+            if !still_held {
+                let text = "lease expired before the grant was replicated";
+                return Some(subject().error(ErrorCode::Unavailable, text));
+            }
+        }
+
+        None
     }
 
     /// Counts a lease, whose outcome is known only now, and returns its delivery.
@@ -170,10 +212,17 @@ impl ReplyStage {
     }
 }
 
-/// A queue of delayed replies, with the time at which each was delayed.
+struct DelayedReply {
+    /// When the reply entered its lane.
+    since: Time,
+    reply: GatedReply,
+    line: BytesMut,
+}
+
+/// A queue of delayed replies.
 #[derive(Default)]
 struct Lane {
-    replies: VecDeque<(Time, GatedReply, BytesMut)>,
+    replies: VecDeque<DelayedReply>,
     arena: BytesMut,
     /// The total size of each connection's replies. No reply has size 0, so this also shows whether
     /// a connection has any.
@@ -192,8 +241,14 @@ impl Lane {
             self.arena = BytesMut::with_capacity(ARENA_BYTES);
         }
         self.arena.extend_from_slice(line);
+        let line = self.arena.split();
+
         *self.bytes.entry(reply.socket).or_default() += reply.size();
-        self.replies.push_back((now, reply, self.arena.split()));
+        self.replies.push_back(DelayedReply {
+            since: now,
+            reply,
+            line,
+        });
     }
 
     fn is_throttled(&self) -> bool {
@@ -203,13 +258,13 @@ impl Lane {
     /// Removes the first reply if it is ready. The replies of a leadership that has ended are not
     /// throttled, because the watermarks of the next one would not describe them.
     fn pop(&mut self, watermarks: &Watermarks) -> Option<(GatedReply, BytesMut)> {
-        let (_, reply, _) = self.replies.front()?;
+        let reply = &self.replies.front()?.reply;
         let throttled = self.is_throttled() && reply.index >= watermarks.ended_before;
         if throttled || !reply.is_ready(watermarks) {
             return None;
         }
         self.released += 1;
-        let (_, reply, line) = self.replies.pop_front()?;
+        let DelayedReply { reply, line, .. } = self.replies.pop_front()?;
         match self.bytes(reply.socket) - reply.size() {
             0 => self.bytes.remove(&reply.socket),
             bytes => self.bytes.insert(reply.socket, bytes),
@@ -323,7 +378,8 @@ impl CommitGate {
 
     /// Lets the next batch of delayed replies leave.
     pub(crate) fn handle_timeout(&mut self) {
-        (self.leases.released, self.others.released) = (0, 0);
+        self.leases.released = 0;
+        self.others.released = 0;
     }
 
     fn stage(&mut self, reply: GatedReply) {
@@ -371,17 +427,9 @@ impl CommitGate {
         }
         let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
         debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
-        let (hold_delayed_leases, hold_staged_leases) = match store.state() {
-            // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
-            // another node may have taken over. In a handoff the successor inherits them, and a
-            // redirect would strand the lock of a client without an ID.
-            ServingState::Frozen { after_pause } => (true, after_pause),
-            // After a step-down, leases become redirects. A client must not follow one before the
-            // active node has this node's grants (Clustering 17).
-            state => (state.is_merging(), state.is_merging()),
-        };
+        let withheld = WithheldLeases::in_state(store.state());
         let mut to_close = BTreeSet::new();
-        let mut emit = |reply: GatedReply, line: &[u8], delayed| {
+        let mut emit = |reply: GatedReply, line: &[u8], origin| {
             // The next leader may still commit an in-doubt batch, so neither a result nor an error
             // would be true (Raft mode 5). The connection's later replies are dropped too, because
             // they must not overtake the missing one.
@@ -392,12 +440,13 @@ impl CommitGate {
                 return;
             }
             if !watermarks.is_final
-                && let Some(failure) = reply.recheck_lease(line, now, store, delayed)
+                && let Some(failure) = reply.recheck_lease(line, now, store, origin)
             {
                 counters.record_reply(&failure);
                 let mut line = Vec::new();
                 failure.encode(&mut line);
-                return send(reply.socket, &line, None);
+                send(reply.socket, &line, None);
+                return;
             }
             if reply.is_lease() && reply.index > watermarks.acknowledged {
                 log_rate_limited!(
@@ -407,15 +456,19 @@ impl CommitGate {
                     "too few standbys acknowledged, granting anyway"
                 );
             }
-            send(reply.socket, line, reply.confirm(counters));
+            let delivery = reply.confirm(counters);
+            send(reply.socket, line, delivery);
         };
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
-        while !hold_delayed_leases && let Some((reply, line)) = self.leases.pop(&watermarks) {
-            emit(reply, &line, true);
+        if !withheld.delayed {
+            while let Some((reply, line)) = self.leases.pop(&watermarks) {
+                emit(reply, &line, Origin::Lane);
+            }
         }
         while let Some((reply, line)) = self.others.pop(&watermarks) {
-            emit(reply, &line, true);
+            emit(reply, &line, Origin::Lane);
         }
+
         self.staged.drain(|reply, line| {
             let lane = match reply.opcode {
                 _ if watermarks.is_final => Some(&mut self.others),
@@ -423,10 +476,10 @@ impl CommitGate {
                 Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
                 _ => Some(&mut self.others),
             };
-            let ready = reply.is_ready(&watermarks) && !(hold_staged_leases && reply.is_lease());
+            let ready = reply.is_ready(&watermarks) && !(withheld.staged && reply.is_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
-                _ => emit(reply, line, false),
+                _ => emit(reply, line, Origin::Stage),
             }
         });
         to_close
@@ -443,7 +496,7 @@ impl CommitGate {
 
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.
     fn standby_deadline(&self, store: &Store) -> Option<(Time, u64)> {
-        let (since, reply, _) = self.leases.replies.front()?;
+        let DelayedReply { since, reply, .. } = self.leases.replies.front()?;
         let waiting = store.state().is_serving() && store.cluster.awaits_standbys(reply.index);
         waiting.then(|| (since.after(self.standby_timeout), reply.index))
     }

@@ -31,7 +31,7 @@ impl Position {
     pub(crate) fn is_within(self, mut term_ends: impl Iterator<Item = Position>) -> bool {
         self.index == 0
             || term_ends.any(|end| {
-                (end.term, end.node) == (self.term, self.node) && end.index >= self.index
+                end.term == self.term && end.node == self.node && end.index >= self.index
             })
     }
 }
@@ -128,8 +128,9 @@ impl Log {
 
     /// Returns the entry at `index` if it is in the backlog.
     pub(crate) fn entry(&self, index: u64) -> Option<&LogEntry> {
-        let offset = usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?;
-        self.backlog.get(offset).map(|(_, entry)| entry)
+        let offset = index.checked_sub(self.base.index + 1)?;
+        let (_, entry) = self.backlog.get(usize::try_from(offset).ok()?)?;
+        Some(entry)
     }
 
     /// Returns the entries after `position` with their creation times, or `None` if `position` was
@@ -139,9 +140,10 @@ impl Log {
         position: Position,
     ) -> Option<impl Iterator<Item = &(Time, LogEntry)>> {
         let skip = usize::try_from(position.index.checked_sub(self.base.index)?).ok()?;
-        let own = match skip.checked_sub(1) {
-            Some(offset) => self.backlog.get(offset)?.1.position,
-            None => self.base,
+        let own = if skip == 0 {
+            self.base
+        } else {
+            self.entry(position.index)?.position
         };
         (own == position).then(|| self.backlog.range(skip..))
     }

@@ -24,11 +24,14 @@ impl Rate {
 
     /// Takes a token, if there is one.
     pub(crate) fn allows(self, full_at: &mut Time, now: Time) -> bool {
-        let allowed = *full_at <= now.after(Millis(self.interval.0 * (self.burst - 1)));
-        if allowed {
-            *full_at = now.max(*full_at).after(self.interval);
+        // Each missing token moves `full_at` one interval further into the future.
+        let latest = now.after(Millis(self.interval.0 * (self.burst - 1)));
+        if *full_at > latest {
+            return false;
         }
-        allowed
+
+        *full_at = now.max(*full_at).after(self.interval);
+        true
     }
 }
 

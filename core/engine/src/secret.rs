@@ -19,7 +19,9 @@ impl Secret {
         // Slice comparison returns early if the lengths differ, which would reveal the length.
         let mut padded = given.to_vec();
         padded.resize(self.0.len(), 0);
-        (self.0.ct_eq(&padded) & self.0.len().ct_eq(&given.len())).into()
+        let same_bytes = self.0.ct_eq(&padded);
+        let same_len = self.0.len().ct_eq(&given.len());
+        (same_bytes & same_len).into()
     }
 
     /// Exposes the secret.

@@ -68,16 +68,21 @@ pub fn header(kind: &str) -> String {
 /// # Errors
 /// The header names a version that this release cannot read.
 pub fn strip_header<'a>(kind: &str, file: &'a [u8]) -> Result<Option<&'a [u8]>, UnsupportedFormat> {
-    let parse = || {
-        let rest = file.strip_prefix(format!("fairlock {kind}, version ").as_bytes())?;
-        let len = rest.iter().position(|byte| *byte == b'\n')?;
-        let version: u32 = str::from_utf8(&rest[..len]).ok()?.parse().ok()?;
-        Some((version, &rest[len + 1..]))
+    let Some((version, rest)) = parse_header(kind, file) else {
+        return Ok(None);
     };
-    match parse() {
-        Some((version, _)) if !FORMATS.contains(version) => Err(UnsupportedFormat(version)),
-        parsed => Ok(parsed.map(|(_, rest)| rest)),
+    if !FORMATS.contains(version) {
+        return Err(UnsupportedFormat(version));
     }
+    Ok(Some(rest))
+}
+
+/// Returns the version in the first line, and the bytes that follow that line.
+fn parse_header<'a>(kind: &str, file: &'a [u8]) -> Option<(u32, &'a [u8])> {
+    let rest = file.strip_prefix(format!("fairlock {kind}, version ").as_bytes())?;
+    let len = rest.iter().position(|byte| *byte == b'\n')?;
+    let version = str::from_utf8(&rest[..len]).ok()?.parse().ok()?;
+    Some((version, &rest[len + 1..]))
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ const LINGER: Millis = Millis(1000);
 const SHUTDOWN_LINGER: Millis = Millis(100);
 
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
+const HOST_HEADER: &[u8] = b"host:";
 
 #[allow(clippy::large_enum_variant, reason = "nearly every connection is open")]
 enum ConnectionPhase {
@@ -126,7 +127,8 @@ impl ClientConnection {
             debug_assert!(self.slot == SocketClass::Unauthenticated);
             self.slot = SocketClass::Client;
         }
-        if let ConnectionPhase::Open(handler) = std::mem::replace(&mut self.phase, phase) {
+        let previous = std::mem::replace(&mut self.phase, phase);
+        if let ConnectionPhase::Open(handler) = previous {
             // Only a close by the client's side can start `release_after_disconnect`, because the
             // client may not notice any other (Disconnected holders 1 and 2).
             let by = if self.eof {
@@ -144,8 +146,11 @@ impl ClientConnection {
     fn discards_input(&self) -> bool {
         matches!(
             self.phase,
-            ConnectionPhase::Flushing | ConnectionPhase::Lingering
-        ) || self.is_closing()
+            ConnectionPhase::Flushing
+                | ConnectionPhase::Lingering
+                | ConnectionPhase::Closing
+                | ConnectionPhase::Closed
+        )
     }
 
     fn is_closing(&self) -> bool {
@@ -188,8 +193,11 @@ impl ClientConnection {
         // Reading stops while a complete line waits, which bounds the input buffer and passes the
         // backpressure on to the client.
         self.reading_paused = self.has_line();
+        if self.reading_paused {
+            return 0;
+        }
+
         match self.phase {
-            _ if self.reading_paused => 0,
             // The input may have to be buffered.
             ConnectionPhase::AwaitingFirstLine | ConnectionPhase::AwaitingProof(_) => LINE_BYTES,
             ConnectionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
@@ -217,16 +225,16 @@ impl ClientConnection {
     /// the replies and as the records are committed.
     #[inline(always)]
     fn can_run(&self, cx: &ConnectionContext<'_>) -> bool {
-        // Only `ClientConnections::receive` hands over a peer's socket, so a proof must never be
-        // buffered.
-        if let ConnectionPhase::AwaitingProof(_) = self.phase {
-            return true;
+        match self.phase {
+            // Only `ClientConnections::receive` hands over a peer's socket, so a proof must never
+            // be buffered.
+            ConnectionPhase::AwaitingProof(_) => true,
+            ConnectionPhase::AwaitingFirstLine | ConnectionPhase::Open(_) => {
+                self.output.unsent() == 0
+                    && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
+            }
+            _ => false,
         }
-        matches!(
-            self.phase,
-            ConnectionPhase::AwaitingFirstLine | ConnectionPhase::Open(_)
-        ) && self.output.unsent() == 0
-            && cx.gate.delayed_bytes(self.endpoint.socket) < MAX_DELAYED_BYTES
     }
 
     pub(super) fn receive(&mut self, cx: &mut ConnectionContext<'_>, data: &[u8], budget: usize) {
@@ -252,7 +260,8 @@ impl ClientConnection {
             if cx.holds_back_requests() && self.handler().is_some() {
                 break;
             }
-            let (staged, recorded) = (cx.gate.staged_bytes(), cx.store.engine.record_bytes());
+            let staged_before = cx.gate.staged_bytes();
+            let recorded_before = cx.store.engine.record_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
                 // A short request can cause a long scan, and only scheduled turns share a budget.
                 if !data.is_empty() {
@@ -268,8 +277,10 @@ impl ClientConnection {
                 break;
             }
             // A hello can start a term, which seals the records.
-            let recorded = cx.store.engine.record_bytes().saturating_sub(recorded);
-            self.turn_cost += cx.gate.staged_bytes() - staged + recorded;
+            let recorded_after = cx.store.engine.record_bytes();
+            let recorded = recorded_after.saturating_sub(recorded_before);
+            let staged = cx.gate.staged_bytes() - staged_before;
+            self.turn_cost += staged + recorded;
             self.record_bytes += recorded;
         }
         // Charging in large units keeps the gate out of the way of ordinary requests.
@@ -313,19 +324,26 @@ impl ClientConnection {
             },
             None => self.process_first_line(cx, line),
         }
-        (!matches!(self.phase, ConnectionPhase::Authenticating)).then_some(len)
+        match self.phase {
+            // The hello is processed again after its password check.
+            ConnectionPhase::Authenticating => None,
+            _ => Some(len),
+        }
     }
 
     fn process_first_line(&mut self, cx: &mut ConnectionContext<'_>, line: &[u8]) {
         if let ConnectionPhase::AwaitingProof(handshake) = &mut self.phase {
             let handshake = std::mem::take(&mut **handshake);
-            return self.accept_peer(cx, handshake, line);
+            self.accept_peer(cx, handshake, line);
+            return;
         }
         if auth::is_greeting(line) {
-            return self.challenge_peer(cx, line);
+            self.challenge_peer(cx, line);
+            return;
         }
         if self.is_excess() {
-            return self.reject_excess(cx);
+            self.reject_excess(cx);
+            return;
         }
         match Request::parse(line) {
             Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
@@ -333,23 +351,7 @@ impl ClientConnection {
             Err(error) if error.opcode == Some(Opcode::Hello) => {
                 self.fail(cx, &Subject::HELLO.error(error.code, error.text));
             }
-            parsed if cx.acl.requires_auth() => {
-                let code = ErrorCode::Auth;
-                let text = "authentication required: send a hello with auth= first";
-                let reply = match parsed {
-                    Ok(request) => Subject::of(&request).error(code, text),
-                    Err(error) => ParseError {
-                        code,
-                        text,
-                        ..error
-                    }
-                    .into(),
-                };
-                cx.counters.auth_failures += 1;
-                // No part of the line is recorded, because it may be a secret.
-                cx.record_failed_login(self.client(cx), "no hello");
-                self.fail(cx, &reply);
-            }
+            parsed if cx.acl.requires_auth() => self.reject_missing_hello(cx, parsed),
             // The sender may be using another protocol, such as HTTP from a browser, with a
             // payload that an attacker chose to look like requests.
             Err(error) => self.fail(cx, &error.into()),
@@ -359,6 +361,29 @@ impl ClientConnection {
                 self.enter(cx, ConnectionPhase::Open(handler));
             }
         }
+    }
+
+    /// Rejects a first line that is not a hello, on a node that requires credentials.
+    fn reject_missing_hello(
+        &mut self,
+        cx: &mut ConnectionContext<'_>,
+        parsed: Result<Request<'_>, ParseError<'_>>,
+    ) {
+        let code = ErrorCode::Auth;
+        let text = "authentication required: send a hello with auth= first";
+        let reply = match parsed {
+            Ok(request) => Subject::of(&request).error(code, text),
+            Err(error) => Reply::from(ParseError {
+                code,
+                text,
+                ..error
+            }),
+        };
+
+        cx.counters.auth_failures += 1;
+        // No part of the line is recorded, because it may be a secret.
+        cx.record_failed_login(self.client(cx), "no hello");
+        self.fail(cx, &reply);
     }
 
     fn challenge_peer(&mut self, cx: &mut ConnectionContext<'_>, greeting: &[u8]) {
@@ -380,10 +405,12 @@ impl ClientConnection {
         // The proof comes first, because a verdict reveals the peer list and this node's proof.
         let config = cx.config;
         let Some(dialer) = handshake.verify(&config.cluster_secrets, line) else {
-            return self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
+            self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
+            return;
         };
         let Some(request) = PeerHandshake::parse(dialer.request) else {
-            return self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake");
+            self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake");
+            return;
         };
         let responder = cx.store.cluster.responder(&request);
         let (phase, outcome) = match cx.store.cluster.accept(cx.now.time, &request) {
@@ -444,18 +471,28 @@ impl ClientConnection {
     }
 
     pub(super) fn password_checked(&mut self, cx: &mut ConnectionContext<'_>, rejected: bool) {
-        match self.phase {
-            ConnectionPhase::Authenticating if rejected => {
-                let line = split_line(&self.input).ok().flatten();
-                let client = match line.map(|(line, _)| Request::parse(line)) {
-                    Some(Ok(Request::Hello(hello))) => self.claimed_client(cx, &hello),
-                    _ => self.client(cx),
-                };
-                self.reject_credentials(cx, client);
-            }
+        if !matches!(self.phase, ConnectionPhase::Authenticating) {
+            return;
+        }
+
+        if rejected {
+            let client = match self.buffered_hello() {
+                Some(hello) => self.claimed_client(cx, &hello),
+                None => self.client(cx),
+            };
+            self.reject_credentials(cx, client);
+        } else {
             // The hello is still in the input, and the next turn authenticates it again.
-            ConnectionPhase::Authenticating => self.enter(cx, ConnectionPhase::AwaitingFirstLine),
-            _ => {}
+            self.enter(cx, ConnectionPhase::AwaitingFirstLine);
+        }
+    }
+
+    /// Returns the first line of the unprocessed input, if it is a hello.
+    fn buffered_hello(&self) -> Option<Hello<'_>> {
+        let (line, _) = split_line(&self.input).ok().flatten()?;
+        match Request::parse(line) {
+            Ok(Request::Hello(hello)) => Some(hello),
+            _ => None,
         }
     }
 
@@ -479,10 +516,11 @@ impl ClientConnection {
     fn claimed_client(&self, cx: &ConnectionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
         let user = hello
             .auth
-            .and_then(|auth| cx.acl.claimed_user(&auth.decode()));
-        let user = user.map(|user| (user.id(), user.name()));
-        let (name, address) = (hello.name.unwrap_or(NameRef::NONE), self.endpoint.remote);
-        Arc::new(Owner::new(None, user, name, &address.to_string()))
+            .and_then(|auth| cx.acl.claimed_user(&auth.decode()))
+            .map(|user| (user.id(), user.name()));
+        let name = hello.name.unwrap_or(NameRef::NONE);
+        let address = self.endpoint.remote.to_string();
+        Arc::new(Owner::new(None, user, name, &address))
     }
 
     fn reject_excess(&mut self, cx: &mut ConnectionContext<'_>) {
@@ -492,20 +530,20 @@ impl ClientConnection {
     }
 
     fn reject_tls(&mut self, cx: &mut ConnectionContext<'_>) {
-        let (address, reason) = (self.endpoint.remote, "TLS connection to a plaintext port");
+        let address = self.endpoint.remote;
+        let reason = "TLS connection to a plaintext port";
         log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
         cx.counters.tls_errors += 1;
-        self.fail(
-            cx,
-            &connection_error(ErrorCode::Syntax, "TLS is not enabled on this port"),
-        );
+        let text = "TLS is not enabled on this port";
+        self.fail(cx, &connection_error(ErrorCode::Syntax, text));
     }
 
     /// Sends `error` and closes the connection without executing further requests.
     pub(super) fn fail(&mut self, cx: &mut ConnectionContext<'_>, error: &Reply<'_>) {
         // Only the code is logged, because the rest can echo a line that has a secret.
         if let Reply::Error { code, .. } = error {
-            tracing::debug!(address = %self.endpoint.remote, code, "closing connection after an error");
+            let address = self.endpoint.remote;
+            tracing::debug!(%address, code, "closing connection after an error");
         }
         cx.reply(self.endpoint.socket, error);
         self.enter(cx, ConnectionPhase::Flushing);
@@ -592,14 +630,7 @@ impl ClientConnection {
                 self.enter(cx, ConnectionPhase::Lingering);
             }
             // Only now is it certain which grants the client cannot have received (Locks 9).
-            ConnectionPhase::Closed => {
-                for grant in self.output.discard(REVOCATIONS_PER_TURN) {
-                    if let Some(owner) = &self.owner {
-                        let engine = &mut cx.store.engine;
-                        engine.revoke_undelivered(cx.now.time, owner, grant);
-                    }
-                }
-            }
+            ConnectionPhase::Closed => self.revoke_unsent_grants(cx),
             _ => {}
         }
         // No more input can arrive, so closing cannot reset the connection.
@@ -609,6 +640,16 @@ impl ClientConnection {
         if self.reading_paused && !self.has_line() && !self.is_closing() {
             self.reading_paused = false;
             cx.outputs.push_back(Output::ResumeReading(socket));
+        }
+    }
+
+    /// Discards the unsent replies, and revokes a batch of the grants among them.
+    fn revoke_unsent_grants(&mut self, cx: &mut ConnectionContext<'_>) {
+        let engine = &mut cx.store.engine;
+        for grant in self.output.discard(REVOCATIONS_PER_TURN) {
+            if let Some(owner) = &self.owner {
+                engine.revoke_undelivered(cx.now.time, owner, grant);
+            }
         }
     }
 
@@ -643,11 +684,24 @@ impl ClientConnection {
         if self.deadline(cx).is_none_or(|deadline| deadline > now) {
             return;
         }
+        if matches!(self.phase, ConnectionPhase::Lingering) {
+            self.abort(cx);
+            return;
+        }
+
+        // The client is not idle: the node has stopped reading.
+        if self.has_line() {
+            self.since = now;
+            self.grace_end = None;
+            return;
+        }
+
+        if self.grace_end.is_none() {
+            self.grace_end = Some(now.after(TIMEOUT_GRACE));
+            return;
+        }
+
         match self.phase {
-            ConnectionPhase::Lingering => self.abort(cx),
-            // The client is not idle: the node has stopped reading.
-            _ if self.has_line() => (self.since, self.grace_end) = (now, None),
-            _ if self.grace_end.is_none() => self.grace_end = Some(now.after(TIMEOUT_GRACE)),
             ConnectionPhase::Open(_) => self.evict(cx, Limit::IdleTimeout),
             _ if self.is_excess() => self.reject_excess(cx),
             _ if self.draining => self.abort(cx),
@@ -659,8 +713,10 @@ impl ClientConnection {
 /// Returns whether a malformed line is an HTTP request line or `Host` header.
 fn is_http(line: &[u8]) -> bool {
     let last_field = line.rsplit(|byte| *byte == b' ').next();
-    last_field.is_some_and(|field| field.starts_with(b"HTTP/"))
-        || line
-            .get(..5)
-            .is_some_and(|start| start.eq_ignore_ascii_case(b"host:"))
+    let is_request_line = last_field.is_some_and(|field| field.starts_with(b"HTTP/"));
+
+    let start = line.get(..HOST_HEADER.len());
+    let is_host_header = start.is_some_and(|start| start.eq_ignore_ascii_case(HOST_HEADER));
+
+    is_request_line || is_host_header
 }

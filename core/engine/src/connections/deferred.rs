@@ -55,19 +55,12 @@ impl DeferredQueue {
         max_memory: u64,
         user_max_memory: Option<(UserId, u64)>,
     ) -> Result<(), (Limit, String)> {
-        let own = user_max_memory.map(|(user, limit)| {
-            (
-                self.memory.of(user),
-                MAX_USER_BYTES.min(limit / MEMORY_DIVISOR),
-            )
-        });
-        let all = (self.memory.total(), max_memory / MEMORY_DIVISOR);
-        for (used, limit) in own.into_iter().chain([all]) {
-            if used >= limit {
-                let text = format!("no active node, and deferred requests exceed {limit} bytes");
-                return Err((Limit::DeferredBytes, text));
-            }
+        if let Some((user, max_memory)) = user_max_memory {
+            let limit = MAX_USER_BYTES.min(max_memory / MEMORY_DIVISOR);
+            check_limit(self.memory.of(user), limit)?;
         }
+        check_limit(self.memory.total(), max_memory / MEMORY_DIVISOR)?;
+
         self.memory.add(request.user, request.bytes());
         self.last_id += 1;
         self.by_deadline.insert((request.deadline, self.last_id));
@@ -76,7 +69,8 @@ impl DeferredQueue {
     }
 
     pub(super) fn pop(&mut self) -> Option<DeferredRequest> {
-        self.remove(*self.requests.keys().next()?)
+        let id = *self.requests.keys().next()?;
+        self.remove(id)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -94,6 +88,14 @@ impl DeferredQueue {
         self.by_deadline.remove(&(request.deadline, id));
         Some(request)
     }
+}
+
+fn check_limit(used: u64, limit: u64) -> Result<(), (Limit, String)> {
+    if used >= limit {
+        let text = format!("no active node, and deferred requests exceed {limit} bytes");
+        return Err((Limit::DeferredBytes, text));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

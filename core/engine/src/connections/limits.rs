@@ -55,14 +55,20 @@ impl TotalUsage {
             SocketClass::Unauthenticated,
             SocketClass::Excess,
         ];
-        let oldest = slots.map(|slot| self.slots[slot as usize].first());
-        oldest.into_iter().flatten().min().copied()
+        slots
+            .into_iter()
+            .filter_map(|slot| self.slots[slot as usize].first())
+            .min()
+            .copied()
     }
 
     /// Every connection has a slot until it is closing, so the slots double as an ordered index.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
-        let firsts = self.slots.iter().map(|slot| slot.range(socket..).next());
-        firsts.flatten().min().copied()
+        self.slots
+            .iter()
+            .filter_map(|slot| slot.range(socket..).next())
+            .min()
+            .copied()
     }
 
     pub(super) fn sockets(&self) -> u64 {

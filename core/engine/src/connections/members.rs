@@ -19,34 +19,46 @@ pub(super) fn execute(
     change: Option<MemberChange<&str>>,
     tag: Option<Tag>,
 ) {
-    let owned = change.map(|change| change.map(str::to_owned));
-    let started = match (change, &*cx.pending_change) {
-        // This may be a retry. Clients repeat it after this error, and so get the result.
-        (Some(_), Some(pending)) if Some(&pending.change) == owned.as_ref() => {
-            Err((ErrorCode::Unavailable, "this change is in progress".into()))
-        }
-        (Some(_), Some(_)) => {
-            let text = "another handoff or membership change is in progress";
-            Err((ErrorCode::Busy, text.into()))
-        }
-        (Some(MemberChange::Handoff(address)), None) => start_handoff(cx, address),
-        (Some(MemberChange::Add(address)), None) => {
-            start_change(cx, Some(MembershipChange::Add(address.to_owned())))
-        }
-        (Some(MemberChange::Remove(address)), None) => {
-            start_change(cx, Some(MembershipChange::Remove(address.to_owned())))
-        }
-        (None, _) => start_change(cx, None),
+    let Some(change) = change else {
+        // The request only lists the members, which is refused outside Raft mode.
+        let result = start_change(cx, None);
+        reply(cx, socket, tag, &result);
+        return;
     };
-    match (started, owned) {
-        (Ok(()), Some(change)) => {
+
+    let change = change.map(str::to_owned);
+    match start(cx, &change) {
+        Ok(()) => {
             *cx.pending_change = Some(PendingChange {
                 socket,
                 change,
                 tag,
             })
         }
-        (result, _) => reply(cx, socket, tag, &result),
+        Err(refusal) => reply(cx, socket, tag, &Err(refusal)),
+    }
+}
+
+/// Starts `change`, unless a change is in progress.
+fn start(cx: &mut ConnectionContext<'_>, change: &MemberChange<String>) -> Result<(), Refusal> {
+    if let Some(pending) = cx.pending_change {
+        // This may be a retry. Clients repeat it after this error, and so get the result.
+        if pending.change == *change {
+            return Err((ErrorCode::Unavailable, "this change is in progress".into()));
+        }
+
+        let text = "another handoff or membership change is in progress";
+        return Err((ErrorCode::Busy, text.into()));
+    }
+
+    match change {
+        MemberChange::Handoff(address) => start_handoff(cx, address),
+        MemberChange::Add(address) => {
+            start_change(cx, Some(MembershipChange::Add(address.clone())))
+        }
+        MemberChange::Remove(address) => {
+            start_change(cx, Some(MembershipChange::Remove(address.clone())))
+        }
     }
 }
 
@@ -59,9 +71,8 @@ fn start_change(
 }
 
 fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Refusal> {
-    let refuse = |text: String| (ErrorCode::Member, text);
     if !cx.store.cluster.has_peers() {
-        return Err(refuse("a single node cannot hand off".into()));
+        return Err((ErrorCode::Member, "a single node cannot hand off".into()));
     }
     if cx.store.state().is_leaving() {
         let text = RejectReason::ShuttingDown.text();
@@ -69,7 +80,7 @@ fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Re
     }
     cx.store
         .with_cluster(cx.now, |cluster, cx| cluster.hand_off(cx, address))
-        .map_err(refuse)
+        .map_err(|text| (ErrorCode::Member, text))
 }
 
 /// Answers the client that requested a change.
@@ -101,7 +112,8 @@ fn reply(
 ) {
     if let Err((code, text)) = result {
         let subject = Subject::of(&Request::Members { change: None, tag });
-        return cx.reply(socket, &subject.error(*code, text));
+        cx.reply(socket, &subject.error(*code, text));
+        return;
     }
     let mut count = 0;
     let status = cx.store.cluster.raft_status();

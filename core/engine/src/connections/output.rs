@@ -35,8 +35,8 @@ impl OutputBuffer {
         }
         self.queued.extend_from_slice(line);
         if let Some(delivery) = delivery {
-            self.grants
-                .push_back((self.sent + self.unsent() as u64, delivery));
+            let end = self.sent + self.unsent() as u64;
+            self.grants.push_back((end, delivery));
         }
     }
 
@@ -53,7 +53,9 @@ impl OutputBuffer {
     pub(super) fn mark_sent(&mut self, now: Time, len: usize, delivery_times: &mut Histogram) {
         self.sent += len as u64;
         self.send_remaining = self.send_remaining.saturating_sub(len);
-        self.blocked &= self.send_remaining > 0;
+        if self.send_remaining == 0 {
+            self.blocked = false;
+        }
         while let Some(&(end, delivery)) = self.grants.front()
             && end <= self.sent
         {
@@ -96,7 +98,9 @@ impl OutputBuffer {
             grants: std::mem::take(&mut self.grants),
             ..Self::default()
         };
-        let grants = self.grants.drain(..limit.min(self.grants.len()));
-        grants.map(|(_, delivery)| delivery.grant)
+        let count = limit.min(self.grants.len());
+        self.grants
+            .drain(..count)
+            .map(|(_, delivery)| delivery.grant)
     }
 }

@@ -21,10 +21,66 @@ const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
 #[derive(Default)]
 struct Reload {
     cursor: SocketId,
-    /// The connection whose requests are being checked, and the last observer examined.
-    checking: Option<(SocketId, Option<(Key, u64)>)>,
+    /// Set until all requests of the latest updated connection have been checked.
+    checking: Option<RequestCheck>,
     updated: usize,
     closed: usize,
+}
+
+impl Reload {
+    /// Applies the new credentials to one connection.
+    fn refresh(
+        &mut self,
+        cx: &mut ConnectionContext<'_>,
+        socket: SocketId,
+        connection: &mut ClientConnection,
+    ) {
+        let Some(handler) = connection.handler() else {
+            return;
+        };
+
+        match handler.refresh_user(cx) {
+            UserChange::Updated => {
+                self.updated += 1;
+                self.checking = Some(RequestCheck {
+                    socket,
+                    cursor: None,
+                });
+            }
+            UserChange::Revoked => {
+                self.closed += 1;
+                cx.counters.credentials_revoked += 1;
+
+                let text = "credentials revoked";
+                cx.record_failed_login(connection.client(cx), text);
+                connection.fail(cx, &connection_error(ErrorCode::Auth, text));
+            }
+            UserChange::None => {}
+        }
+    }
+}
+
+/// The check of one connection's waiters and observers against its user's new permissions.
+struct RequestCheck {
+    socket: SocketId,
+    /// The last observer examined.
+    cursor: Option<(Key, u64)>,
+}
+
+impl RequestCheck {
+    /// Examines up to `limit` requests. Returns their number, which is below `limit` at the end.
+    fn advance(
+        &mut self,
+        cx: &mut ConnectionContext<'_>,
+        connections: &mut ClientConnections,
+        limit: usize,
+    ) -> usize {
+        let examined = connections.update(self.socket, |connection| match connection.handler() {
+            Some(handler) => handler.deny_requests(cx, &mut self.cursor, limit),
+            None => 0,
+        });
+        examined.unwrap_or(0)
+    }
 }
 
 /// The progress of the sweeps. Each cursor is the lowest ID that has not been visited.
@@ -46,11 +102,13 @@ impl Sweeper {
     }
 
     pub(crate) fn serving_changed(&mut self, store: &Store) {
-        let (state, cluster) = (store.state(), &store.cluster);
+        let state = store.state();
+        let cluster = &store.cluster;
         let active = match state {
             // This node is still the active one, and may resume.
             ServingState::Frozen { .. } => return,
-            ServingState::Serving => cluster.active_address().filter(|_| cluster.has_peers()),
+            ServingState::Serving if cluster.has_peers() => cluster.active_address(),
+            ServingState::Serving => None,
             _ => cluster.redirect_address(),
         };
         // The same sweep drains the connections in a shutdown, even if there is nothing to
@@ -62,6 +120,10 @@ impl Sweeper {
     }
 
     pub(crate) fn poll_timeout(&self, store: &Store, deferred: &DeferredQueue) -> Option<Time> {
+        if store.is_batch_full() {
+            return None;
+        }
+
         let pending = !deferred.is_empty() || self.announce_cursor.is_some();
         let has_work = self.can_reload(store)
             || must_redirect_waiters(store)
@@ -69,10 +131,11 @@ impl Sweeper {
             || must_redirect_observers(store)
             || store.engine.observers().has_closed()
             || (pending && !store.state().is_deferring());
-        let timeout = has_work
-            .then_some(Time::IMMEDIATELY)
-            .or(deferred.next_deadline());
-        timeout.filter(|_| !store.is_batch_full())
+        if has_work {
+            Some(Time::IMMEDIATELY)
+        } else {
+            deferred.next_deadline()
+        }
     }
 
     pub(crate) fn step(
@@ -85,12 +148,14 @@ impl Sweeper {
         }
         cx.store.engine.observers_mut().remove_closed(BATCH);
         if self.can_reload(cx.store) {
-            return self.reload_users(cx, connections);
+            self.reload_users(cx, connections);
+            return;
         }
         // Clients resend in the order of the redirects, so waiters precede deferred requests.
         if must_redirect_waiters(cx.store) {
             cx.store.engine.redirect_waiters();
-            return cx.reply_to_waiters();
+            cx.reply_to_waiters();
+            return;
         }
         resume_deferred(cx, connections);
         answer_observers(cx);
@@ -113,20 +178,17 @@ impl Sweeper {
         cx: &mut ConnectionContext<'_>,
         connections: &mut ClientConnections,
     ) {
+        let Some(reload) = &mut self.reload else {
+            return;
+        };
+
         let mut work = 0;
-        while work < BATCH
-            && let Some(reload) = &mut self.reload
-        {
-            if let Some((socket, cursor)) = &mut reload.checking {
-                let examined = connections.update(*socket, |connection| {
-                    Some(
-                        connection
-                            .handler()?
-                            .deny_requests(cx, cursor, BATCH - work),
-                    )
-                });
-                work += examined.flatten().unwrap_or(0);
-                reload.checking.take_if(|_| work < BATCH);
+        while work < BATCH {
+            if let Some(check) = &mut reload.checking {
+                work += check.advance(cx, connections, BATCH - work);
+                if work < BATCH {
+                    reload.checking = None;
+                }
                 continue;
             }
             let Some(socket) = connections.first_from(reload.cursor) else {
@@ -141,24 +203,7 @@ impl Sweeper {
             };
             reload.cursor = socket.next();
             work += 1;
-            connections.update(socket, |connection| {
-                match connection.handler().map(|handler| handler.refresh_user(cx)) {
-                    Some(UserChange::Updated) => {
-                        reload.updated += 1;
-                        reload.checking = Some((socket, None));
-                    }
-                    Some(UserChange::Revoked) => {
-                        reload.closed += 1;
-                        cx.counters.credentials_revoked += 1;
-                        cx.record_failed_login(connection.client(cx), "credentials revoked");
-                        connection.fail(
-                            cx,
-                            &connection_error(ErrorCode::Auth, "credentials revoked"),
-                        );
-                    }
-                    Some(UserChange::None) | None => {}
-                }
-            });
+            connections.update(socket, |connection| reload.refresh(cx, socket, connection));
         }
     }
 
@@ -171,7 +216,8 @@ impl Sweeper {
             let Some(socket) = self.announce_cursor else {
                 return;
             };
-            if connections.update(socket, |connection| self.notify(cx, connection)) == Some(true) {
+            let done = connections.update(socket, |connection| self.notify(cx, connection));
+            if done == Some(true) {
                 self.announce_cursor = Some(socket.next());
             }
             if cx.gate.staged_bytes() > byte_limit {
@@ -185,8 +231,11 @@ impl Sweeper {
         if let Some(handler) = connection.handler() {
             if let Some(address) = &self.announced {
                 handler.announce_active(cx, address);
-            } else if cx.store.state().is_leaving() && handler.reject_waiters(cx, BATCH) {
-                return false;
+            } else if cx.store.state().is_leaving() {
+                let more = handler.reject_waiters(cx, BATCH);
+                if more {
+                    return false;
+                }
             }
         }
         if cx.store.state().is_leaving() {
@@ -244,11 +293,12 @@ fn answer_observers(cx: &mut ConnectionContext<'_>) {
         if let Some(observer) = observer
             && let Some(&socket) = cx.sockets.get(&observer.connection)
         {
-            let (key, tag) = (observer.key.as_ref(), observer.tag);
+            let key = observer.key.as_ref();
             if redirect {
-                cx.redirect(socket, Subject::new(Opcode::Observe, key, Some(tag)));
+                let subject = Subject::new(Opcode::Observe, key, Some(observer.tag));
+                cx.redirect(socket, subject);
             } else {
-                cx.reply_with_leader(socket, key, tag);
+                cx.reply_with_leader(socket, key, observer.tag);
             }
         }
     }

@@ -22,6 +22,11 @@ const TIMERS_PER_STEP: usize = 256;
 const TURNS_PER_STEP: usize = 64;
 const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
+/// A turn's budget is [`TURN_BYTES`] divided by a number that grows by one for each group of this
+/// many runnable connections.
+const RUNNABLE_PER_DIVISOR: usize = 4;
+const MAX_TURN_DIVISOR: usize = 64;
+
 /// A connection and its membership in the table's indexes.
 struct ConnectionEntry {
     connection: ClientConnection,
@@ -65,7 +70,8 @@ impl ClientConnections {
     ) -> Option<T> {
         let entry = self.entries.get_mut(&socket)?;
         let result = change(&mut entry.connection);
-        if !std::mem::replace(&mut entry.dirty, true) {
+        if !entry.dirty {
+            entry.dirty = true;
             self.dirty.push_back(socket);
         }
         // Admission needs current slots. Buffers are accounted for in the flush.
@@ -108,9 +114,10 @@ impl ClientConnections {
     /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
     fn make_room(&mut self, cx: &mut ConnectionContext<'_>) {
         let limit = cx.config.max_connections;
-        let excess = match cx.store.cluster.has_peers() {
-            true => MAX_EXCESS_WITH_PEERS,
-            false => MAX_EXCESS,
+        let excess = if cx.store.cluster.has_peers() {
+            MAX_EXCESS_WITH_PEERS
+        } else {
+            MAX_EXCESS
         };
         if self.usage.sockets() < u64::from(limit) + excess {
             return;
@@ -129,7 +136,8 @@ impl ClientConnections {
     }
 
     pub(crate) fn read_capacity(&mut self, socket: SocketId) -> Option<usize> {
-        Some(self.entries.get_mut(&socket)?.connection.read_capacity())
+        let entry = self.entries.get_mut(&socket)?;
+        Some(entry.connection.read_capacity())
     }
 
     /// Processes input. After a peer handshake, returns the link and the remaining input.
@@ -155,17 +163,18 @@ impl ClientConnections {
         if cx.holds_back_requests()
             && let Some(entry) = self.entries.get_mut(&socket)
             && entry.connection.needs_turn(cx)
-            && !std::mem::replace(&mut entry.runnable, true)
+            && !entry.runnable
         {
+            entry.runnable = true;
             self.runnable.push_back(socket);
         }
         peer
     }
 
     pub(crate) fn sent(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId, len: usize) {
-        let (now, histogram) = (cx.now.time, &mut cx.counters.delivery_times);
+        let histogram = &mut cx.counters.delivery_times;
         self.update(socket, |connection| {
-            connection.output().mark_sent(now, len, histogram)
+            connection.output().mark_sent(cx.now.time, len, histogram)
         });
     }
 
@@ -215,7 +224,8 @@ impl ClientConnections {
 
     /// Turns shrink when many connections are busy, because a request may wait for a turn of each.
     fn turn_budget(&self) -> usize {
-        TURN_BYTES / (1 + self.runnable.len() / 4).min(64)
+        let divisor = 1 + self.runnable.len() / RUNNABLE_PER_DIVISOR;
+        TURN_BYTES / divisor.min(MAX_TURN_DIVISOR)
     }
 
     /// Gives a turn to some of the connections that have work left.
@@ -229,9 +239,9 @@ impl ClientConnections {
             let Some(socket) = self.runnable.pop_front() else {
                 return;
             };
-            self.entries
-                .entry(socket)
-                .and_modify(|entry| entry.runnable = false);
+            if let Some(entry) = self.entries.get_mut(&socket) {
+                entry.runnable = false;
+            }
             let full = self.usage.is_full(cx.config);
             self.update(socket, |connection| {
                 if full {
@@ -248,14 +258,17 @@ impl ClientConnections {
 
     pub(crate) fn expire_timers(&mut self, cx: &mut ConnectionContext<'_>) {
         for _ in 0..TIMERS_PER_STEP {
-            let Some(&(_, socket)) = self.timers.first().filter(|(at, _)| *at <= cx.now.time)
-            else {
+            let Some(&(deadline, socket)) = self.timers.first() else {
                 return;
             };
+            if deadline > cx.now.time {
+                return;
+            }
+
             self.timers.pop_first();
-            self.entries
-                .entry(socket)
-                .and_modify(|entry| entry.timer = None);
+            if let Some(entry) = self.entries.get_mut(&socket) {
+                entry.timer = None;
+            }
             self.update(socket, |connection| connection.handle_timeout(cx));
         }
     }
@@ -267,7 +280,8 @@ impl ClientConnections {
             let Some(entry) = self.entries.get_mut(&socket) else {
                 return;
             };
-            if !std::mem::replace(&mut entry.dirty, true) {
+            if !entry.dirty {
+                entry.dirty = true;
                 self.dirty.push_back(socket);
             }
             let output = entry.connection.output();
@@ -276,7 +290,8 @@ impl ClientConnections {
             }
             output.push(line, delivery);
         };
-        for socket in cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue) {
+        let to_close = cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue);
+        for socket in to_close {
             self.update(socket, |connection| connection.close(cx));
         }
         // In this order, a waiter's grant is written before the reply to the release.
@@ -296,14 +311,15 @@ impl ClientConnections {
         let connection = &mut entry.connection;
         connection.flush(cx);
 
-        let (old, new) = (entry.usage.blocked_bytes, connection.usage().blocked_bytes);
+        let old = entry.usage.blocked_bytes;
+        let new = connection.usage().blocked_bytes;
         if !self.usage.allows_growth(cx.config, old, new) {
             connection.evict(cx, Limit::OutputBufferTotal);
         } else if new > 0 && connection.output().exceeds(cx.config.max_output_buffer) {
             connection.evict(cx, Limit::OutputBuffer);
         }
-        let old = std::mem::replace(&mut entry.usage, connection.usage());
-        self.usage.update(socket, old, entry.usage);
+        let old_usage = std::mem::replace(&mut entry.usage, connection.usage());
+        self.usage.update(socket, old_usage, entry.usage);
 
         if !entry.runnable && connection.needs_turn(cx) {
             entry.runnable = true;
@@ -312,10 +328,13 @@ impl ClientConnections {
         let deadline = connection.deadline(cx);
         let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
         if timer != entry.timer {
-            if let Some(old) = std::mem::replace(&mut entry.timer, timer) {
-                self.timers.remove(&(old, socket));
+            if let Some(previous) = entry.timer {
+                self.timers.remove(&(previous, socket));
             }
-            self.timers.extend(timer.map(|timer| (timer, socket)));
+            if let Some(next) = timer {
+                self.timers.insert((next, socket));
+            }
+            entry.timer = timer;
         }
         // Grants that are still at the gate or in the buffer need the entry to revoke them.
         if connection.is_closed()

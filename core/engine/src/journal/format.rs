@@ -44,6 +44,8 @@ use serde::{Deserialize, Serialize};
 const JOURNAL_KIND: &str = "journal";
 const TERM_KIND: &str = "term file";
 const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
+const FRAME_LENGTH_OFFSET: usize = 4;
+const FRAME_CHECKSUM_OFFSET: usize = 8;
 const FRAME_HEADER_BYTES: usize = 12;
 /// The smallest unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -124,20 +126,29 @@ pub fn encode_frame(fields: &[u8], payload: &[u8], out: &mut Vec<u8>) {
 ///
 /// The frame is incomplete or damaged.
 pub fn decode_frame(bytes: &[u8]) -> Result<(&[u8], &[u8]), FrameError> {
-    let split = |len: usize, bytes| match <[u8]>::split_at_checked(bytes, len) {
-        Some(parts) => Ok(parts),
-        None => Err(FrameError::Incomplete(len - bytes.len())),
-    };
-    let (header, rest) = split(FRAME_HEADER_BYTES, bytes)?;
-    let word = |offset: usize| u32::from_le_bytes(std::array::from_fn(|i| header[offset + i]));
+    let (header, rest) = split_exact(bytes, FRAME_HEADER_BYTES)?;
     if !header.starts_with(&FRAME_MARKER) {
         return Err(FrameError::Invalid);
     }
-    let (body, rest) = split(word(4) as usize, rest)?;
-    match crc32fast::hash(body) == word(8) {
-        true => Ok((body, rest)),
-        false => Err(FrameError::Invalid),
+    let len = read_u32(header, FRAME_LENGTH_OFFSET);
+    let checksum = read_u32(header, FRAME_CHECKSUM_OFFSET);
+
+    let (body, rest) = split_exact(rest, len as usize)?;
+    if crc32fast::hash(body) != checksum {
+        return Err(FrameError::Invalid);
     }
+    Ok((body, rest))
+}
+
+/// Splits off the first `len` bytes, or reports how many are missing.
+fn split_exact(bytes: &[u8], len: usize) -> Result<(&[u8], &[u8]), FrameError> {
+    bytes
+        .split_at_checked(len)
+        .ok_or_else(|| FrameError::Incomplete(len - bytes.len()))
+}
+
+fn read_u32(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(std::array::from_fn(|i| bytes[offset + i]))
 }
 
 /// The reason why a file cannot be used.
@@ -192,8 +203,10 @@ impl<'a> Reader<'a> {
 
     /// Validates the header and returns the base position.
     pub(super) fn read_header(&mut self, node: Option<&str>) -> Result<Position, FormatError> {
-        let frames = version::strip_header(JOURNAL_KIND, self.bytes)?;
-        self.offset = self.bytes.len() - frames.ok_or(FormatError::InvalidHeader)?.len();
+        let Some(frames) = version::strip_header(JOURNAL_KIND, self.bytes)? else {
+            return Err(FormatError::InvalidHeader);
+        };
+        self.offset = self.bytes.len() - frames.len();
         let Some((_, JournalFrame::Header { base }, owner)) = self.next() else {
             return Err(FormatError::InvalidHeader);
         };
@@ -209,8 +222,10 @@ impl<'a> Reader<'a> {
 
     /// Returns the valid frames in the rest of the file, skipping invalid data.
     pub(super) fn later_frames(&self) -> impl Iterator<Item = (usize, JournalFrame)> {
-        (self.offset..self.bytes.len())
-            .filter_map(|offset| Some((offset, JournalFrame::decode(&self.bytes[offset..])?.0)))
+        (self.offset..self.bytes.len()).filter_map(|offset| {
+            let (frame, _, _) = JournalFrame::decode(&self.bytes[offset..])?;
+            Some((offset, frame))
+        })
     }
 
     /// Returns whether a crash can explain the invalid data at which reading stopped.
@@ -236,7 +251,8 @@ impl<'a> Iterator for Reader<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (frame, payload, rest) = JournalFrame::decode(self.remaining())?;
-        let offset = std::mem::replace(&mut self.offset, self.bytes.len() - rest.len());
+        let offset = self.offset;
+        self.offset = self.bytes.len() - rest.len();
         Some((offset, frame, payload))
     }
 }
@@ -259,10 +275,13 @@ pub(super) fn decode_term(bytes: &[u8]) -> Result<u32, FormatError> {
     let body = version::strip_header(TERM_KIND, bytes)?.ok_or(invalid("invalid header"))?;
     let text = str::from_utf8(body).map_err(|_| invalid("invalid UTF-8"))?;
     let (line, _) = text.split_once('\n').ok_or(invalid("file is truncated"))?;
-    let digits = line.strip_prefix("term ");
-    let term = digits.and_then(|digits| digits.parse().ok());
-    let term = term.ok_or(invalid("term is not a number"))?;
-    if seal_term(&bytes[..bytes.len() - body.len()], term) != bytes {
+    let term = line
+        .strip_prefix("term ")
+        .and_then(|digits| digits.parse().ok())
+        .ok_or(invalid("term is not a number"))?;
+
+    let header = &bytes[..bytes.len() - body.len()];
+    if seal_term(header, term) != bytes {
         return Err(invalid("checksum mismatch"));
     }
     Ok(term)

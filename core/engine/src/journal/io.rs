@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// The width of the zero-padded number with which a journal file's name starts.
+const NUMBER_DIGITS: usize = 10;
+
 /// The contents of a data directory.
 pub type FileContents = BTreeMap<FileId, Vec<u8>>;
 
@@ -35,22 +38,26 @@ pub enum FileId {
 impl FileId {
     /// Parses the name of a file in [`DiskDirectory::Journal`].
     pub fn parse(name: &str) -> Option<Self> {
-        let number = name.get(..10)?.parse().ok()?;
-        [
+        let number = name.get(..NUMBER_DIGITS)?.parse().ok()?;
+        let kinds = [
             Self::TempSnapshot,
             Self::Snapshot,
             Self::Segment,
             Self::Discarded,
-        ]
-        .into_iter()
-        .map(|kind| kind(number))
-        .find(|file| file.to_string() == name)
+        ];
+
+        kinds
+            .into_iter()
+            .map(|kind| kind(number))
+            .find(|file| file.to_string() == name)
     }
 
     /// Returns the directory that contains the file.
     pub fn directory(self) -> DiskDirectory {
-        self.number()
-            .map_or(DiskDirectory::Root, |_| DiskDirectory::Journal)
+        match self.number() {
+            Some(_) => DiskDirectory::Journal,
+            None => DiskDirectory::Root,
+        }
     }
 
     pub(super) fn number(self) -> Option<u64> {
@@ -69,10 +76,10 @@ impl fmt::Display for FileId {
         match self {
             Self::Term => f.write_str("term"),
             Self::TempTerm => f.write_str("term.tmp"),
-            Self::TempSnapshot(number) => write!(f, "{number:010}.snapshot.tmp"),
-            Self::Snapshot(number) => write!(f, "{number:010}.snapshot"),
-            Self::Segment(number) => write!(f, "{number:010}.log"),
-            Self::Discarded(number) => write!(f, "{number:010}.discarded"),
+            Self::TempSnapshot(number) => write!(f, "{number:0NUMBER_DIGITS$}.snapshot.tmp"),
+            Self::Snapshot(number) => write!(f, "{number:0NUMBER_DIGITS$}.snapshot"),
+            Self::Segment(number) => write!(f, "{number:0NUMBER_DIGITS$}.log"),
+            Self::Discarded(number) => write!(f, "{number:0NUMBER_DIGITS$}.discarded"),
         }
     }
 }

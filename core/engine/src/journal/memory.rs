@@ -1,7 +1,9 @@
 //! A simulated data directory for crash tests.
 
 use super::format::SECTOR_BYTES;
-use super::io::{DiskCompletion, DiskJob, DiskQueue, FileContents, FileId, FileOperation};
+use super::io::{
+    DiskCompletion, DiskDirectory, DiskJob, DiskQueue, FileContents, FileId, FileOperation,
+};
 use fastrand::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,8 +65,13 @@ struct DirectoryChange {
 
 impl DirectoryChange {
     fn apply(self, names: &mut Names) {
-        names.remove(&self.renamed_from.unwrap_or(self.name));
-        names.extend(self.inode.map(|inode| (self.name, inode)));
+        if let Some(old_name) = self.renamed_from {
+            names.remove(&old_name);
+        }
+        match self.inode {
+            Some(inode) => names.insert(self.name, inode),
+            None => names.remove(&self.name),
+        };
     }
 }
 
@@ -86,8 +93,8 @@ pub struct MemoryDisk {
 impl MemoryDisk {
     /// Returns the files as a starting process would read them.
     pub fn files(&self) -> FileContents {
-        let names = self.names.iter();
-        names
+        self.names
+            .iter()
             .map(|(name, inode)| (*name, self.inodes[inode].data.clone()))
             .collect()
     }
@@ -124,9 +131,10 @@ impl MemoryDisk {
     /// Executes one operation of the queue's job, and returns the completion if that ends the job.
     pub fn step(&mut self, queue: DiskQueue) -> Option<DiskCompletion> {
         let mut operations = self.jobs.remove(&queue)?;
-        let result = operations
-            .pop_front()
-            .map_or(Ok(()), |next| self.execute(next));
+        let result = match operations.pop_front() {
+            Some(operation) => self.execute(operation),
+            None => Ok(()),
+        };
         if result.is_ok() && !operations.is_empty() {
             self.jobs.insert(queue, operations);
             return None;
@@ -137,8 +145,12 @@ impl MemoryDisk {
 
     /// Executes the rest of the queue's job, if it has one.
     pub fn finish(&mut self, queue: DiskQueue) -> Option<DiskCompletion> {
-        let remaining = self.jobs.get(&queue)?.len();
-        (0..=remaining).find_map(|_| self.step(queue))
+        while self.is_busy(queue) {
+            if let Some(completion) = self.step(queue) {
+                return Some(completion);
+            }
+        }
+        None
     }
 
     /// Simulates SIGKILL: pending operations are dropped, and unsynced data stays in the cache.
@@ -153,9 +165,11 @@ impl MemoryDisk {
         if let Some(FileOperation::Append(_, data)) = operations.last_mut() {
             data.truncate(rng.usize(..=data.len()));
         }
-        let _ = operations
-            .into_iter()
-            .try_for_each(|next| self.execute(next));
+        for operation in operations {
+            if self.execute(operation).is_err() {
+                break;
+            }
+        }
         self.kill();
     }
 
@@ -163,8 +177,10 @@ impl MemoryDisk {
     pub fn power_loss(&mut self, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         self.kill();
-        for link in self.unsynced_links.drain(..).filter(|_| rng.bool()) {
-            link.apply(&mut self.synced_names);
+        for link in self.unsynced_links.drain(..) {
+            if rng.bool() {
+                link.apply(&mut self.synced_names);
+            }
         }
         self.names = self.synced_names.clone();
         for inode in self.inodes.values_mut() {
@@ -173,45 +189,57 @@ impl MemoryDisk {
     }
 
     fn execute(&mut self, operation: FileOperation) -> Result<(), &'static str> {
-        match (operation, self.fault) {
-            (_, Some(Fault::ReadOnly)) => return Err("read-only file system"),
-            (FileOperation::Sync(_) | FileOperation::SyncDirectory(_), Some(Fault::SyncFails)) => {
-                return Err("input/output error");
-            }
-            (FileOperation::Append(file, data), Some(Fault::Full)) => {
-                self.inode(file)?.data.extend(&data[..data.len() / 2]);
-                return Err("no space left on device");
-            }
-            (FileOperation::Append(file, data), _) => {
+        self.inject_fault(&operation)?;
+
+        match operation {
+            FileOperation::Append(file, data) => {
                 let inode = self.inode(file)?;
                 inode.data.extend(data);
                 inode.write_ends.push(inode.data.len());
             }
-            (FileOperation::Create(file), _) => {
+            FileOperation::Create(file) => {
                 self.next_inode += 1;
                 self.inodes.insert(self.next_inode, Inode::default());
                 self.link(file, Some(self.next_inode), None);
             }
-            (FileOperation::Rename(from, to), _) => {
-                self.link(to, Some(self.lookup(from)?), Some(from))
+            FileOperation::Rename(from, to) => {
+                let inode = self.lookup(from)?;
+                self.link(to, Some(inode), Some(from));
             }
-            (FileOperation::Remove(file), _) => self.link(file, None, None),
-            (FileOperation::Sync(file), _) => self.inode(file)?.sync(),
-            (FileOperation::SyncDirectory(directory), _) => {
-                let in_directory = |link: &mut DirectoryChange| link.name.directory() == directory;
-                for link in self.unsynced_links.extract_if(.., in_directory) {
-                    link.apply(&mut self.synced_names);
-                }
-                self.inodes.retain(|inode, _| {
-                    self.synced_names.values().any(|other| other == inode)
-                        || self
-                            .unsynced_links
-                            .iter()
-                            .any(|link| link.inode == Some(*inode))
-                });
-            }
+            FileOperation::Remove(file) => self.link(file, None, None),
+            FileOperation::Sync(file) => self.inode(file)?.sync(),
+            FileOperation::SyncDirectory(directory) => self.sync_directory(directory),
         }
         Ok(())
+    }
+
+    /// Fails if the current fault affects `operation`.
+    fn inject_fault(&mut self, operation: &FileOperation) -> Result<(), &'static str> {
+        match (self.fault, operation) {
+            (Some(Fault::ReadOnly), _) => Err("read-only file system"),
+            (Some(Fault::SyncFails), FileOperation::Sync(_) | FileOperation::SyncDirectory(_)) => {
+                Err("input/output error")
+            }
+            (Some(Fault::Full), FileOperation::Append(file, data)) => {
+                self.inode(*file)?.data.extend(&data[..data.len() / 2]);
+                Err("no space left on device")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn sync_directory(&mut self, directory: DiskDirectory) {
+        let in_directory = |link: &mut DirectoryChange| link.name.directory() == directory;
+        for link in self.unsynced_links.extract_if(.., in_directory) {
+            link.apply(&mut self.synced_names);
+        }
+
+        // An inode is needed for as long as it can have a name after power loss.
+        self.inodes.retain(|inode, _| {
+            let has_synced_name = self.synced_names.values().any(|other| other == inode);
+            let mut unsynced = self.unsynced_links.iter();
+            has_synced_name || unsynced.any(|link| link.inode == Some(*inode))
+        });
     }
 
     fn lookup(&self, file: FileId) -> Result<u64, &'static str> {
@@ -219,11 +247,9 @@ impl MemoryDisk {
     }
 
     fn inode(&mut self, file: FileId) -> Result<&mut Inode, &'static str> {
-        let inode = self.lookup(file)?;
-        Ok(self
-            .inodes
-            .get_mut(&inode)
-            .expect("linked inodes are retained"))
+        let number = self.lookup(file)?;
+        let inode = self.inodes.get_mut(&number);
+        Ok(inode.expect("linked inodes are retained"))
     }
 
     fn link(&mut self, name: FileId, inode: Option<u64>, renamed_from: Option<FileId>) {

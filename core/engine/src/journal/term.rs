@@ -26,7 +26,8 @@ impl TermWriter {
 
     pub(super) fn request(&mut self, term: u32) {
         if self.queued.len() == MAX_QUEUED {
-            return self.report(term, Err("too many pending writes".to_owned()));
+            self.report(term, Err("too many pending writes".to_owned()));
+            return;
         }
         self.highest = self.highest.max(term);
         self.queued.push(term);

@@ -29,8 +29,9 @@ impl ExpiryDelay {
 
     /// Returns whether the next timer, which is due at `deadline`, may run now or once it is due.
     pub(super) fn allows_expiry(&mut self, now: Time, deadline: Time) -> bool {
-        if deadline.max(self.last_run).after(THRESHOLD) < now {
-            self.catch_up.get_or_insert(CatchUp {
+        let was_paused = deadline.max(self.last_run).after(THRESHOLD) < now;
+        if was_paused && self.catch_up.is_none() {
+            self.catch_up = Some(CatchUp {
                 deadline: now.after(MAX_DELAY),
                 progress: None,
             });
@@ -41,11 +42,15 @@ impl ExpiryDelay {
 
     /// Ends a round of reading the sockets. The node has caught up once `progress` stops changing.
     pub(super) fn end_round(&mut self, now: Time, progress: u64) {
-        // The first round may have polled the sockets before the pause, so it never suffices.
-        self.catch_up.take_if(|catch_up| {
-            let previous = catch_up.progress.replace(progress);
-            previous.is_some_and(|previous| previous == progress || catch_up.deadline <= now)
-        });
         self.last_run = now;
+        let Some(catch_up) = &mut self.catch_up else {
+            return;
+        };
+
+        // The first round may have polled the sockets before the pause, so it never suffices.
+        let previous = catch_up.progress.replace(progress);
+        if previous.is_some_and(|previous| previous == progress || catch_up.deadline <= now) {
+            self.catch_up = None;
+        }
     }
 }
