@@ -18,6 +18,7 @@ pub(crate) fn serialize(value: &impl Serialize, out: &mut impl BufMut) {
     postcard::serialize_with_flavor(value, AppendFlavor(out)).expect("the type is serializable");
 }
 
+/// Lets postcard write to the end of an existing buffer.
 struct AppendFlavor<'a, B>(&'a mut B);
 
 impl<B: BufMut> postcard::ser_flavors::Flavor for AppendFlavor<'_, B> {

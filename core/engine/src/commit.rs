@@ -98,6 +98,7 @@ impl WithheldLeases {
     }
 }
 
+/// A reply at the gate. The stage or its lane stores the encoded line.
 struct GatedReply {
     socket: SocketId,
     /// Selects the lane.
@@ -148,13 +149,16 @@ impl GatedReply {
         let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
+
         // Failures are rare, so the line is parsed again instead of storing every reply's key.
         let subject = || Subject::of_lease(line);
         let grant = delivery.map(|delivery| delivery.grant);
+
         // The next active node may lack this change, so the client must repeat its request there.
         if !store.engine.is_active() {
             return Some(subject().redirect(store.cluster.redirect_address()));
         }
+
         if store.journal.rejects_grants() && self.index > store.journal.synced_index() {
             // The client never receives this token, so it cannot release the grant (Durability 6).
             if let Some(grant) = grant
@@ -164,6 +168,7 @@ impl GatedReply {
             }
             return Some(subject().journal_failure());
         }
+
         // Time at the gate does not count against the lease of a grant. A renewal or an attach has
         // no `grant`, and is sent unchanged.
         if origin == Origin::Lane
@@ -184,6 +189,7 @@ impl GatedReply {
         let ReplyKind::Lease(delivery) = self.kind else {
             return None;
         };
+
         counters.record_outcome(self.opcode, RequestOutcome::Ok);
         delivery
     }
@@ -194,10 +200,12 @@ impl GatedReply {
 struct ReplyStage {
     replies: Vec<GatedReply>,
     lines: Vec<u8>,
+    /// The total size of the replies, including charges.
     bytes: usize,
 }
 
 impl ReplyStage {
+    /// Removes all replies, and passes each to `visit` with its line.
     fn drain(&mut self, mut visit: impl FnMut(GatedReply, &[u8])) {
         let mut lines = &self.lines[..];
         for reply in self.replies.drain(..) {
@@ -205,6 +213,7 @@ impl ReplyStage {
             lines = rest;
             visit(reply, line);
         }
+
         self.bytes = 0;
         self.lines.clear();
         self.lines.shrink_to(RETAINED_BYTES);
@@ -223,6 +232,7 @@ struct DelayedReply {
 #[derive(Default)]
 struct Lane {
     replies: VecDeque<DelayedReply>,
+    /// The allocation from which the next lines are split off.
     arena: BytesMut,
     /// The total size of each connection's replies. No reply has size 0, so this also shows whether
     /// a connection has any.
@@ -263,8 +273,10 @@ impl Lane {
         if throttled || !reply.is_ready(watermarks) {
             return None;
         }
+
         self.released += 1;
         let DelayedReply { reply, line, .. } = self.replies.pop_front()?;
+
         match self.bytes(reply.socket) - reply.size() {
             0 => self.bytes.remove(&reply.socket),
             bytes => self.bytes.insert(reply.socket, bytes),
@@ -272,6 +284,7 @@ impl Lane {
         if self.replies.is_empty() {
             self.replies.shrink_to(RETAINED_CAPACITY);
         }
+
         Some((reply, line))
     }
 }
@@ -291,6 +304,7 @@ impl Lane {
 #[derive(Default)]
 pub(crate) struct CommitGate {
     sync_standbys: u32,
+    /// How long a lease waits for standbys.
     standby_timeout: Millis,
     staged: ReplyStage,
     awaited_index: u64,
@@ -319,6 +333,7 @@ impl CommitGate {
         reply: &Reply<'_>,
     ) {
         counters.record_reply(reply);
+
         let kind = if is_table_result(reply) {
             ReplyKind::Result
         } else {
@@ -344,6 +359,7 @@ impl CommitGate {
                     None
                 )
         ));
+
         let index = store.latest_index();
         store.journal.request_sync(index);
         self.encode(socket, index, reply, ReplyKind::Lease(delivery));
@@ -353,6 +369,7 @@ impl CommitGate {
     fn encode(&mut self, socket: SocketId, index: u64, reply: &Reply<'_>, kind: ReplyKind) {
         let start = self.staged.lines.len();
         reply.encode(&mut self.staged.lines);
+
         self.stage(GatedReply {
             socket,
             opcode: request_opcode(reply),
@@ -366,6 +383,7 @@ impl CommitGate {
     pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
         let index = store.latest_index();
         store.journal.request_sync(index);
+
         self.stage(GatedReply {
             socket,
             // It waits in the lane of the grants.
@@ -385,6 +403,7 @@ impl CommitGate {
     fn stage(&mut self, reply: GatedReply) {
         // `Lane::bytes` would not show that the connection has a reply.
         debug_assert!(reply.size() > 0);
+
         if reply.is_result() {
             self.awaited_index = reply.index;
         }
@@ -425,9 +444,11 @@ impl CommitGate {
         {
             store.cluster.mark_lagging(index, &store.log);
         }
+
         let watermarks = store.cluster.watermarks(&store.engine, &store.journal);
         debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
         let withheld = WithheldLeases::in_state(store.state());
+
         let mut to_close = BTreeSet::new();
         let mut emit = |reply: GatedReply, line: &[u8], origin| {
             // The next leader may still commit an in-doubt batch, so neither a result nor an error
@@ -439,6 +460,7 @@ impl CommitGate {
             if to_close.contains(&reply.socket) {
                 return;
             }
+
             if !watermarks.is_final
                 && let Some(failure) = reply.recheck_lease(line, now, store, origin)
             {
@@ -448,6 +470,7 @@ impl CommitGate {
                 send(reply.socket, &line, None);
                 return;
             }
+
             if reply.is_lease() && reply.index > watermarks.acknowledged {
                 log_rate_limited!(
                     now,
@@ -456,9 +479,11 @@ impl CommitGate {
                     "too few standbys acknowledged, granting anyway"
                 );
             }
+
             let delivery = reply.confirm(counters);
             send(reply.socket, line, delivery);
         };
+
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
         if !withheld.delayed {
             while let Some((reply, line)) = self.leases.pop(&watermarks) {
@@ -476,12 +501,14 @@ impl CommitGate {
                 Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
                 _ => Some(&mut self.others),
             };
+
             let ready = reply.is_ready(&watermarks) && !(withheld.staged && reply.is_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
                 _ => emit(reply, line, Origin::Stage),
             }
         });
+
         to_close
     }
 

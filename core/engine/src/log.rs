@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// The number of earlier terms whose positions a log recognizes. A term can be renewed every 30 s
 /// while a standby is absent, so this covers more than a day.
 const MAX_TERM_ENDS: usize = 4096;
-/// The number of those that a merge receives. It searches them for each entry that it reads.
+/// The number of earlier terms that a merge receives. It searches them for each entry.
 const RECENT_TERM_ENDS: usize = 64;
 
 /// Identifies an entry and, as in Raft, the whole history that precedes it.
@@ -46,6 +46,7 @@ pub struct LogEntry {
 }
 
 impl LogEntry {
+    /// Returns the bytes that the entry uses in the backlog.
     pub(crate) fn memory_size(&self) -> usize {
         size_of::<(Time, LogEntry)>() + self.payload.len()
     }
@@ -62,6 +63,7 @@ pub struct Log {
     backlog: VecDeque<(Time, LogEntry)>,
     /// The last position of each earlier term.
     term_ends: VecDeque<Position>,
+    /// The total memory size of the backlog's entries.
     bytes: usize,
     max_bytes: usize,
 }
@@ -93,12 +95,15 @@ impl Log {
     /// Appends the next entry, which the active node created at local time `created`.
     pub fn append(&mut self, created: Time, entry: LogEntry) {
         debug_assert_eq!(entry.position.index, self.last().index + 1);
+
         if entry.position.term != self.last().term {
             self.term_ends.push_front(self.last());
             self.term_ends.truncate(MAX_TERM_ENDS);
         }
+
         self.bytes += entry.memory_size();
         self.backlog.push_back((created, entry));
+
         while self.bytes > self.max_bytes
             && let Some((_, evicted)) = self.backlog.pop_front()
         {
@@ -112,7 +117,7 @@ impl Log {
         *self = Self::new(last, self.max_bytes);
     }
 
-    /// Returns whether `position` is known to be part of this log's history, even if it was evicted.
+    /// Returns whether `position` is known to be in this log's history, even if it was evicted.
     ///
     /// Earlier terms are forgotten after a restart, a snapshot or `MAX_TERM_ENDS` later terms. That
     /// is safe: the standby is taken to have diverged, and merges its table (Clustering 13).

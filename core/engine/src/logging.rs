@@ -18,6 +18,7 @@ impl Rate {
         Self { burst, interval }
     }
 
+    /// Returns a rate with `factor` times the burst and `factor` times the frequency.
     pub(crate) const fn times(self, factor: u64) -> Self {
         Self::new(self.burst * factor, Millis(self.interval.0 / factor))
     }
@@ -62,6 +63,7 @@ impl RateLimiter {
             bucket.suppressed += 1;
             return None;
         }
+
         Some(std::mem::take(&mut bucket.suppressed))
     }
 }

@@ -19,6 +19,7 @@ impl Secret {
         // Slice comparison returns early if the lengths differ, which would reveal the length.
         let mut padded = given.to_vec();
         padded.resize(self.0.len(), 0);
+
         let same_bytes = self.0.ct_eq(&padded);
         let same_len = self.0.len().ct_eq(&given.len());
         (same_bytes & same_len).into()

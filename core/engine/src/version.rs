@@ -66,6 +66,7 @@ pub fn header(kind: &str) -> String {
 /// Returns the bytes that follow the first line, or `None` if that is not a [`header`] for `kind`.
 ///
 /// # Errors
+///
 /// The header names a version that this release cannot read.
 pub fn strip_header<'a>(kind: &str, file: &'a [u8]) -> Result<Option<&'a [u8]>, UnsupportedFormat> {
     let Some((version, rest)) = parse_header(kind, file) else {

@@ -28,19 +28,25 @@ pub(super) const TURN_BYTES: usize = 32 << 10;
 const REQUEST_COST: usize = 32;
 /// The cost of a listing step against [`TURN_BYTES`]. A scan is work even if it finds no rows.
 const LISTING_STEP_COST: usize = TURN_BYTES / 8;
+
 /// A connection stops executing requests while this many bytes of its replies and records wait at
 /// the gate.
 const MAX_DELAYED_BYTES: usize = 256 << 10;
+/// The number of unsent grants that a closed connection revokes in one turn.
 const REVOCATIONS_PER_TURN: usize = 256;
+
 /// The time for a new connection to authenticate, if the node requires credentials.
 const HANDSHAKE_TIMEOUT: Millis = Millis(5000);
 /// Time for the first line on a node that is full or shutting down.
 const SHORT_HANDSHAKE_TIMEOUT: Millis = Millis(200);
 /// Time for the driver to read input that arrived while the node was paused or overloaded.
 const TIMEOUT_GRACE: Millis = Millis(50);
+/// How long a connection discards input after its last reply.
 const LINGER: Millis = Millis(1000);
+/// The same during a shutdown.
 const SHUTDOWN_LINGER: Millis = Millis(100);
 
+/// The first bytes that a TLS client sends: the record type and the major version.
 const TLS_HANDSHAKE_RECORD: &[u8] = &[0x16, 0x03];
 const HOST_HEADER: &[u8] = b"host:";
 
@@ -66,6 +72,7 @@ enum ConnectionPhase {
     Closed,
 }
 
+/// An accepted socket, until it closes or turns out to be a peer's.
 pub(super) struct ClientConnection {
     endpoint: Endpoint,
     phase: ConnectionPhase,
@@ -77,9 +84,11 @@ pub(super) struct ClientConnection {
     slot: SocketClass,
     /// Unprocessed input. It holds no memory while empty.
     input: Vec<u8>,
+    /// Whether the client's side has closed or reset the connection.
     eof: bool,
     /// Whether to close once the input has been processed, because the node is shutting down.
     draining: bool,
+    /// Whether the driver waits for [`Output::ResumeReading`].
     reading_paused: bool,
     /// The work done since the last flush, against [`TURN_BYTES`].
     turn_cost: usize,
@@ -109,6 +118,7 @@ impl ClientConnection {
         }
     }
 
+    /// Returns the handler if the connection is open.
     pub(super) fn handler(&mut self) -> Option<&mut Handler> {
         match &mut self.phase {
             ConnectionPhase::Open(handler) => Some(handler),
@@ -120,6 +130,7 @@ impl ClientConnection {
         &mut self.output
     }
 
+    /// Changes the phase. A connection that stops being open leaves the engine.
     fn enter(&mut self, cx: &mut ConnectionContext<'_>, phase: ConnectionPhase) {
         self.since = cx.now.time;
         self.grace_end = None;
@@ -127,6 +138,7 @@ impl ClientConnection {
             debug_assert!(self.slot == SocketClass::Unauthenticated);
             self.slot = SocketClass::Client;
         }
+
         let previous = std::mem::replace(&mut self.phase, phase);
         if let ConnectionPhase::Open(handler) = previous {
             // Only a close by the client's side can start `release_after_disconnect`, because the
@@ -138,6 +150,7 @@ impl ClientConnection {
             };
             self.owner = handler.disconnect(cx, by);
         }
+
         if self.discards_input() {
             self.input = Vec::new();
         }
@@ -175,12 +188,15 @@ impl ClientConnection {
         self.slot == SocketClass::Excess
     }
 
+    /// Starts waiting for the first line, once the TLS handshake, if any, is complete.
     pub(super) fn connected(&mut self, cx: &mut ConnectionContext<'_>) {
         if !matches!(self.phase, ConnectionPhase::Connecting) {
             return;
         }
+
         tracing::debug!(address = %self.endpoint.remote, "connection accepted");
         self.enter(cx, ConnectionPhase::AwaitingFirstLine);
+
         if !self.is_excess() {
             self.slot = SocketClass::Unauthenticated;
         } else if !cx.store.cluster.has_peers() {
@@ -189,6 +205,7 @@ impl ClientConnection {
         }
     }
 
+    /// Returns how many bytes the driver may read now.
     pub(super) fn read_capacity(&mut self) -> usize {
         // Reading stops while a complete line waits, which bounds the input buffer and passes the
         // backpressure on to the client.
@@ -205,6 +222,7 @@ impl ClientConnection {
         }
     }
 
+    /// Returns whether the input has a complete line, or one that is too long already.
     fn has_line(&self) -> bool {
         !matches!(split_line(&self.input), Ok(None))
     }
@@ -255,11 +273,13 @@ impl ClientConnection {
             buffered.extend_from_slice(data);
             &buffered
         };
+
         while self.turn_cost < budget && self.can_run(cx) {
             // A first line never waits: it may be from a peer that the commit depends on.
             if cx.holds_back_requests() && self.handler().is_some() {
                 break;
             }
+
             let staged_before = cx.gate.staged_bytes();
             let recorded_before = cx.store.engine.record_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
@@ -276,6 +296,7 @@ impl ClientConnection {
             } else {
                 break;
             }
+
             // A hello can start a term, which seals the records.
             let recorded_after = cx.store.engine.record_bytes();
             let recorded = recorded_after.saturating_sub(recorded_before);
@@ -283,11 +304,13 @@ impl ClientConnection {
             self.turn_cost += staged + recorded;
             self.record_bytes += recorded;
         }
+
         // Charging in large units keeps the gate out of the way of ordinary requests.
         if self.record_bytes >= TURN_BYTES {
             let bytes = std::mem::take(&mut self.record_bytes);
             cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
         }
+
         if !self.discards_input() {
             self.input = input.to_vec();
         }
@@ -304,6 +327,7 @@ impl ClientConnection {
             self.reject_tls(cx);
             return None;
         }
+
         let (line, len) = match split_line(input) {
             Ok(line) => line?,
             Err(error @ LineTooLong) => {
@@ -313,6 +337,7 @@ impl ClientConnection {
                 return None;
             }
         };
+
         match self.handler() {
             Some(handler) => match Request::parse(line) {
                 Ok(ref request) => handler.handle(cx, request, line),
@@ -324,6 +349,7 @@ impl ClientConnection {
             },
             None => self.process_first_line(cx, line),
         }
+
         match self.phase {
             // The hello is processed again after its password check.
             ConnectionPhase::Authenticating => None,
@@ -331,6 +357,7 @@ impl ClientConnection {
         }
     }
 
+    /// Handles a line from a socket that has not logged in, which may be a client or a peer.
     fn process_first_line(&mut self, cx: &mut ConnectionContext<'_>, line: &[u8]) {
         if let ConnectionPhase::AwaitingProof(handshake) = &mut self.phase {
             let handshake = std::mem::take(&mut **handshake);
@@ -345,6 +372,7 @@ impl ClientConnection {
             self.reject_excess(cx);
             return;
         }
+
         match Request::parse(line) {
             Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
             // A hello has no tag. What looks like one may be the end of an unescaped secret.
@@ -386,6 +414,7 @@ impl ClientConnection {
         self.fail(cx, &reply);
     }
 
+    /// Answers a peer's greeting with a challenge to prove the cluster secret.
     fn challenge_peer(&mut self, cx: &mut ConnectionContext<'_>, greeting: &[u8]) {
         match InboundHandshake::start(greeting, cx.nonces.generate()) {
             Some((handshake, challenge)) => {
@@ -396,6 +425,7 @@ impl ClientConnection {
         }
     }
 
+    /// Verifies a peer's proof in `line`, and sends the cluster's verdict.
     fn accept_peer(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -412,6 +442,7 @@ impl ClientConnection {
             self.reject_peer(cx, ErrorCode::Syntax, "invalid peer handshake");
             return;
         };
+
         let responder = cx.store.cluster.responder(&request);
         let (phase, outcome) = match cx.store.cluster.accept(cx.now.time, &request) {
             Ok((peer, version)) => (ConnectionPhase::Peer(peer), Ok(version)),
@@ -420,6 +451,7 @@ impl ClientConnection {
         if let Err(reason) = &outcome {
             self.record_peer_rejection(cx, reason);
         }
+
         let verdict = HandshakeVerdict { responder, outcome };
         self.output.push(&dialer.answer(&verdict), None);
         // An accepted socket leaves the table before the next flush.
@@ -444,6 +476,7 @@ impl ClientConnection {
         let ConnectionPhase::Peer(link) = self.phase else {
             return None;
         };
+
         self.phase = ConnectionPhase::Closed;
         Some((link, std::mem::take(&mut self.input)))
     }
@@ -451,6 +484,7 @@ impl ClientConnection {
     fn authenticate(&mut self, cx: &mut ConnectionContext<'_>, hello: &Hello<'_>) {
         let Endpoint { socket, remote, .. } = self.endpoint;
         let auth = hello.auth.map(|auth| auth.decode());
+
         match cx.acl.authenticate(socket, remote.ip(), auth.as_deref()) {
             AuthResult::Accepted(login) => {
                 let mut handler = Handler::connect(cx, self.endpoint, login);
@@ -534,6 +568,7 @@ impl ClientConnection {
         let reason = "TLS connection to a plaintext port";
         log_rate_limited!(cx.now.time, warn, %address, reason, "TLS handshake failed");
         cx.counters.tls_errors += 1;
+
         let text = "TLS is not enabled on this port";
         self.fail(cx, &connection_error(ErrorCode::Syntax, text));
     }
@@ -545,6 +580,7 @@ impl ClientConnection {
             let address = self.endpoint.remote;
             tracing::debug!(%address, code, "closing connection after an error");
         }
+
         cx.reply(self.endpoint.socket, error);
         self.enter(cx, ConnectionPhase::Flushing);
     }
@@ -561,6 +597,7 @@ impl ClientConnection {
         self.close_if_done(cx);
     }
 
+    /// Closes the connection once its buffered requests are answered, because of a shutdown.
     pub(super) fn drain(&mut self, cx: &mut ConnectionContext<'_>) {
         self.draining = true;
         self.close_if_done(cx);
@@ -574,6 +611,7 @@ impl ClientConnection {
             ConnectionPhase::Open(_) => self.eof || self.draining,
             _ => false,
         };
+
         // The requests that arrived before a half-close or a shutdown are still answered.
         if ending && !self.has_work() {
             self.enter(cx, ConnectionPhase::Flushing);
@@ -623,6 +661,7 @@ impl ClientConnection {
         let socket = self.endpoint.socket;
         self.turn_cost = 0;
         self.send(cx);
+
         let flushed = self.output.unsent() == 0 && cx.gate.delayed_bytes(socket) == 0;
         match self.phase {
             ConnectionPhase::Flushing if flushed => {
@@ -633,10 +672,12 @@ impl ClientConnection {
             ConnectionPhase::Closed => self.revoke_unsent_grants(cx),
             _ => {}
         }
+
         // No more input can arrive, so closing cannot reset the connection.
         if self.eof && matches!(self.phase, ConnectionPhase::Lingering) {
             self.abort(cx);
         }
+
         if self.reading_paused && !self.has_line() && !self.is_closing() {
             self.reading_paused = false;
             cx.outputs.push_back(Output::ResumeReading(socket));
@@ -657,6 +698,7 @@ impl ClientConnection {
         if self.is_closing() {
             return Usage::default();
         }
+
         let blocked = self.output.blocked_bytes();
         Usage {
             slot: Some(self.slot),
@@ -664,6 +706,7 @@ impl ClientConnection {
         }
     }
 
+    /// Returns when the current phase times out, if it can.
     pub(super) fn deadline(&self, cx: &ConnectionContext<'_>) -> Option<Time> {
         let timeout = match &self.phase {
             ConnectionPhase::AwaitingFirstLine if self.is_excess() || self.draining => {
@@ -676,6 +719,7 @@ impl ClientConnection {
             ConnectionPhase::Lingering => LINGER,
             _ => return None,
         };
+
         Some(self.grace_end.unwrap_or(self.since.after(timeout)))
     }
 
@@ -684,6 +728,7 @@ impl ClientConnection {
         if self.deadline(cx).is_none_or(|deadline| deadline > now) {
             return;
         }
+
         if matches!(self.phase, ConnectionPhase::Lingering) {
             self.abort(cx);
             return;
@@ -696,6 +741,7 @@ impl ClientConnection {
             return;
         }
 
+        // The input may be in the socket already, so the driver gets time to read it.
         if self.grace_end.is_none() {
             self.grace_end = Some(now.after(TIMEOUT_GRACE));
             return;

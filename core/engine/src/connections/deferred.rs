@@ -18,12 +18,14 @@ const OVERHEAD_BYTES: usize = 250;
 pub(super) struct DeferredRequest {
     pub(super) socket: SocketId,
     pub(super) user: Option<UserId>,
+    /// The request, which is parsed again when it resumes.
     pub(super) line: Box<[u8]>,
     pub(super) received: Time,
     pub(super) deadline: Time,
 }
 
 impl DeferredRequest {
+    /// Returns the memory that counts against the queue's limits.
     fn bytes(&self) -> u64 {
         (self.line.len() + OVERHEAD_BYTES) as u64
     }
@@ -33,6 +35,7 @@ impl DeferredRequest {
 /// until their turn or deadline, and are then dropped.
 #[derive(Default)]
 pub(crate) struct DeferredQueue {
+    /// The keys are IDs, which increase in order of arrival.
     requests: BTreeMap<u64, DeferredRequest>,
     by_deadline: BTreeSet<(Time, u64)>,
     memory: MemoryUsage,
@@ -65,9 +68,11 @@ impl DeferredQueue {
         self.last_id += 1;
         self.by_deadline.insert((request.deadline, self.last_id));
         self.requests.insert(self.last_id, request);
+
         Ok(())
     }
 
+    /// Removes the oldest request.
     pub(super) fn pop(&mut self) -> Option<DeferredRequest> {
         let id = *self.requests.keys().next()?;
         self.remove(id)
@@ -77,6 +82,7 @@ impl DeferredQueue {
         self.by_deadline.first().map(|&(deadline, _)| deadline)
     }
 
+    /// Removes the request with the earliest deadline, if that has passed.
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<DeferredRequest> {
         let &(_, id) = self.by_deadline.first().filter(|(due, _)| *due <= now)?;
         self.remove(id)

@@ -20,6 +20,7 @@ pub(super) enum SocketClass {
 /// The resources that one connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
+    /// `None` once the connection is closing.
     pub(super) slot: Option<SocketClass>,
     /// The size of its buffers if it is a slow consumer, otherwise 0.
     pub(super) blocked_bytes: u64,
@@ -28,13 +29,16 @@ pub(super) struct Usage {
 /// The resources that all connections use.
 #[derive(Default)]
 pub(super) struct TotalUsage {
+    /// The sockets of each class, indexed by [`SocketClass`].
     slots: [BTreeSet<SocketId>; 4],
     blocked_bytes: u64,
 }
 
 impl TotalUsage {
+    /// Replaces a connection's `old` usage with its `new` one.
     pub(super) fn update(&mut self, socket: SocketId, old: Usage, new: Usage) {
         self.blocked_bytes = self.blocked_bytes - old.blocked_bytes + new.blocked_bytes;
+
         if old.slot != new.slot {
             if let Some(slot) = old.slot {
                 self.slots[slot as usize].remove(&socket);
@@ -49,6 +53,7 @@ impl TotalUsage {
         self.slots[slot as usize].len() as u64
     }
 
+    /// Returns the socket to displace. IDs are allocated in order, so the lowest is the oldest.
     pub(super) fn oldest_without_login(&self) -> Option<SocketId> {
         let slots = [
             SocketClass::Connecting,
@@ -75,6 +80,7 @@ impl TotalUsage {
         self.slots.iter().map(|slot| slot.len() as u64).sum()
     }
 
+    /// Returns the number of sockets, without those in a TLS handshake and the excess ones.
     pub(super) fn connections(&self) -> u64 {
         self.count(SocketClass::Unauthenticated) + self.count(SocketClass::Client)
     }
@@ -91,6 +97,7 @@ impl TotalUsage {
     pub(super) fn allows_growth(&self, config: &Config, old: u64, new: u64) -> bool {
         let limit = config.max_output_buffer_total;
         let total = self.blocked_bytes - old + new;
+
         if new <= old || total <= limit / 2 {
             true
         } else if total <= limit - limit / 4 {

@@ -11,8 +11,10 @@ use crate::reply::Subject;
 use crate::socket::SocketId;
 use fairlock_protocol::{ErrorCode, MemberChange, MemberHealth, Reply, Request, Tag};
 
+/// The code and text of an error reply.
 type Refusal = (ErrorCode, String);
 
+/// Lists the members, or starts a change. The reply to a change follows when it ends.
 pub(super) fn execute(
     cx: &mut ConnectionContext<'_>,
     socket: SocketId,
@@ -78,6 +80,7 @@ fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Re
         let text = RejectReason::ShuttingDown.text();
         return Err((ErrorCode::Unavailable, text.into()));
     }
+
     cx.store
         .with_cluster(cx.now, |cluster, cx| cluster.hand_off(cx, address))
         .map_err(|text| (ErrorCode::Member, text))
@@ -90,6 +93,7 @@ pub(crate) fn changed(cx: &mut ConnectionContext<'_>, result: Result<(), ChangeE
         // Clients repeat the request after this error, and so learn the outcome.
         ChangeError::Interrupted => (ErrorCode::Unavailable, error.to_string()),
     });
+
     if let Some(PendingChange { socket, tag, .. }) = cx.pending_change.take() {
         reply(cx, socket, tag, &result);
     }
@@ -104,6 +108,7 @@ pub(crate) fn handoff_ended(cx: &mut ConnectionContext<'_>, result: Result<(), H
     }
 }
 
+/// Replies with the list of members, or with the refusal.
 fn reply(
     cx: &mut ConnectionContext<'_>,
     socket: SocketId,
@@ -115,6 +120,7 @@ fn reply(
         cx.reply(socket, &subject.error(*code, text));
         return;
     }
+
     let mut count = 0;
     let status = cx.store.cluster.raft_status();
     for member in status.into_iter().flat_map(|status| &status.members) {
@@ -129,5 +135,6 @@ fn reply(
         cx.gate.push(cx.store, cx.counters, socket, &row);
         count += 1;
     }
+
     cx.reply(socket, &Reply::Members { count, tag });
 }

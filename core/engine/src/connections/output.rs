@@ -21,6 +21,7 @@ pub(super) struct OutputBuffer {
     /// The size of the driver's incomplete send, and how much of it remains.
     send_len: usize,
     send_remaining: usize,
+    /// Whether the socket has blocked during the incomplete send.
     blocked: bool,
     /// The number of bytes sent since the connection opened.
     sent: u64,
@@ -29,11 +30,13 @@ pub(super) struct OutputBuffer {
 }
 
 impl OutputBuffer {
+    /// Queues a reply. `delivery` is set if it is a grant.
     pub(super) fn push(&mut self, line: &[u8], delivery: Option<UnsentGrant>) {
         if self.unsent() == 0 && !line.is_empty() {
             self.queued.reserve(self.send_len.min(MAX_INITIAL_BYTES));
         }
         self.queued.extend_from_slice(line);
+
         if let Some(delivery) = delivery {
             let end = self.sent + self.unsent() as u64;
             self.grants.push_back((end, delivery));
@@ -45,17 +48,20 @@ impl OutputBuffer {
         if self.send_remaining > 0 || self.queued.is_empty() {
             return None;
         }
+
         self.send_len = self.queued.len();
         self.send_remaining = self.send_len;
         Some(buffer::take(&mut self.queued, RETAINED_BYTES))
     }
 
+    /// Records that the driver has sent `len` more bytes, and forgets the grants among them.
     pub(super) fn mark_sent(&mut self, now: Time, len: usize, delivery_times: &mut Histogram) {
         self.sent += len as u64;
         self.send_remaining = self.send_remaining.saturating_sub(len);
         if self.send_remaining == 0 {
             self.blocked = false;
         }
+
         while let Some(&(end, delivery)) = self.grants.front()
             && end <= self.sent
         {
@@ -64,6 +70,7 @@ impl OutputBuffer {
                 delivery_times.record(now.0.saturating_sub(start.0));
             }
         }
+
         if self.grants.is_empty() {
             self.grants.shrink_to(RETAINED_GRANTS);
         }
@@ -98,6 +105,7 @@ impl OutputBuffer {
             grants: std::mem::take(&mut self.grants),
             ..Self::default()
         };
+
         let count = limit.min(self.grants.len());
         self.grants
             .drain(..count)

@@ -16,13 +16,16 @@ use fairlock_protocol::{ErrorCode, Key, MemberChange, Opcode, Request};
 
 /// The number of connections or requests per step.
 const BATCH: usize = 512;
+/// An announcement yields once it has staged this many bytes.
 const MAX_REPLY_BYTES_PER_STEP: usize = 128 << 10;
 
+/// The progress of applying reloaded credentials to the open connections.
 #[derive(Default)]
 struct Reload {
     cursor: SocketId,
     /// Set until all requests of the latest updated connection have been checked.
     checking: Option<RequestCheck>,
+    /// The numbers of affected connections, for the log.
     updated: usize,
     closed: usize,
 }
@@ -87,11 +90,13 @@ impl RequestCheck {
 #[derive(Default)]
 pub(crate) struct Sweeper {
     reload: Option<Reload>,
+    /// The address of the active node that is being, or was last, announced.
     announced: Option<String>,
     announce_cursor: Option<SocketId>,
 }
 
 impl Sweeper {
+    /// Starts applying new credentials. A reload in progress starts over.
     pub(crate) fn credentials_reloaded(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -101,6 +106,7 @@ impl Sweeper {
         self.step(cx, connections);
     }
 
+    /// Starts an announcement if the active node has changed or this node is shutting down.
     pub(crate) fn serving_changed(&mut self, store: &Store) {
         let state = store.state();
         let cluster = &store.cluster;
@@ -111,6 +117,7 @@ impl Sweeper {
             ServingState::Serving => None,
             _ => cluster.redirect_address(),
         };
+
         // The same sweep drains the connections in a shutdown, even if there is nothing to
         // announce.
         if active != self.announced.as_deref() || state.is_leaving() {
@@ -131,6 +138,7 @@ impl Sweeper {
             || must_redirect_observers(store)
             || store.engine.observers().has_closed()
             || (pending && !store.state().is_deferring());
+
         if has_work {
             Some(Time::IMMEDIATELY)
         } else {
@@ -138,6 +146,7 @@ impl Sweeper {
         }
     }
 
+    /// Does one batch of the pending work, in the order of the module's documentation.
     pub(crate) fn step(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -146,19 +155,24 @@ impl Sweeper {
         if cx.store.is_batch_full() {
             return;
         }
+
         cx.store.engine.observers_mut().remove_closed(BATCH);
+
         if self.can_reload(cx.store) {
             self.reload_users(cx, connections);
             return;
         }
+
         // Clients resend in the order of the redirects, so waiters precede deferred requests.
         if must_redirect_waiters(cx.store) {
             cx.store.engine.redirect_waiters();
             cx.reply_to_waiters();
             return;
         }
+
         resume_deferred(cx, connections);
         answer_observers(cx);
+
         // This is last, because in a shutdown it closes the connections that need those replies.
         if cx.deferred.is_empty()
             && !cx.store.state().is_deferring()
@@ -191,6 +205,7 @@ impl Sweeper {
                 }
                 continue;
             }
+
             let Some(socket) = connections.first_from(reload.cursor) else {
                 tracing::info!(
                     users = cx.acl.user_count(),
@@ -201,12 +216,14 @@ impl Sweeper {
                 self.reload = None;
                 return;
             };
+
             reload.cursor = socket.next();
             work += 1;
             connections.update(socket, |connection| reload.refresh(cx, socket, connection));
         }
     }
 
+    /// Notifies the next batch of connections of the active node or of the shutdown.
     fn announce(&mut self, cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
         let byte_limit = cx.gate.staged_bytes() + MAX_REPLY_BYTES_PER_STEP;
         for _ in 0..BATCH {
@@ -216,10 +233,12 @@ impl Sweeper {
             let Some(socket) = self.announce_cursor else {
                 return;
             };
+
             let done = connections.update(socket, |connection| self.notify(cx, connection));
             if done == Some(true) {
                 self.announce_cursor = Some(socket.next());
             }
+
             if cx.gate.staged_bytes() > byte_limit {
                 return;
             }
@@ -238,6 +257,7 @@ impl Sweeper {
                 }
             }
         }
+
         if cx.store.state().is_leaving() {
             connection.drain(cx);
         }
@@ -245,6 +265,7 @@ impl Sweeper {
     }
 }
 
+/// Handles a batch of deferred requests. While the node still defers, it takes only expired ones.
 fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConnections) {
     for _ in 0..BATCH {
         let next = if cx.store.state().is_deferring() {
@@ -253,12 +274,14 @@ fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConne
             cx.deferred.pop()
         };
         let Some(request) = next else { return };
+
         // The requests of a closed connection end here.
         connections.update(request.socket, |connection| {
             if let Some(handler) = connection.handler() {
                 handler.resume(cx, request);
             }
         });
+
         if cx.store.is_batch_full() {
             return;
         }
@@ -290,6 +313,7 @@ fn answer_observers(cx: &mut ConnectionContext<'_>) {
         } else {
             return;
         };
+
         if let Some(observer) = observer
             && let Some(&socket) = cx.sockets.get(&observer.connection)
         {
@@ -315,6 +339,7 @@ pub(crate) fn redirect_handoff(
     let Some(pending) = cx.pending_change.take_if(is_due) else {
         return;
     };
+
     let request = Request::Members {
         change: pending.handoff_target().map(MemberChange::Handoff),
         tag: pending.tag,
@@ -322,6 +347,7 @@ pub(crate) fn redirect_handoff(
     // The handler needs the line to defer the request while the successor is unknown.
     let mut line = Vec::new();
     request.encode(&mut line);
+
     connections.update(pending.socket, |connection| {
         if let Some(handler) = connection.handler() {
             handler.handle(cx, &request, line.trim_ascii_end());

@@ -17,22 +17,26 @@ use std::net::SocketAddr;
 const MAX_EXCESS: u64 = 4;
 /// The same on a cluster node, where each of them may be a peer.
 const MAX_EXCESS_WITH_PEERS: u64 = 64;
+
 const TIMERS_PER_STEP: usize = 256;
 /// The number of turns per step, and their total cost.
 const TURNS_PER_STEP: usize = 64;
 const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
-/// A turn's budget is [`TURN_BYTES`] divided by a number that grows by one for each group of this
-/// many runnable connections.
+/// A turn gets `TURN_BYTES / divisor`. The divisor grows by one per this many runnable connections.
 const RUNNABLE_PER_DIVISOR: usize = 4;
 const MAX_TURN_DIVISOR: usize = 64;
 
 /// A connection and its membership in the table's indexes.
 struct ConnectionEntry {
     connection: ClientConnection,
+    /// The usage that the table's total includes.
     usage: Usage,
+    /// The connection's key in `timers`.
     timer: Option<Time>,
+    /// Whether it is in the `dirty` queue.
     dirty: bool,
+    /// Whether it is in the `runnable` queue.
     runnable: bool,
 }
 
@@ -70,14 +74,17 @@ impl ClientConnections {
     ) -> Option<T> {
         let entry = self.entries.get_mut(&socket)?;
         let result = change(&mut entry.connection);
+
         if !entry.dirty {
             entry.dirty = true;
             self.dirty.push_back(socket);
         }
+
         // Admission needs current slots. Buffers are accounted for in the flush.
         let old = entry.usage;
         entry.usage.slot = entry.connection.usage().slot;
         self.usage.update(socket, old, entry.usage);
+
         Some(result)
     }
 
@@ -90,6 +97,7 @@ impl ClientConnections {
         local: SocketAddr,
     ) {
         self.make_room(cx);
+
         let endpoint = Endpoint {
             socket,
             remote,
@@ -99,6 +107,7 @@ impl ClientConnections {
         if self.usage.is_full(cx.config) {
             connection.deny_login();
         }
+
         let usage = connection.usage();
         self.usage.update(socket, Usage::default(), usage);
         let entry = ConnectionEntry {
@@ -111,7 +120,8 @@ impl ClientConnections {
         self.entries.insert(socket, Box::new(entry));
     }
 
-    /// A client or a peer authenticates at once, so idle sockets cannot lock it out.
+    /// Closes the oldest socket without a login if there are too many sockets. A client or a peer
+    /// authenticates at once, so idle sockets cannot lock it out.
     fn make_room(&mut self, cx: &mut ConnectionContext<'_>) {
         let limit = cx.config.max_connections;
         let excess = if cx.store.cluster.has_peers() {
@@ -122,6 +132,7 @@ impl ClientConnections {
         if self.usage.sockets() < u64::from(limit) + excess {
             return;
         }
+
         let oldest = self.usage.oldest_without_login();
         debug_assert!(oldest.is_some(), "logins exceed max_connections");
         if let Some(oldest) = oldest {
@@ -148,6 +159,7 @@ impl ClientConnections {
         data: &[u8],
     ) -> Option<(PeerOwner, Vec<u8>)> {
         cx.counters.reads += 1;
+
         let budget = self.turn_budget();
         // Other sockets may have logged in since this one was accepted.
         let full = self.usage.is_full(cx.config);
@@ -158,6 +170,7 @@ impl ClientConnections {
             connection.receive(cx, data, budget);
             connection.take_peer()
         })?;
+
         // The flush would queue the turns in the order of the connections' first changes in this
         // step, but requests must run in the order in which they were read (Locks 2).
         if cx.holds_back_requests()
@@ -168,6 +181,7 @@ impl ClientConnections {
             entry.runnable = true;
             self.runnable.push_back(socket);
         }
+
         peer
     }
 
@@ -236,12 +250,14 @@ impl ClientConnections {
             if cx.holds_back_requests() {
                 return;
             }
+
             let Some(socket) = self.runnable.pop_front() else {
                 return;
             };
             if let Some(entry) = self.entries.get_mut(&socket) {
                 entry.runnable = false;
             }
+
             let full = self.usage.is_full(cx.config);
             self.update(socket, |connection| {
                 if full {
@@ -250,6 +266,7 @@ impl ClientConnections {
                 connection.run(cx, &[], budget);
                 cost += connection.turn_cost();
             });
+
             if cost >= COST_PER_STEP {
                 return;
             }
@@ -284,25 +301,30 @@ impl ClientConnections {
                 entry.dirty = true;
                 self.dirty.push_back(socket);
             }
+
             let output = entry.connection.output();
             if output.unsent() == 0 {
                 self.writable.push_back(socket);
             }
             output.push(line, delivery);
         };
+
         let to_close = cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue);
         for socket in to_close {
             self.update(socket, |connection| connection.close(cx));
         }
+
         // In this order, a waiter's grant is written before the reply to the release.
         while let Some(socket) = self.writable.pop_front() {
             self.update(socket, |connection| connection.send(cx));
         }
+
         while let Some(socket) = self.dirty.pop_front() {
             self.flush_connection(cx, socket);
         }
     }
 
+    /// Ends a connection's turn, enforces the output limits, and updates the table's indexes.
     fn flush_connection(&mut self, cx: &mut ConnectionContext<'_>, socket: SocketId) {
         let Some(entry) = self.entries.get_mut(&socket) else {
             return;
@@ -325,6 +347,7 @@ impl ClientConnections {
             entry.runnable = true;
             self.runnable.push_back(socket);
         }
+
         let deadline = connection.deadline(cx);
         let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
         if timer != entry.timer {
@@ -336,6 +359,7 @@ impl ClientConnections {
             }
             entry.timer = timer;
         }
+
         // Grants that are still at the gate or in the buffer need the entry to revoke them.
         if connection.is_closed()
             && cx.gate.delayed_bytes(socket) == 0

@@ -38,7 +38,8 @@ impl Default for JournalConfig {
             durability: Durability::default(),
             node: None,
             compaction_bytes: 64 << 20,
-            // The server maps each allocation of 32 KiB or more separately, which costs page faults.
+            // The server maps each allocation of 32 KiB or more separately, which costs page
+            // faults.
             chunk_bytes: 28 << 10,
         }
     }

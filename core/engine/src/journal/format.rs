@@ -43,10 +43,12 @@ use serde::{Deserialize, Serialize};
 
 const JOURNAL_KIND: &str = "journal";
 const TERM_KIND: &str = "term file";
+
 const FRAME_MARKER: [u8; 4] = [0xFA, 0x1C, 0x10, 0xC5];
 const FRAME_LENGTH_OFFSET: usize = 4;
 const FRAME_CHECKSUM_OFFSET: usize = 8;
 const FRAME_HEADER_BYTES: usize = 12;
+
 /// The smallest unit that a disk writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 
@@ -112,6 +114,7 @@ pub fn encode_frame(fields: &[u8], payload: &[u8], out: &mut Vec<u8>) {
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(fields);
     checksum.update(payload);
+
     out.reserve(FRAME_HEADER_BYTES + len as usize);
     out.extend_from_slice(&FRAME_MARKER);
     out.extend_from_slice(&len.to_le_bytes());
@@ -207,9 +210,11 @@ impl<'a> Reader<'a> {
             return Err(FormatError::InvalidHeader);
         };
         self.offset = self.bytes.len() - frames.len();
+
         let Some((_, JournalFrame::Header { base }, owner)) = self.next() else {
             return Err(FormatError::InvalidHeader);
         };
+
         // A single node keeps its locks when it becomes a member of a cluster.
         if owner.is_empty() || Some(owner) == node.map(str::as_bytes) {
             return Ok(base);
@@ -234,9 +239,11 @@ impl<'a> Reader<'a> {
         if decode_frame(self.remaining()).is_ok_and(|(body, _)| !body.is_empty()) {
             return false;
         }
+
         let Some((next_valid, _)) = self.later_frames().next() else {
             return true;
         };
+
         // The first sector may start with frames that were written earlier.
         let first_end = (self.offset + 1).next_multiple_of(SECTOR_BYTES);
         (first_end..=next_valid).step_by(SECTOR_BYTES).any(|end| {
@@ -257,21 +264,25 @@ impl<'a> Iterator for Reader<'a> {
     }
 }
 
+/// Returns the contents of a term file.
 pub(super) fn encode_term(term: u32) -> Vec<u8> {
     seal_term(version::header(TERM_KIND).as_bytes(), term)
 }
 
+/// Returns `header`, the line of the term, and the line with the checksum of both.
 fn seal_term(header: &[u8], term: u32) -> Vec<u8> {
     let text = [header, format!("term {term}\n").as_bytes()].concat();
     let check = format!("check {:08x}\n", crc32fast::hash(&text));
     [text, check.into_bytes()].concat()
 }
 
+/// Returns the term in a term file.
 pub(super) fn decode_term(bytes: &[u8]) -> Result<u32, FormatError> {
     let invalid = FormatError::InvalidTerm;
     if bytes.is_empty() {
         return Err(invalid("file is empty"));
     }
+
     let body = version::strip_header(TERM_KIND, bytes)?.ok_or(invalid("invalid header"))?;
     let text = str::from_utf8(body).map_err(|_| invalid("invalid UTF-8"))?;
     let (line, _) = text.split_once('\n').ok_or(invalid("file is truncated"))?;
@@ -280,6 +291,7 @@ pub(super) fn decode_term(bytes: &[u8]) -> Result<u32, FormatError> {
         .and_then(|digits| digits.parse().ok())
         .ok_or(invalid("term is not a number"))?;
 
+    // Encoding the term again verifies the checksum, and rejects any other difference.
     let header = &bytes[..bytes.len() - body.len()];
     if seal_term(header, term) != bytes {
         return Err(invalid("checksum mismatch"));

@@ -46,6 +46,7 @@ impl FileId {
             Self::Discarded,
         ];
 
+        // Comparing the whole name also rejects other spellings of the number.
         kinds
             .into_iter()
             .map(|kind| kind(number))
@@ -60,6 +61,7 @@ impl FileId {
         }
     }
 
+    /// Returns the number of a journal file. The term files have none.
     pub(super) fn number(self) -> Option<u64> {
         match self {
             Self::Term | Self::TempTerm => None,

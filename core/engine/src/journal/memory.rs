@@ -18,6 +18,7 @@ pub enum Fault {
     SyncFails,
 }
 
+/// The contents of a file, of which the first `synced_len` bytes survive power loss.
 #[derive(Clone, Default, Debug)]
 struct Inode {
     data: Vec<u8>,
@@ -32,6 +33,7 @@ impl Inode {
         self.write_ends.clear();
     }
 
+    /// Loses all unsynced data, the end of it, one sector of it, or nothing.
     fn lose_unsynced_data(&mut self, rng: &mut Rng) {
         let unsynced = self.synced_len..self.data.len();
         match rng.u8(..4) {
@@ -47,6 +49,7 @@ impl Inode {
             }
             _ => {}
         }
+
         self.sync();
     }
 }
@@ -83,9 +86,12 @@ impl DirectoryChange {
 pub struct MemoryDisk {
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
+    /// The directory entries that a process sees.
     names: Names,
+    /// The directory entries that are certain to survive power loss.
     synced_names: Names,
     unsynced_links: Vec<DirectoryChange>,
+    /// The remaining operations of each queue's job.
     jobs: BTreeMap<DiskQueue, VecDeque<FileOperation>>,
     fault: Option<Fault>,
 }
@@ -135,10 +141,12 @@ impl MemoryDisk {
             Some(operation) => self.execute(operation),
             None => Ok(()),
         };
+
         if result.is_ok() && !operations.is_empty() {
             self.jobs.insert(queue, operations);
             return None;
         }
+
         let result = result.map_err(str::to_owned);
         Some(DiskCompletion { queue, result })
     }
@@ -165,6 +173,7 @@ impl MemoryDisk {
         if let Some(FileOperation::Append(_, data)) = operations.last_mut() {
             data.truncate(rng.usize(..=data.len()));
         }
+
         for operation in operations {
             if self.execute(operation).is_err() {
                 break;
@@ -177,12 +186,14 @@ impl MemoryDisk {
     pub fn power_loss(&mut self, seed: u64) {
         let mut rng = Rng::with_seed(seed);
         self.kill();
+
         for link in self.unsynced_links.drain(..) {
             if rng.bool() {
                 link.apply(&mut self.synced_names);
             }
         }
         self.names = self.synced_names.clone();
+
         for inode in self.inodes.values_mut() {
             inode.lose_unsynced_data(&mut rng);
         }
@@ -252,6 +263,7 @@ impl MemoryDisk {
         Ok(inode.expect("linked inodes are retained"))
     }
 
+    /// Changes a directory entry, without an fsync.
     fn link(&mut self, name: FileId, inode: Option<u64>, renamed_from: Option<FileId>) {
         let link = DirectoryChange {
             name,

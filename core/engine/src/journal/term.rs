@@ -7,11 +7,14 @@ use std::collections::VecDeque;
 /// While the disk is stalled, further requests fail at once.
 const MAX_QUEUED: usize = 64;
 
+/// Serializes the writes of the term file, and reports a result for each request.
 #[derive(Debug, Default)]
 pub(super) struct TermWriter {
     /// The stored term never decreases.
     highest: u32,
+    /// The requests that wait for the next write.
     queued: Vec<u32>,
+    /// The requests that the current write answers.
     in_flight: Vec<u32>,
     results: VecDeque<(u32, Result<(), String>)>,
 }
@@ -29,14 +32,17 @@ impl TermWriter {
             self.report(term, Err("too many pending writes".to_owned()));
             return;
         }
+
         self.highest = self.highest.max(term);
         self.queued.push(term);
     }
 
+    /// Returns the operations that replace the term file atomically, if a write can start.
     pub(super) fn poll_write(&mut self) -> Option<Vec<FileOperation>> {
         if self.queued.is_empty() || !self.in_flight.is_empty() {
             return None;
         }
+
         // One write of the highest term satisfies all queued requests.
         self.in_flight.append(&mut self.queued);
         Some(vec![
@@ -48,6 +54,7 @@ impl TermWriter {
         ])
     }
 
+    /// Reports the result of the current write to each of its requests.
     pub(super) fn complete(&mut self, result: &Result<(), String>) {
         for term in std::mem::take(&mut self.in_flight) {
             self.report(term, result.clone());

@@ -9,12 +9,15 @@ const THRESHOLD: Millis = Millis(500);
 /// Bounds the postponement under continuous load.
 const MAX_DELAY: Millis = Millis(100);
 
+/// The reading of input after a pause.
 struct CatchUp {
+    /// When expiry resumes even if input keeps arriving.
     deadline: Time,
     /// The progress counter at the end of the previous round.
     progress: Option<u64>,
 }
 
+/// Detects a pause of the process, and decides when expiry may resume.
 #[derive(Default)]
 pub(super) struct ExpiryDelay {
     /// When the timers were last checked. A backlog of work is not a pause while that is recent.
@@ -36,6 +39,7 @@ impl ExpiryDelay {
                 progress: None,
             });
         }
+
         self.last_run = now;
         !self.is_catching_up()
     }

@@ -4,6 +4,7 @@ use crate::cluster::LinkId;
 use crate::socket::SocketId;
 use std::collections::BTreeMap;
 
+/// The sockets that belong to the cluster. All others are client connections.
 #[derive(Default)]
 pub(super) struct PeerSockets(BTreeMap<SocketId, LinkId>);
 
