@@ -24,51 +24,61 @@ pub(crate) fn demo(fast: bool) -> Result<u8, Failure> {
         address: server.address(),
         fast,
     };
+
     heading(format_args!("Started a server on {}.", demo.address))?;
     demo.queue()?;
     demo.timeout()?;
     demo.fencing()?;
     demo.failover()?;
     server.stop_blocking()?;
+
     heading("To try it yourself, start `fairlock`, then run this in two other terminals:")?;
     demo.print("fairlock run my-key -- sh -c 'echo token $FAIRLOCK_TOKEN; sleep 5'")?;
     Ok(exit::OK)
 }
 
+/// The steps of the tour.
 struct Demo {
     address: SocketAddr,
+    /// Whether to skip the pauses.
     fast: bool,
 }
 
 impl Demo {
     fn queue(&self) -> Result<(), Failure> {
         heading("1. Locks are granted in FIFO order, with increasing fencing tokens")?;
+
         let anna = connect(self.address, "anna")?;
         let mut lock = anna.acquire(KEY).block()?;
         self.print(format_args!(
             "anna acquires {KEY:?} with token {}",
             lock.token()
         ))?;
+
         let mut waiters = Vec::new();
         for (position, name) in (1..).zip(["ben", "chloe"]) {
             waiters.push(QueuedClient::enqueue(self.address, name, position)?);
             self.print(format_args!("{name} waits at position {position}"))?;
         }
+
         let mut holder = "anna";
         for waiter in &waiters {
             lock = self.release_to(holder, &lock, waiter)?;
             holder = waiter.name;
         }
+
         lock.release().block()?;
         Ok(())
     }
 
     fn timeout(&self) -> Result<(), Failure> {
         heading("2. Waiting can time out")?;
+
         let (anna, ben) = (
             connect(self.address, "anna")?,
             connect(self.address, "ben")?,
         );
+
         let lock = anna.acquire(KEY).block()?;
         let wait = Duration::from_millis(300);
         self.print(format_args!(
@@ -78,12 +88,14 @@ impl Demo {
             return Err(demo_failure("two clients hold the lock"));
         };
         self.print(format_args!("ben gets an error: {error}"))?;
+
         lock.release().block()?;
         Ok(())
     }
 
     fn fencing(&self) -> Result<(), Failure> {
         heading("3. Leases expire, and fencing rejects the previous holder")?;
+
         let (eve, frank) = (
             connect(self.address, "eve")?,
             connect(self.address, "frank")?,
@@ -92,6 +104,7 @@ impl Demo {
             highest_token: 0,
             balance: 100,
         };
+
         let lease = Duration::from_secs(if self.fast { 1 } else { 2 });
         let stale = eve.acquire(KEY).lease(lease).block()?;
         self.print(format_args!(
@@ -112,6 +125,7 @@ impl Demo {
         self.print(format_args!(
             "frank records his token at the account, then reads a balance of {balance}"
         ))?;
+
         if account.write(&stale, stale_balance + 10).is_ok() {
             return Err(demo_failure("the fence accepted a stale token"));
         }
@@ -119,12 +133,14 @@ impl Demo {
         account.write(&lock, balance + 20)?;
         self.print(format_args!("frank writes {}: accepted", account.balance))?;
         self.print("record the token before reading, and check it atomically with the write")?;
+
         lock.release().block()?;
         Ok(())
     }
 
     fn failover(&self) -> Result<(), Failure> {
         heading("4. Replicated locks and queues survive a failover")?;
+
         let mut peers = Vec::new();
         for _ in 0..3 {
             peers.push(Server::free_address().map_err(demo_failure)?.to_string());
@@ -140,6 +156,7 @@ impl Demo {
             "started three nodes; {} is active and replicates asynchronously",
             peers[0]
         ))?;
+
         let anna = connect(&peers, "anna")?;
         let lock = anna.acquire(KEY).block()?;
         let ben = QueuedClient::enqueue(&peers, "ben", 1)?;
@@ -172,10 +189,12 @@ impl Demo {
         if !lock.release().block()? {
             return Err(demo_failure("a lock was lost"));
         }
+
         let granted = next.grant.recv_timeout(TIMEOUT).map_err(demo_failure)??;
         if granted.token() <= lock.token() {
             return Err(demo_failure("the fencing token did not increase"));
         }
+
         self.print(format_args!(
             "{holder} releases the lock; {} acquires it with token {}",
             next.name,
@@ -241,6 +260,7 @@ impl QueuedClient {
         client
             .acquire(KEY)
             .submit(move |lock| drop(sender.send(lock)));
+
         wait_until("a request to be queued", || {
             Ok(client.waiters(KEY, 1).block()?.count >= position)
         })?;

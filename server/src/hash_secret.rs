@@ -27,6 +27,7 @@ pub(crate) fn run() -> Result<u8, Failure> {
             "password must be 1 to {MAX_PASSWORD_BYTES} bytes long"
         )));
     }
+
     let hash = hash_secret(&secret).map_err(hash_error)?;
     writeln!(io::stdout(), "secret_hash = \"{hash}\"")?;
     Ok(exit::OK)
@@ -50,6 +51,7 @@ fn read(input: &Stdin) -> Result<Vec<u8>, Failure> {
         .take(limit)
         .read_to_end(&mut secret)
         .map_err(read_error)?;
+
     if secret.ends_with(b"\n") {
         secret.pop();
         if secret.ends_with(b"\r") {
@@ -59,11 +61,14 @@ fn read(input: &Stdin) -> Result<Vec<u8>, Failure> {
     Ok(secret)
 }
 
+/// Prompts for the password twice. Echo stays off from before the first prompt until after the
+/// second, so that input that arrives immediately is not shown either.
 fn prompt_and_confirm(input: &Stdin) -> Result<Vec<u8>, Failure> {
     let raw_mode = RawMode::new(input).map_err(read_error)?;
     let secret = prompt_line(input, "Password: ")?;
     let confirmation = prompt_line(input, "Confirm password: ")?;
     drop(raw_mode);
+
     if secret != confirmation {
         return Err(Failure::usage("passwords do not match"));
     }
@@ -78,6 +83,7 @@ fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
         let _ = out.flush();
     };
     show(&mut out, prompt);
+
     let mut line = Vec::new();
     for byte in input.lock().bytes() {
         match byte.map_err(read_error)? {
@@ -94,6 +100,7 @@ fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
             byte => line.push(byte),
         }
     }
+
     show(&mut out, "\n");
     Ok(line)
 }

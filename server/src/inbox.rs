@@ -17,6 +17,7 @@ pub(crate) enum Received<T> {
     Message(T),
 }
 
+/// Sends messages to an [`Inbox`] from another thread.
 pub(crate) struct Sender<T>(mpsc::Sender<Received<T>>);
 
 impl<T> Sender<T> {

@@ -25,12 +25,14 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
         LogLevel::Debug => LevelFilter::DEBUG,
     };
     let debug = level == LevelFilter::DEBUG;
+
     // The node logs what concerns operators. Openraft's own debug level has every heartbeat, and
     // that of another library could have a secret.
     let targets = Targets::new()
         .with_default(level.min(LevelFilter::INFO))
         .with_target("fairlock", level)
         .with_target(OPENRAFT, debug.then_some(Level::INFO));
+
     let log = tracing_subscriber::fmt()
         .with_writer(move || EscapingWriter(format))
         .with_ansi(false)
@@ -38,6 +40,7 @@ pub(crate) fn init(format: LogFormat, level: LogLevel) {
         // These would bypass the queue.
         .log_internal_errors(false)
         .with_max_level(level);
+
     let limits = OpenraftLimits::default();
     match format {
         LogFormat::Text => log.finish().with(limits).with(targets).init(),

@@ -34,17 +34,20 @@ fn main() -> ExitCode {
     if let Some(code) = run::sys::watchdog_main() {
         return code.into();
     }
+
     let outcome = match arguments::parse(std::env::args_os().skip(1)) {
         Ok(Parsed::Command(command)) => execute(*command),
         Ok(Parsed::Text(text)) => text.print().map(|()| exit::OK).map_err(Failure::from),
         Err(failure) => Err(failure),
     };
+
     let code = outcome.unwrap_or_else(|failure| {
         if !failure.message.is_empty() {
             report(&failure.message);
         }
         failure.code
     });
+
     exit::finish();
     code.into()
 }
@@ -58,6 +61,7 @@ fn execute(command: CliCommand) -> Result<u8, Failure> {
             ));
         }
     }
+
     match command {
         CliCommand::Serve(options) => serve::serve(&options),
         CliCommand::Run(arguments) => run::run(arguments),

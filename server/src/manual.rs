@@ -19,6 +19,7 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
         Failure::other(format_args!("cannot write {}: {error}", path.display()))
     };
     fs::create_dir_all(dir).map_err(|error| write_error(dir, error))?;
+
     let names: Vec<String> = command
         .get_subcommands()
         .map(|subcommand| format!("fairlock-{}", subcommand.get_name()))
@@ -30,6 +31,7 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
         let subcommand = subcommand.name(name.clone()).bin_name(invocation);
         pages.push((name, page(subcommand, vec!["fairlock".to_owned()])?));
     }
+
     for (name, page) in pages {
         let path = dir.join(name).with_extension("1");
         fs::write(&path, page).map_err(|error| write_error(&path, error))?;
@@ -37,6 +39,7 @@ pub(crate) fn man(dir: Option<&Path>) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Prints the completion script for `shell`.
 pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     let mut command = arguments::command().disable_help_subcommand(true);
     // `serve` is the default command, so its options are also valid at the top level.
@@ -45,6 +48,7 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
         .map(|serve| serve.get_arguments().cloned().collect())
         .unwrap_or_default();
     command = command.args(serve);
+
     let shell = match shell {
         Shell::Bash => clap_complete::Shell::Bash,
         Shell::Zsh => clap_complete::Shell::Zsh,
@@ -56,6 +60,7 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Renders the man page of one command, with references to the pages in `see_also`.
 fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
     let title = command.get_name().to_uppercase();
     let has_subcommands = command.has_subcommands();
@@ -68,15 +73,18 @@ fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
         .find(|argument| argument.is_last_set())
         .and_then(|argument| argument.get_value_names())
         .map(|names| format!("<\\fI{}\\fR>", names.join(" ")));
+
     let man = Man::new(command)
         .title(title)
         // An empty date would shift the other header fields; a real one is not reproducible.
         .date("-")
         .source(concat!("fairlock ", env!("CARGO_PKG_VERSION")))
         .manual("fairlock");
+
     let mut text = Vec::new();
     man.render_title(&mut text)?;
     man.render_name_section(&mut text)?;
+
     let mut synopsis = Vec::new();
     man.render_synopsis_section(&mut synopsis)?;
     let mut synopsis = String::from_utf8_lossy(&synopsis).into_owned();
@@ -84,6 +92,7 @@ fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
         synopsis = synopsis.replace(&argument, &format!("\\fB\\-\\-\\fR {argument}"));
     }
     text.extend_from_slice(synopsis.as_bytes());
+
     man.render_options_section(&mut text)?;
     if has_subcommands {
         man.render_subcommands_section(&mut text)?;
@@ -94,6 +103,7 @@ fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
         let notes = String::from_utf8_lossy(&notes).replacen(".SH EXTRA", ".SH NOTES", 1);
         text.extend_from_slice(notes.as_bytes());
     }
+
     if !see_also.is_empty() {
         writeln!(text, ".SH SEE ALSO")?;
         let pages: Vec<String> = see_also

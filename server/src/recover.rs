@@ -43,12 +43,14 @@ pub(crate) struct RecoverArgs {
 pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, Failure> {
     // Reading the files logs a warning if it skips a torn write.
     logging::init(LogFormat::Text, LogLevel::Warn);
+
     let root = &arguments.data_dir;
     #[cfg(unix)]
     let root = &crate::sys::owner::become_owner(root).map_err(|error| {
         let message = format!("cannot act as the owner of {}: {error}", root.display());
         Failure::other(message)
     })?;
+
     let node = arguments.node.as_deref().filter(|_| arguments.yes);
     let findings = match node {
         Some(node) => recover_data_dir(root, node),
@@ -62,6 +64,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, Failure> {
         }
         error => error.into(),
     })?;
+
     let mut out = io::stdout().lock();
     print(&mut out, &findings)?;
     writeln!(out, "\n{RISKS}\n")?;
@@ -92,6 +95,7 @@ fn print(out: &mut impl Write, findings: &Findings) -> io::Result<()> {
         Some(_) => ("raft", "Raft term"),
         None => ("priority", "term"),
     };
+
     row("mode:", mode.to_owned())?;
     row(
         "node:",
@@ -103,6 +107,7 @@ fn print(out: &mut impl Write, findings: &Findings) -> io::Result<()> {
         row("last write:", format!("{} ago", text::duration(*age)))?;
         row("voters:", text::escape(voters.join(",").as_bytes()))?;
     }
+
     row("held keys:", findings.held.to_string())?;
     row("waiters:", findings.waiting.to_string())?;
     let highest = findings.highest_token.map(|token| token.to_string());

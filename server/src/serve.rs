@@ -15,8 +15,10 @@ use std::thread;
 
 pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     memory::configure_allocator();
+
     let loaded = options.load()?;
     let settings = loaded.settings;
+
     stderr::start_queue().map_err(ServerError::System)?;
     logging::init(settings.log_format, settings.log_level);
     for line in loaded.overrides {
@@ -28,6 +30,7 @@ pub(crate) fn serve(options: &Given) -> Result<u8, Failure> {
     for (name, suggestion) in suggest::server_env_typos() {
         tracing::warn!("ignoring unknown variable {name}; did you mean {suggestion}?");
     }
+
     crate::runtime()?.block_on(run(settings))
 }
 
@@ -35,24 +38,29 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
     // Install the handlers first so that a signal during startup is not lost.
     let mut stop = Signals::new(&[SIGINT, SIGTERM])?;
     let mut hangup = Signals::new(&[SIGHUP])?;
+
     let cluster = addresses(settings.peers.as_deref());
     let auth = auth_options(&settings);
     let admin = Admin::bind(&settings)?;
+
     // By default, the builder would take a free port.
     if settings.node.is_none() {
         settings.listen = Some(settings.listen_address().to_owned());
     }
     let builder = Server::builder().settings(settings).log_directly();
     let mut server = builder.start().await?;
+
     let node = view(&server);
     memory::start_trimming(move || Some(node.status()?.stats.memory_used));
     let admin = admin.map(|admin| admin.serve(view(&server))).transpose()?;
+
     let address = server.address();
     // Standard output may be a full pipe, which must not delay the handling of signals.
     let announcement =
         thread::Builder::new().spawn(move || announce(address, admin, &cluster, &auth));
     announcement.map_err(ServerError::System)?;
     notify_systemd("READY=1");
+
     loop {
         tokio::select! {
             _ = hangup.next() => server.reload(),
@@ -60,6 +68,7 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
             () = server.stopped() => break,
         }
     }
+
     notify_systemd("STOPPING=1");
     server.stop().await?;
     Ok(exit::OK)
@@ -101,6 +110,7 @@ fn auth_options(settings: &Settings) -> String {
         }
         None => {}
     }
+
     if settings.tls_cert.is_some() {
         // `tls_client_ca` is no substitute: it may have signed only the client certificates.
         match &settings.tls_ca {
@@ -111,6 +121,7 @@ fn auth_options(settings: &Settings) -> String {
             None => options += "--ca-file CA.pem ",
         }
     }
+
     if settings.requires_client_certificates() {
         options += "--cert-file CLIENT.pem --key-file CLIENT.key ";
     }

@@ -32,6 +32,7 @@ struct Queue {
 }
 
 impl Queue {
+    /// Queues `entry` without blocking, dropping the oldest entries to make room.
     fn push(&self, mut entry: Entry) {
         while let Err(TrySendError::Full(rejected)) = self.sender.try_send(entry) {
             self.drop_oldest();
@@ -52,6 +53,7 @@ pub(crate) fn start_queue() -> io::Result<()> {
     let entries = receiver.clone();
     let builder = thread::Builder::new().name("fairlock-stderr".to_owned());
     let writer = builder.spawn(|| write_entries(entries))?.thread().id();
+
     QUEUE.get_or_init(|| Queue {
         sender,
         receiver,
@@ -71,6 +73,7 @@ pub(crate) fn write(line: String) {
 /// Waits a bounded time for the queued lines to be written.
 pub(crate) fn flush() {
     let Some(queue) = QUEUE.get() else { return };
+
     let (notify, flushed) = bounded(1);
     queue.push(Entry::Flush(notify));
     if flushed.recv_timeout(FLUSH_TIMEOUT).is_err() {
@@ -84,6 +87,7 @@ pub(crate) fn dropped_lines() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
+/// Runs the writer thread.
 fn write_entries(entries: Receiver<Entry>) {
     let mut reported = 0;
     for entry in entries {
@@ -91,6 +95,7 @@ fn write_entries(entries: Receiver<Entry>) {
             reported += count;
             tracing::error!(count, "log lines were dropped");
         }
+
         match entry {
             Entry::Line(line) => {
                 // A parent can make the descriptor nonblocking, and then a full pipe is an error.

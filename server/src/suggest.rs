@@ -4,6 +4,7 @@
 
 use fairlock::__internal::server::SETTINGS;
 
+/// The variables of the client commands, in lower case and without `FAIRLOCK_`.
 const CLIENT_VARIABLES: [&str; 9] = [
     "servers",
     "namespace",
@@ -53,6 +54,7 @@ fn is_known(setting: &str) -> bool {
         || OTHER_VARIABLES.contains(&setting)
 }
 
+/// Returns the name with the smallest edit distance, if that is at most a third of its length.
 fn closest_match(input: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let input = input.replace('-', "_").to_lowercase();
     names

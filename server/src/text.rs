@@ -30,6 +30,7 @@ pub(crate) fn key(bytes: &[u8]) -> String {
     else {
         return escape(bytes);
     };
+
     let is_literal = |c: char| c.is_alphanumeric() || "%+,-./:=@_".contains(c);
     if text.chars().all(is_literal) && !text.starts_with('=') {
         return text.to_owned();
@@ -79,6 +80,7 @@ pub(crate) fn redact(input: &str) -> String {
     let Some(host) = input.get(start.unwrap_or(0)..end.unwrap_or(input.len())) else {
         return "***".to_owned();
     };
+
     let output = [
         start.map_or("", |_| "***"),
         host,
@@ -169,6 +171,7 @@ impl<const N: usize> TextTable<N> {
         if self.width() <= limit {
             return;
         }
+
         for (column, width) in self.widths.iter_mut().enumerate() {
             let is_blank = || self.rows[1..].iter().all(|row| row[column] == "-");
             match overflow[column] {
@@ -177,6 +180,7 @@ impl<const N: usize> TextTable<N> {
                 Overflow::Shorten | Overflow::Keep => {}
             }
         }
+
         let full_widths = self.widths;
         if !self.shorten(limit, overflow, PREFERRED_WIDTH) {
             self.widths = full_widths;
@@ -216,6 +220,7 @@ impl<const N: usize> TextTable<N> {
                 if width == 0 {
                     continue;
                 }
+
                 let gap = if column == 0 { "" } else { COLUMN_GAP };
                 let cell = elide(cell, width);
                 if column == 0 && self.first_column_on_own_line {

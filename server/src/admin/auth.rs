@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 /// The minimum interval between log messages about authentication failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Decides which requests are allowed, and counts the failed logins.
 pub(super) struct Auth {
     /// The lower-case host of the `admin` setting.
     configured_host: String,
@@ -60,6 +61,7 @@ impl Auth {
 
     fn record_failure(&self, peer: Option<SocketAddr>) {
         let count = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
+
         let mut last_logged = self
             .last_logged
             .lock()
@@ -82,6 +84,7 @@ impl Auth {
         let Ok(name) = value.to_str() else {
             return false;
         };
+
         let name = host(name).to_ascii_lowercase();
         let bare = name.trim_start_matches('[').trim_end_matches(']');
         name == "localhost" || name == self.configured_host || bare.parse::<IpAddr>().is_ok()
@@ -109,12 +112,14 @@ fn password(header: &HeaderValue) -> Option<Vec<u8>> {
     let bytes = header.as_bytes();
     let (scheme, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b' ')?);
     let rest = rest.trim_ascii();
+
     if scheme.eq_ignore_ascii_case(b"bearer") {
         return Some(rest.to_vec());
     }
     if !scheme.eq_ignore_ascii_case(b"basic") {
         return None;
     }
+
     let pair = Base64::decode_vec(std::str::from_utf8(rest).ok()?).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
     Some(pair[colon + 1..].to_vec())

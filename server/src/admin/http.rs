@@ -17,17 +17,21 @@ use tokio::task::AbortHandle;
 
 /// At this limit, the oldest idle connection is evicted, or the oldest overall if none is idle.
 const MAX_CONNECTIONS: usize = 64;
+
 /// The time limit for request headers, which is also the keep-alive timeout.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADER_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
+
 /// A connection counts as busy for this long after a response, which may still be in flight. Those
 /// that need no credentials are short, and must not let strangers occupy every slot.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
+
 /// After this time, a connection accepts no further requests.
 const MAX_LIFETIME: Duration = Duration::from_secs(60);
 /// The time allowed for the last response after that.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The delay after a failed `accept`, usually caused by file descriptor exhaustion.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
@@ -37,12 +41,14 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot start admin endpoint"),
     };
+
     let mut connections: VecDeque<HttpConnection> = VecDeque::new();
     loop {
         let Ok((socket, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+
         connections.retain(|connection| !connection.task.is_finished());
         if connections.len() == MAX_CONNECTIONS {
             let idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
@@ -51,15 +57,18 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
                 connection.task.abort();
             }
         }
+
         let activity = Arc::new(Activity::default());
         let router = with_tracking(router.clone(), Arc::clone(&activity), peer);
         let task = tokio::spawn(connection(socket, router)).abort_handle();
         connections.push_back(HttpConnection { task, activity });
+
         // Read a probe's request before a burst of later connections can evict it as idle.
         tokio::task::yield_now().await;
     }
 }
 
+/// The accept loop's handle to an open connection.
 struct HttpConnection {
     task: AbortHandle,
     activity: Arc<Activity>,
@@ -106,9 +115,11 @@ fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> R
             response
         }
     };
+
     router.layer(middleware::from_fn(track))
 }
 
+/// Serves one connection until it closes or reaches [`MAX_LIFETIME`].
 async fn connection(socket: TcpStream, router: Router) {
     let _ = socket.set_nodelay(true);
     let service = TowerToHyperService::new(router);
@@ -118,6 +129,7 @@ async fn connection(socket: TcpStream, router: Router) {
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(socket), service);
+
     let mut connection = pin!(connection);
     tokio::select! {
         // Connection errors affect only this client.

@@ -34,11 +34,13 @@ impl Admin {
         let Some(first) = addresses.first() else {
             return Ok(None);
         };
+
         let listener = bind_first(&addresses)?;
         socket2::SockRef::from(&listener)
             .listen(BACKLOG)
             .and_then(|()| listener.set_nonblocking(true))
             .map_err(|error| bind_error(first, &error))?;
+
         let name = settings.admin.as_deref().unwrap_or_default();
         let auth = Auth::new(name);
         Ok(Some(Admin { listener, auth }))
@@ -53,6 +55,7 @@ impl Admin {
             .max_blocking_threads(routes::BLOCKING_THREADS)
             .build()
             .map_err(failed)?;
+
         let router = routes::router(view, self.auth);
         std::thread::Builder::new()
             .name("fairlock-admin".to_owned())

@@ -19,6 +19,7 @@ impl QueryParams {
         for field in fields.filter(|field| !field.is_empty()) {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
             let name = String::from_utf8_lossy(&decode(name)).into_owned();
+
             let bare = name.strip_suffix("_hex").unwrap_or(&name);
             if !known.contains(&bare) || (bare == "limit" && name != bare) {
                 return Err(format!(
@@ -33,8 +34,10 @@ impl QueryParams {
             {
                 return Err(format!("duplicate parameter {bare}"));
             }
+
             query.0.push((name, decode(value)));
         }
+
         query.0.retain(|(_, value)| !value.is_empty());
         Ok(query)
     }

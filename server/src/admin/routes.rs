@@ -38,6 +38,7 @@ const STATS_THREADS: usize = 1;
 const LIST_THREADS: usize = 2;
 pub(super) const BLOCKING_THREADS: usize = PROBE_THREADS + STATS_THREADS + LIST_THREADS;
 
+/// The state that all handlers share.
 struct App {
     view: ServerView,
     auth: Auth,
@@ -88,6 +89,7 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
         .route("/incidents.json", get(incidents))
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(app.clone(), authenticate));
+
     // Probes need no credentials.
     Router::new()
         .route("/healthz", get(health))
@@ -128,6 +130,7 @@ async fn security_headers(mut response: Response) -> Response {
             "same-origin",
         ),
     ];
+
     let headers = response.headers_mut();
     for (name, value) in FIXED {
         headers.insert(name, HeaderValue::from_static(value));
@@ -146,6 +149,7 @@ async fn page() -> HttpResult<Response> {
     getrandom::fill(&mut random)
         .map_err(|error| HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -162,6 +166,7 @@ async fn metrics(State(app): AppState, headers: HeaderMap) -> HttpResult<Respons
         .get(header::ACCEPT)
         .and_then(|accept| accept.to_str().ok());
     let format = Format::negotiate(accept.unwrap_or_default());
+
     let auth_failures = app.auth.failures();
     let read = move |view: &ServerView| metrics::render(view, format, auth_failures);
     let text = app.stats.run(&app.view, read).await?;
@@ -204,6 +209,7 @@ async fn status(State(app): AppState) -> HttpResult<Json<StatusBody>> {
             split_brain,
         ))
     };
+
     app.stats.run(&app.view, read).await.map(Json)
 }
 
@@ -251,6 +257,8 @@ async fn incidents(
         before: query.value("before", "an incident ID", |text| text.parse().ok())?,
     };
     let limit = query.limit()?;
+
+    // The extra entry shows whether there is another page.
     let list = move |view: &ServerView| view.incidents(filter, limit + 1);
     let latest = app.lists.run(&app.view, list).await?;
     Ok(Json(IncidentsBody::new(&latest, limit)))
@@ -284,12 +292,14 @@ impl ReadPool {
         else {
             return Err(unavailable("too many concurrent requests"));
         };
+
         let alive = Arc::new(());
         let view = view.while_alive(&alive);
         let result = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             read(&view)
         });
+
         match timeout(self.read_timeout, result).await {
             Ok(Ok(Some(result))) => Ok(result),
             Ok(Ok(None)) => Err(unavailable("server is not running")),

@@ -22,6 +22,7 @@ impl Process {
         let mut addresses = address.to_socket_addrs().ok()?;
         let inode = addresses.find_map(listener)?;
         let target = format!("socket:[{inode}]");
+
         let processes = fs::read_dir("/proc").ok()?.filter_map(Result::ok);
         let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         ids.find(|id: &u32| has_descriptor(*id, &target))
@@ -46,6 +47,7 @@ impl Process {
 /// The inode of the socket that listens on an address.
 fn listener(address: SocketAddr) -> Option<u64> {
     const TCP_LISTEN: &str = "0A";
+
     let port = format!(":{:04X}", address.port());
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(table).unwrap_or_default();
@@ -132,6 +134,7 @@ impl NoiseMonitor {
         let share = |field: fn(CpuCounters) -> u64| {
             both.map(|(before, after)| field(after).saturating_sub(field(before)) as f64 / ticks)
         };
+
         let other_cpu = |counters: CpuCounters| counters.total.saturating_sub(counters.ours);
         Noise {
             // Meaningful only if the server's own CPU time can be subtracted.
@@ -158,6 +161,7 @@ impl Noise {
     pub(super) fn reasons(&self) -> Vec<String> {
         let above = |share: Option<f64>, limit: f64| share.filter(|share| *share > limit);
         let percent = |share: f64| format!("{:.0}%", share * 100.0);
+
         let mut reasons = Vec::new();
         if let Some(other_cpu) = above(self.other_cpu, MAX_OTHER_CPU) {
             reasons.push(format!(

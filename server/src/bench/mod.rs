@@ -54,6 +54,7 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
         secret,
         dialer,
     };
+
     let mut signals = vec![SIGINT, SIGTERM];
     // A closed terminal must not leave the keys held. `nohup` ignores the signal.
     signals.extend(Some(SIGHUP).filter(|number| !is_ignored(*number)));
@@ -64,6 +65,7 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
         signals: Signals::new(&signals)?,
         interrupted_by: None,
     };
+
     let workloads = selected_workloads(arguments);
     let mut results = Vec::new();
     let mut failure = None;
@@ -85,12 +87,15 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
         report::table(&mut out, &results)
     };
     exit::ignore_broken_pipe(written)?;
+
     let code = runner.interrupted_by.map_or(exit::OK, exit::signal_code);
     failure.map_or(Ok(code), Err)
 }
 
+/// Runs workloads against one server, one at a time.
 struct Runner {
     target: BenchTarget,
+    /// The server's process, if it runs on this host.
     server: Option<Process>,
     duration: Duration,
     signals: Signals,
@@ -103,6 +108,7 @@ impl Runner {
         let connections = open_connections(&self.target, workload.connections).await?;
         let progress = progress_bar(&workload, self.duration);
         let noise = NoiseMonitor::new(self.server);
+
         let shared = Rc::new(WorkloadState::new(workload, self.server));
         let mut tasks = JoinSet::new();
         for (index, connection) in connections.into_iter().enumerate() {
@@ -127,10 +133,12 @@ impl Runner {
                 }
                 () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
             }
+
             if shared.last_reply.get().elapsed() > STALL_TIMEOUT {
                 let message = format!("no reply from the server for {STALL_TIMEOUT:?}");
                 return Err(Failure::new(exit::UNREACHABLE, message));
             }
+
             let (elapsed, pairs) = (start.elapsed(), shared.stats.borrow().pairs);
             let rate = HumanCount((pairs as f64 / elapsed.as_secs_f64()) as u64);
             progress.set_message(rate.to_string());
@@ -143,6 +151,7 @@ impl Runner {
                 }
             }
         }
+
         shared.stop();
         let mut stats = shared.stats.replace(Measurements::new());
         stats.noise = noise.finish();
@@ -168,10 +177,12 @@ async fn open_connections(
             }
         });
     }
+
     all_open.send_replace(());
     idle.join_all().await.into_iter().collect()
 }
 
+/// Returns the workloads that the arguments select, with their overrides applied.
 fn selected_workloads(arguments: &BenchArgs) -> Vec<Workload> {
     let configure = |name: &WorkloadName| {
         let defaults = Workload::from(*name);
@@ -183,6 +194,7 @@ fn selected_workloads(arguments: &BenchArgs) -> Vec<Workload> {
             ..defaults
         }
     };
+
     match &arguments.workload[..] {
         [] if arguments.rate.is_some() => vec![Workload {
             name: "fixed-rate",

@@ -15,6 +15,7 @@ struct BenchReport<'a> {
     workloads: Vec<Row>,
 }
 
+/// The results of one workload.
 #[derive(Serialize)]
 struct Row {
     name: &'static str,
@@ -82,6 +83,7 @@ impl Row {
         let seconds = stats.time.as_secs_f64();
         let micros = |quantile| stats.latency.value_at_quantile(quantile) as f64 / 1000.0;
         let fairness = stats.grants.iter().min().zip(stats.grants.iter().max());
+
         Row {
             name: workload.name,
             latency_kind: match workload.kind {
@@ -115,6 +117,7 @@ impl Row {
     }
 }
 
+/// Writes the results as one JSON document.
 pub(super) fn json(
     out: &mut impl Write,
     server: &str,
@@ -129,6 +132,7 @@ pub(super) fn json(
     writeln!(out)
 }
 
+/// Writes the results as a table, followed by notes and warnings.
 pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)]) -> io::Result<()> {
     let mut table = TextTable::new([
         "WORKLOAD",

@@ -25,6 +25,7 @@ impl BenchTarget {
     }
 }
 
+/// A connection that sends `output` while it waits for `input`.
 pub(super) struct PipelinedStream {
     reader: ReadHalf<Box<dyn Transport>>,
     writer: WriteHalf<Box<dyn Transport>>,
@@ -36,6 +37,7 @@ impl PipelinedStream {
     pub(super) async fn connect(target: &BenchTarget) -> Result<PipelinedStream, Failure> {
         let socket = target.dialer.dial(&target.address, 0).await;
         let socket = socket.map_err(|error| target.connect_error(error))?;
+
         let (reader, writer) = tokio::io::split(socket);
         Ok(PipelinedStream {
             reader,
@@ -58,6 +60,7 @@ impl PipelinedStream {
     /// deadlock, because the server stops reading from a client whose replies pile up.
     pub(super) async fn fill_input(&mut self) -> Result<(), Failure> {
         self.input.reserve(READ_SIZE);
+
         let write = async {
             self.writer.write_all_buf(&mut self.output).await?;
             self.writer.flush().await
@@ -71,6 +74,7 @@ impl PipelinedStream {
                 Err(error) => error,
             },
         };
+
         let message = format!("connection lost: {error}");
         Err(Failure::new(exit::UNREACHABLE, message))
     }

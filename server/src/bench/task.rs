@@ -44,6 +44,7 @@ impl WorkloadState {
     pub(super) fn new(workload: Workload, server: Option<Process>) -> WorkloadState {
         let mut key = format!("bench:{:06x}", std::process::id() & 0xff_ffff).into_bytes();
         key.resize(workload.key_bytes.into(), b'-');
+
         WorkloadState {
             stats: RefCell::new(Measurements::new()),
             last_reply: Cell::new(Instant::now()),
@@ -125,6 +126,7 @@ impl<C: LockConnection> LoadTask<C> {
         if let Some(schedule) = &self.shared.clone().schedule {
             return self.scheduled_pairs(schedule).await;
         }
+
         match self.shared.workload.kind {
             Kind::Uncontended | Kind::HotKey => self.pairs().await,
             Kind::Held => {
@@ -153,6 +155,7 @@ impl<C: LockConnection> LoadTask<C> {
                 grants: 0,
             });
         }
+
         let mut in_flight = workers.len();
         let mut keys_used = workers.len();
         while in_flight > 0 {
@@ -164,11 +167,13 @@ impl<C: LockConnection> LoadTask<C> {
             let (LockReply::Granted { id, .. } | LockReply::Released { id }) = response else {
                 return Err(unexpected_reply());
             };
+
             let worker = workers.get_mut(id).ok_or_else(unexpected_reply)?;
             if !contended {
                 self.shared.record_latency(now - worker.sent_at);
                 worker.sent_at = now;
             }
+
             // A contending worker rejoins the queue together with its release, to keep its turn.
             let acquire_again = if let LockReply::Granted { token, .. } = response {
                 if contended {
@@ -182,6 +187,7 @@ impl<C: LockConnection> LoadTask<C> {
                 in_flight -= 1;
                 !contended
             };
+
             if acquire_again && self.shared.is_running() {
                 if !contended {
                     worker.key = self.key(keys_used);
@@ -192,6 +198,7 @@ impl<C: LockConnection> LoadTask<C> {
                 in_flight += 1;
             }
         }
+
         if contended {
             let grants = workers.iter().map(|worker| worker.grants);
             self.shared.stats.borrow_mut().grants.extend(grants);
@@ -205,6 +212,7 @@ impl<C: LockConnection> LoadTask<C> {
         let mut slots = vec![(self.key(0), Instant::now()); self.depth()];
         let mut free: Vec<usize> = (0..slots.len()).collect();
         let mut keys_used = 0;
+
         while self.shared.is_running() || free.len() < slots.len() {
             let can_start = self.shared.is_running() && !free.is_empty();
             if can_start && let Some(planned) = schedule.take_due() {
@@ -215,6 +223,7 @@ impl<C: LockConnection> LoadTask<C> {
                 slots[id] = (key, planned);
                 continue;
             }
+
             let (reply, now) = tokio::select! {
                 biased;
                 reply = self.recv() => reply?,
@@ -250,6 +259,7 @@ impl<C: LockConnection> LoadTask<C> {
             if locks.len() + refused == sent {
                 break;
             }
+
             match self.recv().await?.0 {
                 LockReply::Granted { id, token } => locks.push((id, token)),
                 LockReply::Refused { .. } => refused += 1,
@@ -257,6 +267,7 @@ impl<C: LockConnection> LoadTask<C> {
             }
             self.shared.count_pair();
         }
+
         if self.shared.barrier.wait().await.is_leader() {
             self.shared.stop();
             let held = self.shared.stats.borrow().pairs;
@@ -273,6 +284,7 @@ impl<C: LockConnection> LoadTask<C> {
         for id in 0..remaining {
             self.connection.acquire(id, &key, LONG_LEASE, Wait::Forever);
         }
+
         // The pong confirms that the server has queued all preceding requests.
         self.connection.ping();
         let mut holder = None;
@@ -283,6 +295,7 @@ impl<C: LockConnection> LoadTask<C> {
                 _ => break,
             }
         }
+
         self.shared.barrier.wait().await;
         if let Some((id, token)) = holder {
             self.shared.record_memory(waiters.into());
@@ -290,6 +303,7 @@ impl<C: LockConnection> LoadTask<C> {
             self.shared.record_release_to_grant(Instant::now());
             self.connection.release(id, &key, token);
         }
+
         while remaining > 0 {
             match self.recv().await? {
                 (LockReply::Granted { id, token }, now) => {
@@ -324,6 +338,7 @@ impl<C: LockConnection> LoadTask<C> {
             if locks.len() + refused == sent {
                 break;
             }
+
             let (id, token, now) = match self.recv().await? {
                 (LockReply::Granted { id, token }, now) => (id, token, now),
                 (LockReply::Refused { id, .. }, _) => {
@@ -349,6 +364,7 @@ impl<C: LockConnection> LoadTask<C> {
                 granted += 1;
             }
         }
+
         self.shared.barrier.wait().await;
         self.shared.stop();
         self.release_all(&locks).await
@@ -371,6 +387,7 @@ impl<C: LockConnection> LoadTask<C> {
         let response = self.connection.recv().await?;
         let now = Instant::now();
         self.shared.last_reply.set(now);
+
         if let LockReply::Refused { failure, .. } = &response {
             let mut refusal = self.shared.refusal.borrow_mut();
             refusal.get_or_insert_with(|| failure.clone());

@@ -12,6 +12,7 @@ use std::time::Instant;
 /// Signals that cancel the wait.
 const SIGNALS: [i32; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
 
+/// A notification from a background thread.
 enum Message {
     Acquired(Result<Lock, Error>),
     Deadlock(Failure),
@@ -20,6 +21,7 @@ enum Message {
 pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
     let inbox = Inbox::new();
     signal::subscribe(&SIGNALS, inbox.signal_sender())?;
+
     let lock = match acquire_interruptibly(&inbox, arguments) {
         Err(failure) if failure.code == exit::NOT_ACQUIRED => {
             arguments.acquire.report_failure(&failure);
@@ -27,6 +29,7 @@ pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
         }
         result => result?,
     };
+
     let mut out = io::stdout().lock();
     match writeln!(out, "{}", lock.token()).and_then(|()| out.flush()) {
         Ok(()) => {
@@ -46,14 +49,17 @@ fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Res
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);
     let options = &arguments.acquire;
+
     let found = inbox.sender();
     options.check_self_deadlock(&client, arguments.key.bytes(), mode, move |failure| {
         found.send(Message::Deadlock(failure))
     });
+
     let done = inbox.sender();
     let pending = options.submit(&client, keys, mode, Renewal::Off, None, move |result| {
         done.send(Message::Acquired(result))
     });
+
     let delay = options.wait_notice_delay(mode);
     let mut notice_at = delay.map(|time| Instant::now() + time);
     loop {
@@ -80,6 +86,7 @@ fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Res
     }
 }
 
+/// Cancels the acquire and waits for its result.
 fn cancel(pending: &CancelHandle, inbox: &Inbox<Message>) {
     pending.cancel();
     // The grant may have raced with the cancellation.

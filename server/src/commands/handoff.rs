@@ -21,6 +21,7 @@ pub(crate) fn handoff(arguments: &HandoffArgs) -> Result<u8, Failure> {
         None => standbys(&arguments.connection, &client)?,
     };
     let active = hand_off_to_first(&client, targets)?;
+
     let mut out = io::stdout().lock();
     if arguments.json {
         json::print(&mut out, &HandoffJson { active })?;
@@ -36,6 +37,7 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
     let refused = ErrorKind::Refused {
         code: ErrorCode::Member,
     };
+
     let mut targets = targets.into_iter().peekable();
     while let Some(target) = targets.next() {
         match client.handoff(&target).block() {
@@ -46,6 +48,7 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(Failure::new(exit::REFUSED, "a single node cannot hand off"))
 }
 
@@ -63,6 +66,7 @@ fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<Strin
         let active = connection.single_node_client(&status.active.ok_or_else(none)?)?;
         status = active.status().block()?;
     }
+
     if status.standbys.is_empty() {
         // The server waits briefly for the target, or explains its refusal.
         let other = status.peers.into_iter().find(|peer| *peer != status.node);

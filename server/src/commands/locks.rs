@@ -17,11 +17,13 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
         .prefix
         .as_ref()
         .map_or(&[][..], |prefix| &prefix.0);
+
     let mut locks = held_keys(&client, prefix)?;
     locks.retain(|lock| !arguments.waiting || lock.waiters > 0);
     if let Some(user) = &arguments.user {
         locks = grants(&client, locks, Some(user))?;
     }
+
     if arguments.json {
         let locks = json::LocksJson {
             locks: locks.iter().map(Into::into).collect(),
@@ -47,6 +49,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
     if grants.is_empty() {
         return Err(Failure::new(exit::LOST, "no held lock matches"));
     }
+
     let selected = grants.len();
     if !arguments.yes {
         print_table(&grants)?;
@@ -55,6 +58,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
         ));
         return Ok(exit::OK);
     }
+
     let mut released = 0;
     let mut first_error = None;
     for batch in grants.chunks(DEFAULT_ROWS as usize) {
@@ -65,6 +69,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
             release.submit(move |result| drop(sender.send(result)));
         }
         drop(sender);
+
         for result in results {
             match result {
                 Ok(was_held) => released += usize::from(was_held),
@@ -75,6 +80,7 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
             break;
         }
     }
+
     let written = writeln!(io::stdout(), "released {released} of {selected} locks");
     exit::ignore_broken_pipe(written)?;
     first_error.map_or(Ok(exit::OK), |error| Err(error.into()))
@@ -89,6 +95,7 @@ fn held_keys(client: &Client, prefix: &[u8]) -> Result<Vec<HeldLock>, Error> {
             .locks(prefix, after.as_deref(), DEFAULT_ROWS)
             .block()?;
         locks.extend(page.locks);
+
         after = page.next;
         if after.is_none() {
             locks.sort_unstable_by(|a, b| a.key_bytes.cmp(&b.key_bytes));
@@ -110,6 +117,7 @@ fn grants(
             grants.extend(Some(listed).filter(selected));
             continue;
         }
+
         // The listed grant is not the oldest if that is outranked, so start from the beginning.
         // Stopping at the listed number of holders ends the scan even if new ones keep arriving.
         let (mut after, mut remaining) = (None, listed.holders);
@@ -120,6 +128,7 @@ fn grants(
                 .block()?
                 .first;
             let Some(last) = page.last() else { break };
+
             after = Some(last.token);
             remaining = remaining.saturating_sub(page.len() as u64);
             grants.extend(page.into_iter().filter(selected));
@@ -128,6 +137,7 @@ fn grants(
     Ok(grants)
 }
 
+/// Prints one row per grant. On a terminal, the table is fitted to its width.
 fn print_table(locks: &[HeldLock]) -> io::Result<()> {
     let columns = [
         ("KEY", Overflow::Keep),
@@ -142,6 +152,7 @@ fn print_table(locks: &[HeldLock]) -> io::Result<()> {
         (">TOKEN", Overflow::Omit),
         ("VALUE", Overflow::Shorten),
     ];
+
     let mut table = TextTable::new(columns.map(|(heading, _)| heading));
     for lock in locks {
         table.push([
@@ -160,9 +171,11 @@ fn print_table(locks: &[HeldLock]) -> io::Result<()> {
                 .map_or("-".to_owned(), text::line),
         ]);
     }
+
     if let Some((Width(width), _)) = terminal_size_of(io::stdout()) {
         table.fit(width.into(), columns.map(|(_, overflow)| overflow));
     }
+
     let mut out = BufWriter::new(io::stdout().lock());
     table.write(&mut out)?;
     out.flush()

@@ -44,12 +44,14 @@ fn execute(client: &Client, arguments: &MemberArgs) -> Result<u8, Failure> {
             ));
         }
     };
+
     let mut out = io::stdout().lock();
     if arguments.json {
         let members = members.into_iter().map(json::MemberJson::from).collect();
         json::print(&mut out, &json::MembersJson { members })?;
         return Ok(exit::OK);
     }
+
     let mut table = TextTable::new(["ADDRESS", "ID", "ROLE", "HEALTH", ">LAG"]);
     for member in members {
         table.push([
@@ -81,6 +83,7 @@ fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
     let mut responded = Instant::now();
     let is_learner =
         |member: &&Member| member.address == address && member.role == MemberRole::Learner;
+
     while let Some(learner) = members.iter().find(is_learner) {
         let health = learner.health;
         if matches!(health, MemberHealth::Synced | MemberHealth::Lagging) {
@@ -91,6 +94,7 @@ fn add(client: &Client, address: &str) -> Result<Vec<Member>, Failure> {
             );
             return Err(Failure::other(message));
         }
+
         std::thread::sleep(POLL_INTERVAL);
         members = client.members().block()?;
     }

@@ -22,6 +22,7 @@ pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let Some(key) = &arguments.key else {
         return release_selected(&client, arguments);
     };
+
     let held = match arguments.token {
         Some(token) => client.release(key.bytes(), token).block()?,
         None => client.force_release(key.bytes()).block()?,
@@ -29,10 +30,12 @@ pub(crate) fn release(arguments: &ReleaseArgs) -> Result<u8, Failure> {
     outcome(held, &client, key, arguments.token)
 }
 
+/// Succeeds if the lock was `held`, and otherwise fails with [`exit::LOST`].
 fn outcome(held: bool, client: &Client, key: &KeyArg, token: Option<Token>) -> Result<u8, Failure> {
     if held {
         return Ok(exit::OK);
     }
+
     suggest_decoded_key(client, key.bytes());
     let key = text::key(key.bytes());
     let detail = token.map_or_else(String::new, |token| format!(" with token {token}"));

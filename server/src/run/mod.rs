@@ -40,6 +40,7 @@ pub(crate) fn run(arguments: RunArgs) -> Result<u8, Failure> {
             delay.as_secs_f64()
         )));
     }
+
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
     let inbox = Inbox::new();
     signal::subscribe(&sys::FORWARDED_SIGNALS, inbox.signal_sender())?;

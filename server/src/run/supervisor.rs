@@ -26,12 +26,15 @@ pub(super) enum SupervisorMessage {
     Watchdog(WatchdogReport),
 }
 
+/// The I/O side of `run`. It owns the lock and the watchdog.
 pub(super) struct Supervisor {
     state: StateMachine,
     arguments: RunArgs,
     inbox: Inbox<SupervisorMessage>,
     client: Client,
+    /// Cancels the acquire. `None` once its result has arrived.
     pending: Option<CancelHandle>,
+    /// When to tell the user that `run` is still waiting.
     wait_notice_at: Option<BootTime>,
     lock: Option<Lock>,
     granted_at: BootTime,
@@ -75,6 +78,7 @@ impl Supervisor {
     /// Runs the event loop and returns the exit code.
     pub(super) fn supervise(mut self) -> u8 {
         self.acquire();
+
         loop {
             let received = self.inbox.next(self.poll_timeout());
             let event = received.and_then(|received| self.event(received));
@@ -86,10 +90,12 @@ impl Supervisor {
                     event = self.perform(action);
                 }
             }
+
             self.report_wait();
         }
     }
 
+    /// Returns `code`, unless `run` must end by a signal that it has received.
     fn finish(self, code: u8) -> u8 {
         let was_fatal = |number| code == exit::signal_code(number);
         let number = match self.interrupt {
@@ -98,10 +104,12 @@ impl Supervisor {
             _ if self.received_sigterm && was_fatal(SIGTERM) => SIGTERM,
             _ => return code,
         };
+
         exit::reraise(number);
         code
     }
 
+    /// Submits the acquire, and the checks for a deadlock with an enclosing `run`.
     fn acquire(&mut self) {
         let RunArgs { acquire, mode, .. } = &self.arguments;
         for key in self.arguments.keys() {
@@ -110,6 +118,7 @@ impl Supervisor {
                 found.send(SupervisorMessage::Deadlock(failure))
             });
         }
+
         let done = self.inbox.sender();
         let pending = self.arguments.acquire.submit(
             &self.client,
@@ -120,6 +129,7 @@ impl Supervisor {
             move |result| done.send(SupervisorMessage::Acquired(result)),
         );
         self.pending = Some(pending);
+
         let delay = self
             .arguments
             .acquire
@@ -142,6 +152,7 @@ impl Supervisor {
         }
     }
 
+    /// Returns the current expiry as an event, if any of the lease remains.
     fn lease(&self) -> Option<RunEvent> {
         // Reading the clock first errs on the early side.
         let (time, remaining) = (now(), self.lock.as_ref()?.remaining());
@@ -218,6 +229,7 @@ impl Supervisor {
                 let expiry = now().plus(lock.remaining());
                 let lost = self.inbox.sender();
                 lock.on_lost(move |reason| lost.send(SupervisorMessage::Lost(reason)));
+
                 self.lock = Some(lock);
                 self.granted_at = now();
                 RunEvent::Granted { expiry }
@@ -262,6 +274,7 @@ impl Supervisor {
         }
     }
 
+    /// Reports the loss of the lock, unless that has been done already.
     fn report_loss(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.loss_reported, true) {
             let key = connect::any_of(&self.arguments.keys());
@@ -299,11 +312,13 @@ impl Supervisor {
         }
     }
 
+    /// Starts the job through the watchdog. Returns an event if it cannot start.
     fn start(&mut self, deadlines: Deadlines) -> Option<RunEvent> {
         let lock = self.lock.as_ref()?;
         if let Some(reason) = lock.lost_reason() {
             return Some(self.lost_before_start(reason));
         }
+
         let RunArgs { command, close, .. } = &self.arguments;
         let keys = self.arguments.keys();
         let tokens: Vec<_> = keys
@@ -316,6 +331,7 @@ impl Supervisor {
             ("FAIRLOCK_TOKENS", tokens.join(" ").into()),
             ("FAIRLOCK_OUTER_TOKENS", connect::enclosing_tokens().into()),
         ];
+
         let options = WatchOptions {
             deadlines,
             close: *close,

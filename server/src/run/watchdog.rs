@@ -17,8 +17,10 @@ use std::time::Duration;
 /// There is no notification when a process leaves the job without exiting.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long background processes can delay the release before the user is told.
 const DRAIN_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
+/// What the watchdog needs to know before it starts the job.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct WatchOptions {
     pub(super) deadlines: Deadlines,
@@ -26,6 +28,7 @@ pub(super) struct WatchOptions {
     pub(super) close: bool,
 }
 
+/// An input of the watchdog.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Instruction {
     /// Replaces the deadlines. Once the job is being stopped, they can only become earlier.
@@ -35,6 +38,7 @@ pub(super) enum Instruction {
     Poll,
 }
 
+/// A message from the watchdog to the supervisor.
 #[derive(Serialize, Deserialize)]
 pub(super) enum WatchdogReport {
     /// The command has this pid.
@@ -48,6 +52,7 @@ pub(super) enum WatchdogReport {
     Ended(End),
 }
 
+/// How the job ended.
 #[derive(Serialize, Deserialize)]
 pub(super) enum End {
     /// No process needs the lock any more, and the command exited with this code.
@@ -71,11 +76,13 @@ pub(super) fn watch(
     if deadlines.term <= now() {
         return End::TooLate;
     }
+
     let mut job = match spawn() {
         Ok(job) => job,
         Err(error) => return spawn_failed(&error),
     };
     report(WatchdogReport::Started(job.id()));
+
     let mut stopping = false;
     let mut notice_at = None;
     let mut refusal_reported = false;
@@ -98,6 +105,7 @@ pub(super) fn watch(
             }
             timeout = DRAIN_POLL_INTERVAL;
         }
+
         let time = now();
         if deadlines.kill <= time {
             job.kill();
@@ -108,14 +116,17 @@ pub(super) fn watch(
             stopping = true;
             report(WatchdogReport::Stopping);
         }
+
         if !refusal_reported && let Some(pid) = job.refused() {
             refusal_reported = true;
             report(WatchdogReport::Refused(pid));
         }
+
         let next = [deadlines.term, deadlines.kill];
         if let Some(next) = next.into_iter().find(|deadline| *deadline > time) {
             timeout = timeout.min(now().until(next));
         }
+
         match instructions.recv_timeout(timeout) {
             Ok(Instruction::Deadlines(new)) if stopping => {
                 deadlines.kill = deadlines.kill.min(new.kill);

@@ -21,16 +21,20 @@ mod glibc {
 
     const MMAP_THRESHOLD: libc::c_int = 32 << 10;
     const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
     /// Trim when growth exceeds both this many bytes and `1 / GROWTH_DIVISOR` of the resident size.
     const MIN_GROWTH: u64 = 2 << 20;
     const GROWTH_DIVISOR: u64 = 8;
+
     /// Trim when the table has lost half of its size, and at least this many bytes.
     const MIN_SHRINKAGE: u64 = 8 << 20;
     /// Trim again this much later. The Raft log still holds the deleted locks until the next
     /// compaction, and a node with any background load never becomes quiet.
     const SECOND_TRIM_DELAY: Duration = Duration::from_secs(20);
+
     /// The node is quiet if it uses less CPU time than this between two checks.
     const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
+
     /// `malloc_trim` blocks allocation, so ignore growth this many times as long as the last call
     /// took.
     const BACKOFF_FACTOR: u32 = 1000;

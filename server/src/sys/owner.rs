@@ -18,12 +18,15 @@ pub(crate) fn become_owner(directory: &Path) -> io::Result<PathBuf> {
     else {
         return Ok(directory.to_owned());
     };
+
     // The user may have no access to the parents, as with a container's volume on the host.
     let path = fs::canonicalize(directory)?;
     env::set_current_dir(&path)?;
+
     #[cfg(target_os = "linux")]
     nix::unistd::setgroups(&[])?;
     setgid(Gid::from_raw(owner.gid()))?;
     setuid(Uid::from_raw(owner.uid()))?;
+
     Ok(if path.exists() { path } else { ".".into() })
 }

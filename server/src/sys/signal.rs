@@ -79,6 +79,7 @@ mod imp {
         receiver.set_nonblocking(true)?;
         let mut receiver = tokio::net::UnixStream::from_std(receiver)?;
         signal_hook::low_level::pipe::register(number, sender)?;
+
         Ok(vec![Box::new(move |cx| {
             let read = Pin::new(&mut receiver).poll_read(cx, &mut ReadBuf::new(&mut [0; 64]));
             read.map(Result::ok)
@@ -97,6 +98,7 @@ mod imp {
             .filter(|number| !is_ignored(*number));
         let mut signals =
             SignalsInfo::<WithRawSiginfo>::new(numbers.clone()).map_err(setup_error)?;
+
         let forward = move || {
             for info in &mut signals {
                 deliver(Signal {
@@ -108,6 +110,7 @@ mod imp {
             }
         };
         with_all_blocked(|| thread::Builder::new().spawn(forward)).map_err(setup_error)?;
+
         let set: SigSet = numbers.flat_map(NixSignal::try_from).collect();
         set.thread_unblock()
             .map_err(|errno| setup_error(errno.into()))
@@ -143,6 +146,7 @@ mod imp {
         let _ = signal_hook::low_level::raise(number);
     }
 
+    /// Restores the default action of a signal.
     pub(crate) fn set_default(number: i32) {
         // SAFETY: this installs no handler.
         unsafe { libc::signal(number, libc::SIG_DFL) };
@@ -210,6 +214,7 @@ mod imp {
             .build()
             .map_err(setup_error)?;
         let mut signals = runtime.block_on(async { Signals::new(numbers) })?;
+
         let forward = move || loop {
             let number = runtime.block_on(signals.next());
             deliver(Signal {

@@ -37,6 +37,7 @@ impl ProcessStats {
         let [created, exited, kernel, user] = &mut [FILETIME::default(); 4];
         // SAFETY: the call only writes to the four times.
         unsafe { GetProcessTimes(process as HANDLE, created, exited, kernel, user) };
+
         let ticks =
             |time: &FILETIME| u64::from(time.dwHighDateTime) << 32 | u64::from(time.dwLowDateTime);
         let memory = get_process_memory_info(process).ok();

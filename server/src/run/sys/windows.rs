@@ -22,6 +22,7 @@ unsafe extern "system" {
 
 pub(crate) const FORWARDED_SIGNALS: [i32; 2] = [SIGINT, SIGTERM];
 
+/// The supervisor's handle to the watchdog thread.
 pub(crate) struct Watchdog(mpsc::SyncSender<Instruction>);
 
 impl Watchdog {
@@ -35,6 +36,7 @@ impl Watchdog {
         command
             .args(&arguments[1..])
             .envs(environment.iter().cloned());
+
         let (sender, instructions) = mpsc::sync_channel(1);
         let exits = sender.clone();
         thread::Builder::new().spawn(move || {
@@ -54,6 +56,7 @@ impl Watchdog {
     }
 }
 
+/// The watchdog's handle to the job.
 pub(crate) struct ProcessTree {
     job: win32job::Job,
     id: u32,
@@ -69,12 +72,14 @@ impl ProcessTree {
         // A process may leave the job explicitly, as with `setsid` on Unix.
         limits.limit_kill_on_job_close().limit_breakaway_ok();
         let job = win32job::Job::create_with_limit_info(&limits)?;
+
         // Suspended, so that it cannot start a process before it is in the job.
         let mut child = command.creation_flags(CREATE_SUSPENDED).spawn()?;
         if let Err(error) = assign_and_resume(&job, &child) {
             let _ = child.kill();
             return Err(error);
         }
+
         let tree = ProcessTree {
             job,
             id: child.id(),
@@ -85,6 +90,7 @@ impl ProcessTree {
             let _ = exit_code.set(wait(child));
             let _ = exits.send(Instruction::Poll);
         })?;
+
         Ok(tree)
     }
 

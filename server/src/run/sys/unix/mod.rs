@@ -38,6 +38,7 @@ pub(crate) const FORWARDED_SIGNALS: [i32; 6] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT
 /// The first argument of the watchdog process. The socket's descriptor and the command follow.
 const SUBCOMMAND: &str = "run-watchdog";
 
+/// The supervisor's handle to the watchdog process.
 pub(crate) struct Watchdog {
     socket: UnixStream,
     pid: Pid,
@@ -55,9 +56,11 @@ impl Watchdog {
         signal::set_default(SIGCHLD);
         processes::adopt_orphans()?;
         let unrelated = job::inherited_children()?;
+
         let (socket, inherited) = UnixStream::pair()?;
         let mut reports = BufReader::new(socket.try_clone()?);
         fcntl_setfd(&inherited, FdFlags::empty())?;
+
         let program = if cfg!(target_os = "linux") {
             // This works even if an upgrade has replaced the executable.
             "/proc/self/exe".into()
@@ -71,6 +74,7 @@ impl Watchdog {
             .envs(environment.iter().cloned())
             .spawn()?;
         let pid = Pid::from_raw(process.id().cast_signed());
+
         thread::Builder::new().spawn(move || {
             let (mut command, mut end) = (None, None);
             while let Some(received) = receive(&mut reports) {
@@ -88,6 +92,7 @@ impl Watchdog {
                 End::Finished(code.max(exit::FAILED))
             })));
         })?;
+
         // This starts the command, so nothing may fail afterwards: an error releases the lock.
         if send(&socket, &options).is_err() {
             // The watchdog exits, and the thread reports that.
@@ -108,24 +113,30 @@ impl Watchdog {
 pub(crate) fn watchdog_main() -> Option<u8> {
     let mut arguments = std::env::args_os().skip(1);
     arguments.next().filter(|first| first == SUBCOMMAND)?;
+
     let socket: RawFd = arguments.next()?.to_str()?.parse().ok()?;
     let mut command = Command::new(arguments.next()?);
     command.args(arguments);
+
     // SAFETY: `Watchdog::start` passed this descriptor, and nothing else in this process uses it.
     let socket = unsafe { UnixStream::from_raw_fd(socket) };
     Some(serve(&socket, command).map_or(exit::FAILED, |()| exit::OK))
 }
 
+/// Runs `command` under the watchdog, as instructed over `socket`.
 fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
     fcntl_setfd(socket, FdFlags::CLOEXEC)?;
     let mut input = BufReader::new(socket.try_clone()?);
     let options = receive(&mut input).ok_or(io::ErrorKind::UnexpectedEof)?;
+
     // Until here, Ctrl+C kills the watchdog in place of the command, which does not exist yet.
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+
     let (sender, instructions) = mpsc::sync_channel(1);
     let exits = sender.clone();
     signal::subscribe(&[SIGCHLD], move |_| drop(exits.send(Instruction::Poll)))
         .map_err(|failure| io::Error::other(failure.message))?;
+
     thread::Builder::new().spawn(move || {
         while let Some(instruction) = receive(&mut input) {
             let _ = sender.send(instruction);
@@ -134,6 +145,7 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
         let (term, kill) = (BootTime(0), BootTime(0));
         let _ = sender.send(Instruction::Deadlines(Deadlines { term, kill }));
     })?;
+
     let report = |report| drop(send(socket, &report));
     let end = watch(
         options,

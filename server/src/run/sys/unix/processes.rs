@@ -18,6 +18,7 @@ mod imp {
                 "/proc is not mounted for this PID namespace",
             ));
         }
+
         // QEMU's user mode may not support this. Orphans then leave the job, and `run` warns.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
@@ -32,6 +33,7 @@ mod imp {
     /// It can miss a process whose parent exits meanwhile.
     pub(crate) fn descendants() -> Option<Vec<Pid>> {
         fs::metadata("/proc/thread-self/children").ok()?;
+
         let mut descendants = Vec::new();
         let mut unvisited = children(getpid()).ok()?;
         while let Some(pid) = unvisited.pop() {
@@ -40,6 +42,7 @@ mod imp {
             if threads.is_ok_and(|threads| threads.nlink() > MAX_THREADS) {
                 return None;
             }
+
             descendants.push(pid);
             unvisited.extend(children(pid).ok()?);
         }
@@ -122,6 +125,7 @@ mod imp {
         if count <= 0 {
             return Err(io::Error::last_os_error());
         }
+
         pids.truncate(count as usize);
         pids.retain(|pid| *pid > 0);
         Ok(pids.into_iter().map(Pid::from_raw).collect())
