@@ -74,10 +74,8 @@ impl Demo {
     fn timeout(&self) -> Result<(), Failure> {
         heading("2. Waiting can time out")?;
 
-        let (anna, ben) = (
-            connect(self.address, "anna")?,
-            connect(self.address, "ben")?,
-        );
+        let anna = connect(self.address, "anna")?;
+        let ben = connect(self.address, "ben")?;
 
         let lock = anna.acquire(KEY).block()?;
         let wait = Duration::from_millis(300);
@@ -96,10 +94,8 @@ impl Demo {
     fn fencing(&self) -> Result<(), Failure> {
         heading("3. Leases expire, and fencing rejects the previous holder")?;
 
-        let (eve, frank) = (
-            connect(self.address, "eve")?,
-            connect(self.address, "frank")?,
-        );
+        let eve = connect(self.address, "eve")?;
+        let frank = connect(self.address, "frank")?;
         let mut account = Account {
             highest_token: 0,
             balance: 100,
@@ -150,7 +146,9 @@ impl Demo {
                 .cluster(&peers, &peers[index])
                 .start_blocking()
         };
-        let (first, second, _third) = (start(0)?, start(1)?, start(2)?);
+        let first = start(0)?;
+        let second = start(1)?;
+        let _third = start(2)?;
         wait_for_standbys(&peers[0], 2)?;
         self.print(format_args!(
             "started three nodes; {} is active and replicates asynchronously",
@@ -257,9 +255,9 @@ impl QueuedClient {
     ) -> Result<QueuedClient, Failure> {
         let client = connect(servers, name)?;
         let (sender, grant) = mpsc::channel();
-        client
-            .acquire(KEY)
-            .submit(move |lock| drop(sender.send(lock)));
+        client.acquire(KEY).submit(move |lock| {
+            let _ = sender.send(lock);
+        });
 
         wait_until("a request to be queued", || {
             Ok(client.waiters(KEY, 1).block()?.count >= position)

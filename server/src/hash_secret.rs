@@ -77,30 +77,39 @@ fn prompt_and_confirm(input: &Stdin) -> Result<Vec<u8>, Failure> {
 
 /// Reads one line in raw mode, with basic line editing.
 fn prompt_line(input: &Stdin, prompt: &str) -> Result<Vec<u8>, Failure> {
-    let mut out = io::stderr();
-    let show = |out: &mut io::Stderr, text: &str| {
-        let _ = out.write_all(text.as_bytes());
-        let _ = out.flush();
-    };
-    show(&mut out, prompt);
+    show(prompt);
 
     let mut line = Vec::new();
     for byte in input.lock().bytes() {
         match byte.map_err(read_error)? {
             b'\r' | b'\n' | CTRL_D => break,
             CTRL_C => {
-                show(&mut out, "\n");
+                show("\n");
                 return Err(Failure::signal(SIGINT));
             }
-            BACKSPACE | DELETE => {
-                // Remove a whole UTF-8 sequence.
-                while line.pop().is_some_and(|byte| byte & 0xC0 == 0x80) {}
-            }
+            BACKSPACE | DELETE => pop_character(&mut line),
             CTRL_U => line.clear(),
             byte => line.push(byte),
         }
     }
 
-    show(&mut out, "\n");
+    show("\n");
     Ok(line)
+}
+
+/// Removes the last UTF-8 sequence.
+fn pop_character(line: &mut Vec<u8>) {
+    while let Some(byte) = line.pop() {
+        let is_continuation = byte & 0xC0 == 0x80;
+        if !is_continuation {
+            break;
+        }
+    }
+}
+
+/// Writes to standard error, ignoring errors.
+fn show(text: &str) {
+    let mut out = io::stderr();
+    let _ = out.write_all(text.as_bytes());
+    let _ = out.flush();
 }

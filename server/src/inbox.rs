@@ -8,8 +8,9 @@ use std::time::Duration;
 pub(crate) struct Inbox<T> {
     receiver: mpsc::Receiver<Received<T>>,
     sender: mpsc::Sender<Received<T>>,
-    /// Full while a signal is queued.
-    signal_slot: (mpsc::SyncSender<()>, mpsc::Receiver<()>),
+    /// The two ends of a channel with one slot, which is full while a signal is queued.
+    slot_sender: mpsc::SyncSender<()>,
+    slot_receiver: mpsc::Receiver<()>,
 }
 
 pub(crate) enum Received<T> {
@@ -30,10 +31,12 @@ impl<T> Sender<T> {
 impl<T> Inbox<T> {
     pub(crate) fn new() -> Inbox<T> {
         let (sender, receiver) = mpsc::channel();
+        let (slot_sender, slot_receiver) = mpsc::sync_channel(1);
         Inbox {
             receiver,
             sender,
-            signal_slot: mpsc::sync_channel(1),
+            slot_sender,
+            slot_receiver,
         }
     }
 
@@ -43,7 +46,8 @@ impl<T> Inbox<T> {
 
     /// Returns a function that queues a signal, blocking until the previous one has been received.
     pub(crate) fn signal_sender(&self) -> impl Fn(Signal) + Clone + use<T> {
-        let (slot, sender) = (self.signal_slot.0.clone(), self.sender.clone());
+        let slot = self.slot_sender.clone();
+        let sender = self.sender.clone();
         move |signal| {
             let _ = slot.send(());
             let _ = sender.send(Received::Signal(signal));
@@ -55,7 +59,7 @@ impl<T> Inbox<T> {
         let timeout = timeout.unwrap_or(Duration::MAX);
         let received = self.receiver.recv_timeout(timeout).ok()?;
         if matches!(received, Received::Signal(_)) {
-            let _ = self.signal_slot.1.recv();
+            let _ = self.slot_receiver.recv();
         }
         Some(received)
     }

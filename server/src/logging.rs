@@ -58,11 +58,15 @@ struct OpenraftLimits(Mutex<HashMap<Identifier, RateLimiter>>);
 impl<S: Subscriber> Layer<S> for OpenraftLimits {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let metadata = event.metadata();
-        !metadata.target().starts_with(OPENRAFT)
-            || self.0.lock().is_ok_and(|mut limiters| {
-                let limiter = limiters.entry(metadata.callsite()).or_default();
-                limiter.check(Time(lease_clock())).is_some()
-            })
+        if !metadata.target().starts_with(OPENRAFT) {
+            return true;
+        }
+
+        let Ok(mut limiters) = self.0.lock() else {
+            return false;
+        };
+        let limiter = limiters.entry(metadata.callsite()).or_default();
+        limiter.check(Time(lease_clock())).is_some()
     }
 }
 

@@ -37,7 +37,10 @@ fn main() -> ExitCode {
 
     let outcome = match arguments::parse(std::env::args_os().skip(1)) {
         Ok(Parsed::Command(command)) => execute(*command),
-        Ok(Parsed::Text(text)) => text.print().map(|()| exit::OK).map_err(Failure::from),
+        Ok(Parsed::Text(text)) => match text.print() {
+            Ok(()) => Ok(exit::OK),
+            Err(error) => Err(error.into()),
+        },
         Err(failure) => Err(failure),
     };
 
@@ -88,6 +91,8 @@ fn execute(command: CliCommand) -> Result<u8, Failure> {
 
 /// Builds the single-threaded runtime of `serve` or `bench`.
 fn runtime() -> Result<Runtime, Failure> {
-    let runtime = Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::other(format_args!("cannot start the runtime: {error}")))
+    Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::other(format_args!("cannot start the runtime: {error}")))
 }

@@ -89,6 +89,7 @@ fn page(command: Command, see_also: Vec<String>) -> Result<Vec<u8>, Failure> {
     man.render_synopsis_section(&mut synopsis)?;
     let mut synopsis = String::from_utf8_lossy(&synopsis).into_owned();
     if let Some(argument) = trailing {
+        // Show the `--` that must precede the trailing arguments.
         synopsis = synopsis.replace(&argument, &format!("\\fB\\-\\-\\fR {argument}"));
     }
     text.extend_from_slice(synopsis.as_bytes());

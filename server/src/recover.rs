@@ -51,8 +51,13 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, Failure> {
         Failure::other(message)
     })?;
 
-    let node = arguments.node.as_deref().filter(|_| arguments.yes);
-    let findings = match node {
+    // The directory is rewritten only with `--yes`, which requires `--node`.
+    let recover_as = if arguments.yes {
+        arguments.node.as_deref()
+    } else {
+        None
+    };
+    let findings = match recover_as {
         Some(node) => recover_data_dir(root, node),
         None => inspect_data_dir(root),
     };
@@ -68,7 +73,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, Failure> {
     let mut out = io::stdout().lock();
     print(&mut out, &findings)?;
     writeln!(out, "\n{RISKS}\n")?;
-    match node {
+    match recover_as {
         Some(node) => writeln!(
             out,
             "Recovered. The old files are in {}.\n\
@@ -112,6 +117,7 @@ fn print(out: &mut impl Write, findings: &Findings) -> io::Result<()> {
     row("waiters:", findings.waiting.to_string())?;
     let highest = findings.highest_token.map(|token| token.to_string());
     row("highest token:", highest.unwrap_or_else(|| "-".to_owned()))?;
+    // The upper half of a token is its term.
     let floor = (u64::from(findings.term) + 1) << 32;
     row("new tokens:", format!("above {floor}"))
 }

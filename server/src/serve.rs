@@ -6,6 +6,7 @@ use crate::settings::Given;
 use crate::sys::signal::{SIGHUP, SIGINT, SIGTERM, Signals};
 use crate::sys::{self, memory};
 use crate::{logging, stderr, suggest, text};
+use fairlock::__internal::protocol::limits::DEFAULT_PORT;
 use fairlock::__internal::server::{view, warn_if_world_accessible};
 use fairlock::server::Settings;
 use fairlock::{Server, ServerError};
@@ -56,9 +57,9 @@ async fn run(mut settings: Settings) -> Result<u8, Failure> {
 
     let address = server.address();
     // Standard output may be a full pipe, which must not delay the handling of signals.
-    let announcement =
-        thread::Builder::new().spawn(move || announce(address, admin, &cluster, &auth));
-    announcement.map_err(ServerError::System)?;
+    thread::Builder::new()
+        .spawn(move || announce(address, admin, &cluster, &auth))
+        .map_err(ServerError::System)?;
     notify_systemd("READY=1");
 
     loop {
@@ -130,13 +131,15 @@ fn auth_options(settings: &Settings) -> String {
 
 /// The example command's `--servers` option, omitted for the default address.
 fn servers_option(address: SocketAddr, cluster: &str) -> String {
+    if !cluster.is_empty() {
+        return format!("--servers {cluster} ");
+    }
+
     let local = [Ipv4Addr::LOCALHOST, Ipv4Addr::UNSPECIFIED].map(IpAddr::from);
-    match address.port() {
-        _ if !cluster.is_empty() => format!("--servers {cluster} "),
-        fairlock::__internal::protocol::limits::DEFAULT_PORT if local.contains(&address.ip()) => {
-            String::new()
-        }
-        _ => format!("--servers {address} "),
+    if address.port() == DEFAULT_PORT && local.contains(&address.ip()) {
+        String::new()
+    } else {
+        format!("--servers {address} ")
     }
 }
 

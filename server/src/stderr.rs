@@ -66,7 +66,9 @@ pub(crate) fn start_queue() -> io::Result<()> {
 pub(crate) fn write(line: String) {
     match QUEUE.get() {
         Some(queue) if queue.writer != thread::current().id() => queue.push(Entry::Line(line)),
-        _ => drop(io::stderr().write_all(line.as_bytes())),
+        _ => {
+            let _ = io::stderr().write_all(line.as_bytes());
+        }
     }
 }
 
@@ -77,7 +79,10 @@ pub(crate) fn flush() {
     let (notify, flushed) = bounded(1);
     queue.push(Entry::Flush(notify));
     if flushed.recv_timeout(FLUSH_TIMEOUT).is_err() {
-        (LAST_LINES..queue.receiver.len()).for_each(|_| queue.drop_oldest());
+        // Standard error is slow, so spend the remaining time on the last lines.
+        for _ in LAST_LINES..queue.receiver.len() {
+            queue.drop_oldest();
+        }
         let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
     }
 }
@@ -91,7 +96,8 @@ pub(crate) fn dropped_lines() -> u64 {
 fn write_entries(entries: Receiver<Entry>) {
     let mut reported = 0;
     for entry in entries {
-        if let count @ 1.. = dropped_lines() - reported {
+        let count = dropped_lines() - reported;
+        if count > 0 {
             reported += count;
             tracing::error!(count, "log lines were dropped");
         }
@@ -103,7 +109,9 @@ fn write_entries(entries: Receiver<Entry>) {
                     DROPPED.fetch_add(1, Ordering::Relaxed);
                 }
             }
-            Entry::Flush(notify) => drop(notify.send(())),
+            Entry::Flush(notify) => {
+                let _ = notify.send(());
+            }
         }
     }
 }

@@ -41,7 +41,10 @@ fn env_typos(nearest: impl Fn(&str) -> Option<&'static str>) -> Vec<(String, Str
         .filter_map(|(name, _)| name.into_string().ok())
         .filter_map(|name| {
             let setting = name.strip_prefix("FAIRLOCK_")?.to_lowercase();
-            let suggestion = nearest(&setting).filter(|_| !is_known(&setting))?;
+            if is_known(&setting) {
+                return None;
+            }
+            let suggestion = nearest(&setting)?;
             Some((name, format!("FAIRLOCK_{}", suggestion.to_uppercase())))
         })
         .collect()

@@ -24,11 +24,9 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 
 /// Formats a key as a shell argument, or percent-encodes it if it is unprintable.
 pub(crate) fn key(bytes: &[u8]) -> String {
-    let Some(text) = str::from_utf8(bytes)
-        .ok()
-        .filter(|text| text.chars().all(is_printable))
-    else {
-        return escape(bytes);
+    let text = match str::from_utf8(bytes) {
+        Ok(text) if text.chars().all(is_printable) => text,
+        _ => return escape(bytes),
     };
 
     let is_literal = |c: char| c.is_alphanumeric() || "%+,-./:=@_".contains(c);
@@ -47,7 +45,9 @@ pub(crate) fn ansi_c_quote(bytes: &[u8]) -> Option<String> {
             b'\'' | b'\\' => output.extend(['\\', char::from(*byte)]),
             b' '..=b'~' => output.push(char::from(*byte)),
             // Always three octal digits, because the next character may be a digit.
-            _ => drop(write!(output, "\\{byte:03o}")),
+            _ => {
+                let _ = write!(output, "\\{byte:03o}");
+            }
         }
     }
     output.push('\'');
@@ -81,13 +81,9 @@ pub(crate) fn redact(input: &str) -> String {
         return "***".to_owned();
     };
 
-    let output = [
-        start.map_or("", |_| "***"),
-        host,
-        end.map_or("", |_| "?***"),
-    ]
-    .concat();
-    shorten(&output)
+    let user_mask = if start.is_some() { "***" } else { "" };
+    let query_mask = if end.is_some() { "?***" } else { "" };
+    shorten(&format!("{user_mask}{host}{query_mask}"))
 }
 
 /// Returns printable text unchanged, and percent-encodes anything else.

@@ -82,11 +82,12 @@ pub(crate) fn user(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn token(text: &str) -> Result<Token, String> {
-    Some(text)
-        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
-        .and_then(|text| text.parse().ok())
-        .and_then(Token::new)
-        .ok_or_else(|| "token must be an integer from 1 to 9223372036854775807".to_owned())
+    // `parse` alone would accept a leading `+`.
+    let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
+    match text.parse().ok().and_then(Token::new) {
+        Some(token) if is_decimal => Ok(token),
+        _ => Err("token must be an integer from 1 to 9223372036854775807".to_owned()),
+    }
 }
 
 /// Parses a duration that may be zero.

@@ -110,7 +110,8 @@ fn is_authenticated(headers: &HeaderMap, secrets: &[Secret]) -> bool {
 /// Extracts the secret from an `Authorization` header, ignoring the user name.
 fn password(header: &HeaderValue) -> Option<Vec<u8>> {
     let bytes = header.as_bytes();
-    let (scheme, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b' ')?);
+    let space = bytes.iter().position(|byte| *byte == b' ')?;
+    let (scheme, rest) = bytes.split_at(space);
     let rest = rest.trim_ascii();
 
     if scheme.eq_ignore_ascii_case(b"bearer") {

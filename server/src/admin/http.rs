@@ -39,7 +39,10 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 pub(super) async fn serve(listener: TcpListener, router: Router) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "cannot start admin endpoint"),
+        Err(error) => {
+            tracing::error!(%error, "cannot start admin endpoint");
+            return;
+        }
     };
 
     let mut connections: VecDeque<HttpConnection> = VecDeque::new();
@@ -52,8 +55,8 @@ pub(super) async fn serve(listener: TcpListener, router: Router) {
         connections.retain(|connection| !connection.task.is_finished());
         if connections.len() == MAX_CONNECTIONS {
             let idle = |connection: &HttpConnection| connection.activity.is_idle(Instant::now());
-            let next = connections.iter().position(idle).unwrap_or(0);
-            if let Some(connection) = connections.remove(next) {
+            let evicted = connections.iter().position(idle).unwrap_or(0);
+            if let Some(connection) = connections.remove(evicted) {
                 connection.task.abort();
             }
         }
@@ -108,10 +111,11 @@ fn with_tracking(router: Router, activity: Arc<Activity>, peer: SocketAddr) -> R
         async move {
             activity.enter(RequestStage::InFlight);
             let response = next.run(request).await;
-            activity.enter(match response.extensions().get() {
+            let stage = match response.extensions().get() {
                 Some(Authenticated) => RequestStage::Responded(Instant::now()),
                 None => RequestStage::Idle,
-            });
+            };
+            activity.enter(stage);
             response
         }
     };

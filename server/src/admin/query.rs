@@ -20,19 +20,16 @@ impl QueryParams {
             let (name, value) = field.split_once('=').unwrap_or((field, ""));
             let name = String::from_utf8_lossy(&decode(name)).into_owned();
 
-            let bare = name.strip_suffix("_hex").unwrap_or(&name);
-            if !known.contains(&bare) || (bare == "limit" && name != bare) {
+            let base = base_name(&name);
+            if !known.contains(&base) || name == "limit_hex" {
                 return Err(format!(
                     "unknown parameter {name:?}, expected one of: {}",
                     known.join(", ")
                 ));
             }
-            if query
-                .0
-                .iter()
-                .any(|(other, _)| other.strip_suffix("_hex").unwrap_or(other) == bare)
-            {
-                return Err(format!("duplicate parameter {bare}"));
+            let is_duplicate = query.0.iter().any(|(other, _)| base_name(other) == base);
+            if is_duplicate {
+                return Err(format!("duplicate parameter {base}"));
             }
 
             query.0.push((name, decode(value)));
@@ -89,13 +86,18 @@ impl QueryParams {
         let Some((_, value)) = self.0.iter().find(|(name, _)| name == "limit") else {
             return Ok(DEFAULT_LIMIT);
         };
-        let number = std::str::from_utf8(value).ok();
-        number
+        std::str::from_utf8(value)
+            .ok()
             .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))
             .and_then(|text| text.parse().ok())
             .filter(|limit| (1..=MAX_LIMIT).contains(limit))
             .ok_or_else(|| format!("limit must be an integer between 1 and {MAX_LIMIT}"))
     }
+}
+
+/// Strips the `_hex` suffix, if any.
+fn base_name(parameter: &str) -> &str {
+    parameter.strip_suffix("_hex").unwrap_or(parameter)
 }
 
 fn decode(text: &str) -> Vec<u8> {

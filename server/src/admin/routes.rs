@@ -101,17 +101,16 @@ pub(super) fn router(view: ServerView, auth: Auth) -> Router {
 
 async fn authenticate(State(app): AppState, request: Request, next: Next) -> Response {
     let peer = request.extensions().get().map(|RemoteAddress(peer)| *peer);
-    match app
+    let refusal = app
         .auth
-        .check(&app.view.admin_secrets(), request.headers(), peer)
-    {
-        Some(error) => error,
-        None => {
-            let mut response = next.run(request).await;
-            response.extensions_mut().insert(Authenticated);
-            response
-        }
+        .check(&app.view.admin_secrets(), request.headers(), peer);
+    if let Some(response) = refusal {
+        return response;
     }
+
+    let mut response = next.run(request).await;
+    response.extensions_mut().insert(Authenticated);
+    response
 }
 
 /// Disables caching, framing, MIME sniffing, cross-origin reads and scripts.
@@ -215,17 +214,21 @@ async fn status(State(app): AppState) -> HttpResult<Json<StatusBody>> {
 
 async fn locks(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<LocksBody>> {
     let query = QueryParams::parse(query.as_deref(), &["prefix", "after", "limit"])?;
-    let (prefix, after) = (query.bytes("prefix")?, query.bytes("after")?);
+    let prefix = query.bytes("prefix")?.unwrap_or_default();
+    let after = query.bytes("after")?;
     let limit = query.limit()?;
-    let list =
-        move |view: &ServerView| view.locks(&prefix.unwrap_or_default(), after.as_deref(), limit);
+
+    let list = move |view: &ServerView| view.locks(&prefix, after.as_deref(), limit);
     let page = app.lists.run(&app.view, list).await?;
     Ok(Json(page.into()))
 }
 
 async fn holders(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<HoldersBody>> {
     let query = QueryParams::parse(query.as_deref(), &["key", "after", "limit"])?;
-    let (key, after, limit) = (query.key()?, query.token("after")?, query.limit()?);
+    let key = query.key()?;
+    let after = query.token("after")?;
+    let limit = query.limit()?;
+
     let list = move |view: &ServerView| view.holders(&key, after, limit);
     let page = app.lists.run(&app.view, list).await?;
     Ok(Json(page.into()))
@@ -233,9 +236,13 @@ async fn holders(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<
 
 async fn waiters(State(app): AppState, RawQuery(query): RawQuery) -> HttpResult<Json<QueueJson>> {
     let query = QueryParams::parse(query.as_deref(), &["key", "limit"])?;
-    let (key, limit) = (query.key()?, query.limit()?);
-    let list =
-        move |view: &ServerView| Some(QueueJson::from_view(&key, &view.waiters(&key, limit)?));
+    let key = query.key()?;
+    let limit = query.limit()?;
+
+    let list = move |view: &ServerView| {
+        let queue = view.waiters(&key, limit)?;
+        Some(QueueJson::from_view(&key, &queue))
+    };
     app.lists.run(&app.view, list).await.map(Json)
 }
 
@@ -287,12 +294,12 @@ impl ReadPool {
         read: impl FnOnce(&ServerView) -> Option<T> + Send + 'static,
     ) -> HttpResult<T> {
         let unavailable = |text: &str| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, text);
-        let Ok(Ok(permit)) =
-            timeout(QUEUE_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await
-        else {
+        let acquire = Arc::clone(&self.permits).acquire_owned();
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, acquire).await else {
             return Err(unavailable("too many concurrent requests"));
         };
 
+        // Once this is dropped with the future, the view yields `None`, which ends a long scan.
         let alive = Arc::new(());
         let view = view.while_alive(&alive);
         let result = tokio::task::spawn_blocking(move || {

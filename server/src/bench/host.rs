@@ -53,9 +53,13 @@ fn listener(address: SocketAddr) -> Option<u64> {
         let text = fs::read_to_string(table).unwrap_or_default();
         let inode = text.lines().find_map(|line| {
             let mut fields = line.split_ascii_whitespace();
-            let listens = fields.nth(1)?.ends_with(&port) && fields.nth(1)? == TCP_LISTEN;
+            let local_address = fields.nth(1)?;
+            let state = fields.nth(1)?;
+            if !local_address.ends_with(&port) || state != TCP_LISTEN {
+                return None;
+            }
             // The inode is the tenth field.
-            listens.then(|| fields.nth(5)?.parse().ok()).flatten()
+            fields.nth(5)?.parse().ok()
         });
         if inode.is_some() && address.ip().is_loopback() {
             return inode;
@@ -72,16 +76,16 @@ fn has_descriptor(process: u32, target: &str) -> bool {
     links.any(|link| link.to_str() == Some(target))
 }
 
+/// Returns the user and system time of a process, which is a pid or `self`.
 fn cpu_ticks(process: &str) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // Skip the command name, which may contain spaces and parentheses.
     let fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-    let times: Vec<u64> = fields
-        .skip(11)
-        .take(2)
-        .filter_map(|field| field.parse().ok())
-        .collect();
-    (times.len() == 2).then(|| times.iter().sum())
+    // `utime` and `stime` are the 14th and 15th fields of the whole line.
+    let mut times = fields.skip(11);
+    let user: u64 = times.next()?.parse().ok()?;
+    let system: u64 = times.next()?.parse().ok()?;
+    Some(user + system)
 }
 
 /// Returns the host's busy and steal time.
@@ -93,8 +97,11 @@ fn host_cpu_ticks() -> Option<(u64, u64)> {
         .strip_prefix("cpu ")?
         .split_ascii_whitespace();
     let ticks: Vec<u64> = fields.map(|field| field.parse().unwrap_or(0)).collect();
-    let used = ticks.first()? + ticks.get(1)? + ticks.get(2)?;
-    Some((used, *ticks.get(7)?))
+
+    // The fields are user, nice, system, idle, iowait, irq, softirq and steal.
+    let busy = ticks.get(..3)?.iter().sum();
+    let steal = *ticks.get(7)?;
+    Some((busy, steal))
 }
 
 /// Measures interference during one workload.
@@ -106,8 +113,10 @@ pub(super) struct NoiseMonitor {
 
 #[derive(Clone, Copy)]
 struct CpuCounters {
+    /// The host's busy time. All fields are in ticks.
     total: u64,
     steal: u64,
+    /// The time used by this process and the server.
     ours: u64,
 }
 

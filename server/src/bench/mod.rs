@@ -57,7 +57,9 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
 
     let mut signals = vec![SIGINT, SIGTERM];
     // A closed terminal must not leave the keys held. `nohup` ignores the signal.
-    signals.extend(Some(SIGHUP).filter(|number| !is_ignored(*number)));
+    if !is_ignored(SIGHUP) {
+        signals.push(SIGHUP);
+    }
     let mut runner = Runner {
         server: Process::listening_on(target.address.as_str()),
         target,
@@ -88,8 +90,10 @@ async fn run_workloads(arguments: &BenchArgs) -> Result<u8, Failure> {
     };
     exit::ignore_broken_pipe(written)?;
 
-    let code = runner.interrupted_by.map_or(exit::OK, exit::signal_code);
-    failure.map_or(Ok(code), Err)
+    match failure {
+        Some(failure) => Err(failure),
+        None => Ok(runner.interrupted_by.map_or(exit::OK, exit::signal_code)),
+    }
 }
 
 /// Runs workloads against one server, one at a time.
@@ -139,7 +143,8 @@ impl Runner {
                 return Err(Failure::new(exit::UNREACHABLE, message));
             }
 
-            let (elapsed, pairs) = (start.elapsed(), shared.stats.borrow().pairs);
+            let elapsed = start.elapsed();
+            let pairs = shared.stats.borrow().pairs;
             let rate = HumanCount((pairs as f64 / elapsed.as_secs_f64()) as u64);
             progress.set_message(rate.to_string());
             if !workload.is_timed() {
@@ -156,7 +161,10 @@ impl Runner {
         let mut stats = shared.stats.replace(Measurements::new());
         stats.noise = noise.finish();
         stats.interrupted = self.interrupted_by.is_some();
-        shared.refusal.take().map_or(Ok(stats), Err)
+        match shared.refusal.take() {
+            Some(refusal) => Err(refusal),
+            None => Ok(stats),
+        }
     }
 }
 

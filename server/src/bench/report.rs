@@ -147,6 +147,7 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)])
         "LATENCY",
         "BYTES/ENTRY",
     ]);
+
     let rows = rows(results);
     for row in &rows {
         let latency = |field: fn(&Latency) -> f64| match &row.latency_us {
@@ -169,31 +170,8 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)])
         ]);
     }
     table.write(out)?;
-    for fairness in rows.iter().filter_map(|row| row.fairness.as_ref()) {
-        writeln!(
-            out,
-            "hot-key fairness: {} workers, {} to {} grants each",
-            fairness.workers,
-            HumanCount(fairness.min_grants),
-            HumanCount(fairness.max_grants)
-        )?;
-    }
-    for row in &rows {
-        if let Some(lag) = row.seconds_behind.filter(|lag| *lag > row.seconds / 20.0) {
-            writeln!(
-                out,
-                "warning: rate not sustained: {lag:.2}s behind schedule"
-            )?;
-        }
-    }
-    for row in rows.iter().filter(|row| !row.noise.reliable) {
-        writeln!(
-            out,
-            "warning: results for `{}` are unreliable: {}",
-            row.name,
-            row.noise.reasons.join(", ")
-        )?;
-    }
+
+    write_notes(out, &rows)?;
     if results.iter().any(|(_, stats)| stats.interrupted) {
         writeln!(
             out,
@@ -203,11 +181,47 @@ pub(super) fn table(out: &mut impl Write, results: &[(&Workload, Measurements)])
     Ok(())
 }
 
+/// Writes the fairness of the hot-key workload, and warnings about unreliable results.
+fn write_notes(out: &mut impl Write, rows: &[Row]) -> io::Result<()> {
+    for fairness in rows.iter().filter_map(|row| row.fairness.as_ref()) {
+        writeln!(
+            out,
+            "hot-key fairness: {} workers, {} to {} grants each",
+            fairness.workers,
+            HumanCount(fairness.min_grants),
+            HumanCount(fairness.max_grants)
+        )?;
+    }
+
+    for row in rows {
+        // A lag of up to 5% of the duration is tolerated.
+        let max_lag = row.seconds / 20.0;
+        if let Some(lag) = row.seconds_behind
+            && lag > max_lag
+        {
+            writeln!(
+                out,
+                "warning: rate not sustained: {lag:.2}s behind schedule"
+            )?;
+        }
+    }
+
+    for row in rows.iter().filter(|row| !row.noise.reliable) {
+        writeln!(
+            out,
+            "warning: results for `{}` are unreliable: {}",
+            row.name,
+            row.noise.reasons.join(", ")
+        )?;
+    }
+    Ok(())
+}
+
 fn rows(results: &[(&Workload, Measurements)]) -> Vec<Row> {
-    let rows = results
+    results
         .iter()
-        .map(|(workload, stats)| Row::new(workload, stats));
-    rows.collect()
+        .map(|(workload, stats)| Row::new(workload, stats))
+        .collect()
 }
 
 #[cfg(test)]

@@ -37,12 +37,17 @@ impl Schedule {
     /// Claims the next start if it is due, and returns its planned time.
     pub(super) fn take_due(&self) -> Option<Instant> {
         let planned = self.next.get();
-        (planned <= Instant::now()).then(|| {
-            let random = getrandom::u32().expect("a random number");
-            let uniform = (f64::from(random) + 1.0) / 2_f64.powi(32);
-            let gap = Duration::from_secs_f64(uniform.ln().abs() / self.rate);
-            self.next.replace(planned + gap)
-        })
+        if planned > Instant::now() {
+            return None;
+        }
+
+        // The gaps of a Poisson process are exponentially distributed. `uniform` is in (0, 1], so
+        // its logarithm is finite.
+        let random = getrandom::u32().expect("a random number");
+        let uniform = (f64::from(random) + 1.0) / 2_f64.powi(32);
+        let gap = Duration::from_secs_f64(uniform.ln().abs() / self.rate);
+        self.next.set(planned + gap);
+        Some(planned)
     }
 
     /// Waits until a start is due. Tokio's timers would add up to 1 ms to every latency, so this

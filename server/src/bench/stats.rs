@@ -4,6 +4,10 @@ use super::host::Noise;
 use hdrhistogram::Histogram;
 use std::time::Duration;
 
+/// One minute. A longer latency is recorded as the histogram's highest value.
+const MAX_LATENCY_NANOS: u64 = 60_000_000_000;
+const SIGNIFICANT_DIGITS: u8 = 3;
+
 /// The measurements of one workload.
 pub(super) struct Measurements {
     pub(super) time: Duration,
@@ -25,7 +29,6 @@ pub(super) struct Measurements {
 
 impl Measurements {
     pub(super) fn new() -> Measurements {
-        let minute = 60_000_000_000;
         Measurements {
             time: Duration::ZERO,
             pairs: 0,
@@ -35,7 +38,8 @@ impl Measurements {
             interrupted: false,
             bytes_per_entry: None,
             noise: Noise::default(),
-            latency: Histogram::new_with_bounds(1, minute, 3).expect("valid bounds"),
+            latency: Histogram::new_with_bounds(1, MAX_LATENCY_NANOS, SIGNIFICANT_DIGITS)
+                .expect("valid bounds"),
         }
     }
 

@@ -123,7 +123,8 @@ pub(super) struct LoadTask<C> {
 
 impl<C: LockConnection> LoadTask<C> {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        if let Some(schedule) = &self.shared.clone().schedule {
+        let shared = Rc::clone(&self.shared);
+        if let Some(schedule) = &shared.schedule {
             return self.scheduled_pairs(schedule).await;
         }
 
@@ -249,7 +250,8 @@ impl<C: LockConnection> LoadTask<C> {
     pub(super) async fn hold(&mut self) -> Result<Vec<(usize, Token)>, Failure> {
         let count = self.share_of(self.shared.workload.count);
         let mut locks = Vec::new();
-        let (mut sent, mut refused) = (0, 0);
+        let mut sent = 0;
+        let mut refused = 0;
         loop {
             while sent < count.min(locks.len() + self.depth()) && self.shared.is_running() {
                 self.connection
@@ -322,9 +324,13 @@ impl<C: LockConnection> LoadTask<C> {
     async fn expiry(&mut self) -> Result<(), Failure> {
         let count = self.share_of(self.shared.workload.count);
         // Each lease starts between these two times.
-        let (mut sent_at, mut granted_at) = (Vec::new(), vec![None; count]);
+        let mut sent_at = Vec::new();
+        let mut granted_at = vec![None; count];
         let mut locks = Vec::new();
-        let (mut sent, mut granted, mut refused) = (0, 0, 0);
+        let mut sent = 0;
+        let mut granted = 0;
+        let mut refused = 0;
+
         loop {
             while sent < count.min(granted + self.depth()) && self.shared.is_running() {
                 // Holders use ids below `count`, and waiters the rest.
@@ -347,22 +353,28 @@ impl<C: LockConnection> LoadTask<C> {
                 }
                 _ => return Err(unexpected_reply()),
             };
-            if let Some(id) = id.checked_sub(count) {
-                locks.push((id, token));
-                if self.shared.refusal.borrow().is_some() {
-                    continue;
-                }
-                let granted_at = granted_at.get(id).copied().flatten();
-                let expiry = granted_at.ok_or_else(unexpected_reply)? + SHORT_LEASE.duration();
-                let early = now < sent_at[id] + SHORT_LEASE.duration();
-                self.shared.stats.borrow_mut().early_expiries += u64::from(early);
-                self.shared
-                    .record_latency(now.saturating_duration_since(expiry));
-                self.shared.count_pair();
-            } else {
+
+            // A holder's grant starts the lease.
+            if id < count {
                 granted_at[id] = Some(now);
                 granted += 1;
+                continue;
             }
+
+            // A waiter's grant shows that the lease has ended.
+            let id = id - count;
+            locks.push((id, token));
+            if self.shared.refusal.borrow().is_some() {
+                continue;
+            }
+
+            let lease_start = granted_at.get(id).copied().flatten();
+            let expiry = lease_start.ok_or_else(unexpected_reply)? + SHORT_LEASE.duration();
+            let early = now < sent_at[id] + SHORT_LEASE.duration();
+            self.shared.stats.borrow_mut().early_expiries += u64::from(early);
+            self.shared
+                .record_latency(now.saturating_duration_since(expiry));
+            self.shared.count_pair();
         }
 
         self.shared.barrier.wait().await;

@@ -21,6 +21,7 @@ pub(crate) enum WorkloadName {
     Expiry,
 }
 
+/// The parameters of one benchmark run.
 #[derive(Clone, Copy)]
 pub(crate) struct Workload {
     pub(super) name: &'static str,
@@ -59,23 +60,54 @@ pub(super) enum Kind {
 
 impl From<WorkloadName> for Workload {
     fn from(name: WorkloadName) -> Workload {
-        let (name, kind, connections, depth, count) = match name {
-            WorkloadName::Single => ("single", Kind::Uncontended, 1, 1, 0),
-            WorkloadName::Connections => ("connections", Kind::Uncontended, 64, 1, 0),
-            WorkloadName::Pipelined => ("pipelined", Kind::Uncontended, 4, 64, 0),
-            WorkloadName::HotKey => ("hot-key", Kind::HotKey, 16, 1, 0),
-            WorkloadName::Held => ("held", Kind::Held, 4, 64, 100_000),
-            WorkloadName::Queue => ("queue", Kind::Queue, 4, 64, 10_000),
-            WorkloadName::Expiry => ("expiry", Kind::Expiry, 4, 64, 10_000),
-        };
-        Workload {
-            name,
-            kind,
-            connections,
-            depth,
-            count,
+        let single = Workload {
+            name: "single",
+            kind: Kind::Uncontended,
+            connections: 1,
+            depth: 1,
+            count: 0,
             key_bytes: 20,
             rate: None,
+        };
+        let pipelined = Workload {
+            name: "pipelined",
+            connections: 4,
+            depth: 64,
+            ..single
+        };
+
+        match name {
+            WorkloadName::Single => single,
+            WorkloadName::Connections => Workload {
+                name: "connections",
+                connections: 64,
+                ..single
+            },
+            WorkloadName::Pipelined => pipelined,
+            WorkloadName::HotKey => Workload {
+                name: "hot-key",
+                kind: Kind::HotKey,
+                connections: 16,
+                ..single
+            },
+            WorkloadName::Held => Workload {
+                name: "held",
+                kind: Kind::Held,
+                count: 100_000,
+                ..pipelined
+            },
+            WorkloadName::Queue => Workload {
+                name: "queue",
+                kind: Kind::Queue,
+                count: 10_000,
+                ..pipelined
+            },
+            WorkloadName::Expiry => Workload {
+                name: "expiry",
+                kind: Kind::Expiry,
+                count: 10_000,
+                ..pipelined
+            },
         }
     }
 }

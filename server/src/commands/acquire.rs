@@ -47,7 +47,8 @@ pub(crate) fn acquire(arguments: &AcquireArgs) -> Result<u8, Failure> {
 
 fn acquire_interruptibly(inbox: &Inbox<Message>, arguments: &AcquireArgs) -> Result<Lock, Failure> {
     let client = arguments.connection.acquire_client(&arguments.acquire)?;
-    let (keys, mode) = (std::slice::from_ref(&arguments.key), &arguments.mode);
+    let keys = std::slice::from_ref(&arguments.key);
+    let mode = &arguments.mode;
     let options = &arguments.acquire;
 
     let found = inbox.sender();
@@ -92,7 +93,10 @@ fn cancel(pending: &CancelHandle, inbox: &Inbox<Message>) {
     // The grant may have raced with the cancellation.
     loop {
         if let Some(Received::Message(Message::Acquired(result))) = inbox.next(None) {
-            break result.iter().for_each(Lock::discard);
+            if let Ok(lock) = &result {
+                lock.discard();
+            }
+            return;
         }
     }
 }

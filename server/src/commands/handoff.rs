@@ -57,13 +57,11 @@ fn hand_off_to_first(client: &Client, targets: Vec<String>) -> Result<String, Fa
 fn standbys(connection: &ConnectionOptions, client: &Client) -> Result<Vec<String>, Failure> {
     let mut status = client.status().block()?;
     if status.role != Role::Active {
-        let none = || {
-            Failure::new(
-                exit::UNREACHABLE,
-                "no node is active; see `fairlock status`",
-            )
+        let Some(address) = &status.active else {
+            let message = "no node is active; see `fairlock status`";
+            return Err(Failure::new(exit::UNREACHABLE, message));
         };
-        let active = connection.single_node_client(&status.active.ok_or_else(none)?)?;
+        let active = connection.single_node_client(address)?;
         status = active.status().block()?;
     }
 

@@ -41,11 +41,8 @@ pub(crate) fn locks(arguments: &LocksArgs) -> Result<u8, Failure> {
 /// Releases grants by token, so that a grant made after the scan is never released.
 pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Result<u8, Failure> {
     let prefix = arguments.prefix.as_ref().map_or(&[][..], |key| key.bytes());
-    let grants = grants(
-        client,
-        held_keys(client, prefix)?,
-        arguments.user.as_deref(),
-    )?;
+    let keys = held_keys(client, prefix)?;
+    let grants = grants(client, keys, arguments.user.as_deref())?;
     if grants.is_empty() {
         return Err(Failure::new(exit::LOST, "no held lock matches"));
     }
@@ -66,7 +63,9 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
         for grant in batch {
             let sender = sender.clone();
             let release = client.release_token(&grant.key_bytes, grant.token, true);
-            release.submit(move |result| drop(sender.send(result)));
+            release.submit(move |result| {
+                let _ = sender.send(result);
+            });
         }
         drop(sender);
 
@@ -83,7 +82,10 @@ pub(super) fn release_selected(client: &Client, arguments: &ReleaseArgs) -> Resu
 
     let written = writeln!(io::stdout(), "released {released} of {selected} locks");
     exit::ignore_broken_pipe(written)?;
-    first_error.map_or(Ok(exit::OK), |error| Err(error.into()))
+    match first_error {
+        Some(error) => Err(error.into()),
+        None => Ok(exit::OK),
+    }
 }
 
 /// Returns one grant of each held key with `prefix`, sorted by key.
@@ -114,13 +116,16 @@ fn grants(
     let mut grants = Vec::new();
     for listed in keys {
         if listed.holders <= 1 {
-            grants.extend(Some(listed).filter(selected));
+            if selected(&listed) {
+                grants.push(listed);
+            }
             continue;
         }
 
         // The listed grant is not the oldest if that is outranked, so start from the beginning.
         // Stopping at the listed number of holders ends the scan even if new ones keep arriving.
-        let (mut after, mut remaining) = (None, listed.holders);
+        let mut after = None;
+        let mut remaining = listed.holders;
         while remaining > 0 {
             let limit = remaining.min(DEFAULT_ROWS.into()) as u32;
             let page = client

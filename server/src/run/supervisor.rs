@@ -15,6 +15,9 @@ use crate::{connect, stderr};
 use fairlock::{CancelHandle, Client, Error, ErrorKind, Lock, LostReason};
 use std::time::Duration;
 
+/// How often in each lease the supervisor checks whether the lock has been renewed.
+const POLLS_PER_LEASE: u32 = 24;
+
 /// A notification from a background thread.
 pub(super) enum SupervisorMessage {
     Acquired(Result<Lock, Error>),
@@ -82,16 +85,24 @@ impl Supervisor {
         loop {
             let received = self.inbox.next(self.poll_timeout());
             let event = received.and_then(|received| self.event(received));
-            for mut event in [event, self.lease()] {
-                while let Some(action) = event.and_then(|event| self.state.handle(now(), event)) {
-                    if let RunAction::Exit(code) = action {
-                        return self.finish(code);
-                    }
-                    event = self.perform(action);
+            let lease = self.lease();
+            for event in [event, lease].into_iter().flatten() {
+                if let Some(code) = self.dispatch(event) {
+                    return self.finish(code);
                 }
             }
 
             self.report_wait();
+        }
+    }
+
+    /// Handles `event` and the events that result from it. Returns the exit code if `run` is done.
+    fn dispatch(&mut self, mut event: RunEvent) -> Option<u8> {
+        loop {
+            match self.state.handle(now(), event)? {
+                RunAction::Exit(code) => return Some(code),
+                action => event = self.perform(action)?,
+            }
         }
     }
 
@@ -120,26 +131,23 @@ impl Supervisor {
         }
 
         let done = self.inbox.sender();
-        let pending = self.arguments.acquire.submit(
+        let pending = acquire.submit(
             &self.client,
             &self.arguments.keys(),
-            &self.arguments.mode,
+            mode,
             self.arguments.renewal(),
             self.arguments.disconnect.release_after_disconnect,
             move |result| done.send(SupervisorMessage::Acquired(result)),
         );
         self.pending = Some(pending);
 
-        let delay = self
-            .arguments
-            .acquire
-            .wait_notice_delay(&self.arguments.mode);
+        let delay = acquire.wait_notice_delay(mode);
         self.wait_notice_at = delay.map(|time| now().plus(time));
     }
 
     fn report_wait(&mut self) {
-        let is_due = self.wait_notice_at.take_if(|time| *time <= now());
-        if is_due.is_some() && self.pending.is_some() {
+        let is_due = self.wait_notice_at.take_if(|time| *time <= now()).is_some();
+        if is_due && self.pending.is_some() {
             connect::report_wait(&self.client, &self.arguments.keys());
         }
     }
@@ -147,7 +155,10 @@ impl Supervisor {
     fn poll_timeout(&self) -> Option<Duration> {
         match self.lock {
             // The client does not announce renewals.
-            Some(_) => Some((self.arguments.effective_lease() / 24).min(MAX_POLL_TIMEOUT)),
+            Some(_) => {
+                let interval = self.arguments.effective_lease() / POLLS_PER_LEASE;
+                Some(interval.min(MAX_POLL_TIMEOUT))
+            }
             None => self.wait_notice_at.map(|time| now().until(time)),
         }
     }
@@ -155,38 +166,40 @@ impl Supervisor {
     /// Returns the current expiry as an event, if any of the lease remains.
     fn lease(&self) -> Option<RunEvent> {
         // Reading the clock first errs on the early side.
-        let (time, remaining) = (now(), self.lock.as_ref()?.remaining());
+        let time = now();
+        let remaining = self.lock.as_ref()?.remaining();
         let expiry = time.plus(remaining);
         (!remaining.is_zero()).then_some(RunEvent::Held { expiry })
     }
 
     fn event(&mut self, received: Received<SupervisorMessage>) -> Option<RunEvent> {
-        Some(match received {
+        match received {
             Received::Signal(signal) => {
-                if signal.number == SIGINT {
-                    self.interrupt = Some(signal);
+                match signal.number {
+                    SIGINT => self.interrupt = Some(signal),
+                    SIGTERM => self.received_sigterm = true,
+                    _ => {}
                 }
-                self.received_sigterm |= signal.number == SIGTERM;
-                RunEvent::Signal(signal)
+                Some(RunEvent::Signal(signal))
             }
-            Received::Message(SupervisorMessage::Acquired(result)) => self.acquired(result),
-            Received::Message(SupervisorMessage::Deadlock(failure)) => {
-                // The enclosing command may have released the lock since.
-                self.pending.as_ref()?;
+            Received::Message(message) => self.message_event(message),
+        }
+    }
+
+    fn message_event(&mut self, message: SupervisorMessage) -> Option<RunEvent> {
+        match message {
+            SupervisorMessage::Acquired(result) => Some(self.acquired(result)),
+            // The enclosing command may have released the lock since.
+            SupervisorMessage::Deadlock(_) if self.pending.is_none() => None,
+            SupervisorMessage::Deadlock(failure) => {
                 report(&failure.message);
-                RunEvent::Deadlock { code: failure.code }
+                Some(RunEvent::Deadlock { code: failure.code })
             }
-            Received::Message(SupervisorMessage::Lost(reason)) => self.lost(reason),
-            Received::Message(SupervisorMessage::Released(result)) => {
-                RunEvent::Released(self.released(result)?)
-            }
-            Received::Message(SupervisorMessage::Freed(result)) => {
-                RunEvent::Released(self.freed(result)?)
-            }
-            Received::Message(SupervisorMessage::Watchdog(report)) => {
-                return self.watchdog_event(report);
-            }
-        })
+            SupervisorMessage::Lost(reason) => Some(self.lost(reason)),
+            SupervisorMessage::Released(result) => self.released(result).map(RunEvent::Released),
+            SupervisorMessage::Freed(result) => self.freed(result).map(RunEvent::Released),
+            SupervisorMessage::Watchdog(report) => self.watchdog_event(report),
+        }
     }
 
     fn watchdog_event(&mut self, event: WatchdogReport) -> Option<RunEvent> {
@@ -276,7 +289,8 @@ impl Supervisor {
 
     /// Reports the loss of the lock, unless that has been done already.
     fn report_loss(&mut self, reason: &str) {
-        if !std::mem::replace(&mut self.loss_reported, true) {
+        if !self.loss_reported {
+            self.loss_reported = true;
             let key = connect::any_of(&self.arguments.keys());
             report(format_args!("lost lock {key}: {reason}"));
         }
@@ -339,24 +353,23 @@ impl Supervisor {
         let reports = self.inbox.sender();
         let notify = move |report| reports.send(SupervisorMessage::Watchdog(report));
         // While the job runs, a blocked write would keep this thread from reacting to a loss.
-        match stderr::start_queue()
-            .and_then(|()| Watchdog::start(command, &environment, options, notify))
-        {
-            Ok(watchdog) => {
-                self.watchdog = Some(watchdog);
-                if super::sys::lacks_subreaper() {
-                    report(
-                        "this system has no subreapers; a background process whose parent exits \
-                         will run without the lock",
-                    );
-                }
-                None
-            }
+        let started = stderr::start_queue()
+            .and_then(|()| Watchdog::start(command, &environment, options, notify));
+        match started {
+            Ok(watchdog) => self.watchdog = Some(watchdog),
             Err(error) => {
                 report(format_args!("cannot start the watchdog: {error}"));
-                Some(RunEvent::NotStarted { code: exit::FAILED })
+                return Some(RunEvent::NotStarted { code: exit::FAILED });
             }
         }
+
+        if super::sys::lacks_subreaper() {
+            report(
+                "this system has no subreapers; a background process whose parent exits \
+                 will run without the lock",
+            );
+        }
+        None
     }
 
     fn release(&mut self) {
@@ -389,8 +402,12 @@ impl Supervisor {
     /// A server may still have the grants of a lost lock. The client releases them in the
     /// background, which an exit would cut short, so this repeats the releases to await them.
     fn free_keys(&mut self) {
-        let lost = self.lock.iter().filter(|lock| lock.lost_reason().is_some());
-        for (key, token) in lost.flat_map(Lock::tokens) {
+        let Some(lock) = &self.lock else { return };
+        if lock.lost_reason().is_none() {
+            return;
+        }
+
+        for (key, token) in lock.tokens() {
             let done = self.inbox.sender();
             let release = self.client.release(key, token);
             release.submit(move |result| done.send(SupervisorMessage::Freed(result)));

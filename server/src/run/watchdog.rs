@@ -99,7 +99,9 @@ pub(super) fn watch(
             if let Some(signal) = termination.take() {
                 job.forward_to_rest(signal);
             }
-            if *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY)) <= now() {
+
+            let due = *notice_at.get_or_insert(now().plus(DRAIN_NOTICE_DELAY));
+            if due <= now() {
                 notice_at = Some(BootTime::NEVER);
                 report(WatchdogReport::Draining);
             }
@@ -107,12 +109,13 @@ pub(super) fn watch(
         }
 
         let time = now();
+        let must_stop = deadlines.term <= time && !stopping;
         if deadlines.kill <= time {
             job.kill();
-        } else if deadlines.term <= time && !stopping {
+        } else if must_stop {
             job.terminate();
         }
-        if deadlines.term <= time && !stopping {
+        if must_stop {
             stopping = true;
             report(WatchdogReport::Stopping);
         }
@@ -133,7 +136,8 @@ pub(super) fn watch(
             }
             Ok(Instruction::Deadlines(new)) => deadlines = new,
             Ok(Instruction::Forward(signal)) => {
-                if job.forward(signal) && exit_code.is_none() && signal.is_terminating() {
+                let forwarded = job.forward(signal);
+                if forwarded && exit_code.is_none() && signal.is_terminating() {
                     termination = Some(signal);
                 }
             }

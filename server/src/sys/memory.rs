@@ -55,31 +55,47 @@ mod glibc {
             .spawn(move || trim_loop(table_bytes));
     }
 
+    /// Runs until a measurement fails, and then returns `None`.
     fn trim_loop(table_bytes: impl Fn() -> Option<u64>) -> Option<()> {
+        // The smallest resident size and the largest table since the last trim.
+        let mut baseline = resident()?;
+        let mut table_peak = 0;
         // Recovery has just freed the contents of the files, so the node starts out as busy.
-        let (mut baseline, mut table_peak, mut was_busy) = (resident()?, 0, true);
-        let (mut last_cpu_time, mut backoff_end) = (cpu_time()?, Instant::now());
+        let mut was_busy = true;
+        let mut last_cpu_time = cpu_time()?;
+        let mut backoff_end = Instant::now();
         let mut second_trim = None;
+
         loop {
             std::thread::sleep(CHECK_INTERVAL);
-            let (size, table, start) = (resident()?, table_bytes().unwrap_or(0), Instant::now());
-            (baseline, table_peak) = (baseline.min(size), table_peak.max(table));
+
+            let size = resident()?;
+            let table = table_bytes().unwrap_or(0);
+            let start = Instant::now();
+            baseline = baseline.min(size);
+            table_peak = table_peak.max(table);
+
             let is_busy = cpu_time()? - last_cpu_time >= QUIET_CPU_TIME;
+            let became_quiet = was_busy && !is_busy;
             let grew = size - baseline > MIN_GROWTH.max(size / GROWTH_DIVISOR);
             let shrank = table_peak - table > MIN_SHRINKAGE.max(table);
             if shrank {
                 second_trim = Some(start + SECOND_TRIM_DELAY);
             }
             let is_due = second_trim.take_if(|time| *time <= start).is_some();
-            if (grew && start >= backoff_end) || shrank || is_due || (was_busy && !is_busy) {
+
+            if (grew && start >= backoff_end) || shrank || is_due || became_quiet {
                 // SAFETY: `malloc_trim` is thread-safe and releases only unused pages.
                 unsafe {
                     libc::malloc_trim(0);
                 }
                 backoff_end = start + start.elapsed() * BACKOFF_FACTOR;
-                (baseline, table_peak) = (resident()?, table);
+                baseline = resident()?;
+                table_peak = table;
             }
-            (was_busy, last_cpu_time) = (is_busy, cpu_time()?);
+
+            was_busy = is_busy;
+            last_cpu_time = cpu_time()?;
         }
     }
 
@@ -89,9 +105,11 @@ mod glibc {
 
     /// Resident anonymous memory, in bytes.
     fn resident() -> Option<u64> {
-        let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-        let mut pages = pages.split(' ').skip(1).map(str::parse::<u64>);
-        let (total, shared) = (pages.next()?.ok()?, pages.next()?.ok()?);
+        let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+        // The second and third fields count the resident pages and the shared ones among them.
+        let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
+        let total = pages.next()?.ok()?;
+        let shared = pages.next()?.ok()?;
         Some(total.saturating_sub(shared) * rustix::param::page_size() as u64)
     }
 }

@@ -12,11 +12,9 @@ use std::{env, fs, io};
 pub(crate) fn become_owner(directory: &Path) -> io::Result<PathBuf> {
     // A volume may belong to root and be writable by a group, but the server creates `lock`.
     let file = fs::symlink_metadata(directory.join("lock")).or_else(|_| fs::metadata(directory));
-    let Some(owner) = file
-        .ok()
-        .filter(|file| file.uid() != 0 && Uid::effective().is_root())
-    else {
-        return Ok(directory.to_owned());
+    let owner = match file {
+        Ok(file) if file.uid() != 0 && Uid::effective().is_root() => file,
+        _ => return Ok(directory.to_owned()),
     };
 
     // The user may have no access to the parents, as with a container's volume on the host.

@@ -81,7 +81,9 @@ mod imp {
         signal_hook::low_level::pipe::register(number, sender)?;
 
         Ok(vec![Box::new(move |cx| {
-            let read = Pin::new(&mut receiver).poll_read(cx, &mut ReadBuf::new(&mut [0; 64]));
+            // The handler writes a byte for each signal. Those that arrive together count as one.
+            let mut buffer = [0; 64];
+            let read = Pin::new(&mut receiver).poll_read(cx, &mut ReadBuf::new(&mut buffer));
             read.map(Result::ok)
         })])
     }

@@ -76,21 +76,26 @@ impl Watchdog {
         let pid = Pid::from_raw(process.id().cast_signed());
 
         thread::Builder::new().spawn(move || {
-            let (mut command, mut end) = (None, None);
+            let mut command_pid = None;
+            let mut end = None;
             while let Some(received) = receive(&mut reports) {
-                if let WatchdogReport::Started(pid) = received {
-                    command = Some(pid);
-                }
                 match received {
-                    WatchdogReport::Ended(received) => end = Some(received),
+                    WatchdogReport::Started(pid) => {
+                        command_pid = Some(pid);
+                        report(received);
+                    }
+                    WatchdogReport::Ended(reported) => end = Some(reported),
                     other => report(other),
                 }
             }
+
             let code = process.wait().map_or(exit::FAILED, job::exit_code);
-            report(WatchdogReport::Ended(end.unwrap_or_else(|| {
-                job::kill_orphans(command, unrelated);
+            let end = end.unwrap_or_else(|| {
+                // The watchdog has died without reporting the end of the job.
+                job::kill_orphans(command_pid, unrelated);
                 End::Finished(code.max(exit::FAILED))
-            })));
+            });
+            report(WatchdogReport::Ended(end));
         })?;
 
         // This starts the command, so nothing may fail afterwards: an error releases the lock.
@@ -112,7 +117,9 @@ impl Watchdog {
 /// Runs the watchdog and returns its exit code, or returns `None` if this process is not one.
 pub(crate) fn watchdog_main() -> Option<u8> {
     let mut arguments = std::env::args_os().skip(1);
-    arguments.next().filter(|first| first == SUBCOMMAND)?;
+    if arguments.next()? != SUBCOMMAND {
+        return None;
+    }
 
     let socket: RawFd = arguments.next()?.to_str()?.parse().ok()?;
     let mut command = Command::new(arguments.next()?);
@@ -120,7 +127,10 @@ pub(crate) fn watchdog_main() -> Option<u8> {
 
     // SAFETY: `Watchdog::start` passed this descriptor, and nothing else in this process uses it.
     let socket = unsafe { UnixStream::from_raw_fd(socket) };
-    Some(serve(&socket, command).map_or(exit::FAILED, |()| exit::OK))
+    match serve(&socket, command) {
+        Ok(()) => Some(exit::OK),
+        Err(_) => Some(exit::FAILED),
+    }
 }
 
 /// Runs `command` under the watchdog, as instructed over `socket`.
@@ -134,33 +144,38 @@ fn serve(socket: &UnixStream, command: Command) -> io::Result<()> {
 
     let (sender, instructions) = mpsc::sync_channel(1);
     let exits = sender.clone();
-    signal::subscribe(&[SIGCHLD], move |_| drop(exits.send(Instruction::Poll)))
-        .map_err(|failure| io::Error::other(failure.message))?;
+    let poll = move |_| {
+        let _ = exits.send(Instruction::Poll);
+    };
+    signal::subscribe(&[SIGCHLD], poll).map_err(|failure| io::Error::other(failure.message))?;
 
     thread::Builder::new().spawn(move || {
         while let Some(instruction) = receive(&mut input) {
             let _ = sender.send(instruction);
         }
         // `run` has died, so the lease is no longer being renewed.
-        let (term, kill) = (BootTime(0), BootTime(0));
-        let _ = sender.send(Instruction::Deadlines(Deadlines { term, kill }));
+        let expired = Deadlines {
+            term: BootTime(0),
+            kill: BootTime(0),
+        };
+        let _ = sender.send(Instruction::Deadlines(expired));
     })?;
 
-    let report = |report| drop(send(socket, &report));
-    let end = watch(
-        options,
-        || ProcessTree::spawn(command, mask),
-        &instructions,
-        report,
-    );
+    let spawn = || ProcessTree::spawn(command, mask);
+    let report = |report| {
+        let _ = send(socket, &report);
+    };
+    let end = watch(options, spawn, &instructions, report);
     send(socket, &WatchdogReport::Ended(end))
 }
 
 fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
-    socket.write_all((serde_json::to_string(message)? + "\n").as_bytes())
+    let line = serde_json::to_string(message)? + "\n";
+    socket.write_all(line.as_bytes())
 }
 
 /// Returns `None` once the other process has exited.
 fn receive<T: DeserializeOwned>(input: &mut impl BufRead) -> Option<T> {
-    serde_json::from_str(&input.lines().next()?.ok()?).ok()
+    let line = input.lines().next()?.ok()?;
+    serde_json::from_str(&line).ok()
 }

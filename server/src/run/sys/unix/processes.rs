@@ -95,7 +95,8 @@ mod imp {
         let fields = stat.rsplit(|byte| *byte == b')').next()?;
         let mut fields = str::from_utf8(fields).ok()?.split_whitespace();
         let state = fields.next()?;
-        Some((Pid::from_raw(fields.next()?.parse().ok()?), state))
+        let parent = fields.next()?.parse().ok()?;
+        Some((Pid::from_raw(parent), state))
     }
 }
 
@@ -140,7 +141,8 @@ mod imp {
     pub(crate) fn parent(pid: Pid) -> io::Result<Option<(Pid, bool)>> {
         // SAFETY: all zeros is a valid value of this structure.
         let mut info: libc::proc_bsdshortinfo = unsafe { mem::zeroed() };
-        let (flavor, size) = (libc::PROC_PIDT_SHORTBSDINFO, size_of_val(&info) as i32);
+        let flavor = libc::PROC_PIDT_SHORTBSDINFO;
+        let size = size_of_val(&info) as i32;
         // SAFETY: the buffer has `size` bytes.
         let written =
             unsafe { libc::proc_pidinfo(pid.as_raw(), flavor, 0, (&raw mut info).cast(), size) };
