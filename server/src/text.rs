@@ -4,6 +4,7 @@ pub(crate) use fairlock::__internal::format_duration as duration;
 use fairlock::__internal::{escape_line, is_printable, shorten};
 use std::fmt::Write as _;
 use std::io::{self, Write};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Percent-encodes invalid UTF-8, whitespace, `%` and unprintable characters.
 pub(crate) fn escape(bytes: &[u8]) -> String {
@@ -104,15 +105,30 @@ pub(crate) fn user(name: Option<&str>) -> String {
     self::name(name.map(str::as_bytes))
 }
 
-/// Shortens text to `width` characters. It keeps the end, where names usually differ.
+/// Shortens text to at most `width` terminal columns. It keeps the end, where names usually differ.
 fn elide(text: &str, width: usize) -> String {
-    let chars: Vec<char> = text.chars().collect();
-    if chars.len() <= width {
+    if text.width() <= width {
         return text.to_owned();
     }
-    let tail = width / 2;
-    let (start, end) = (&chars[..width - tail - 1], &chars[chars.len() - tail..]);
-    start.iter().chain(&['…']).chain(end).collect()
+
+    let tail_width = width / 2;
+    let head_width = width - tail_width - 1;
+    let boundaries = || text.char_indices().map(|(index, _)| index);
+    let head = boundaries()
+        .map(|end| &text[..end])
+        .take_while(|head| head.width() <= head_width)
+        .last()
+        .unwrap_or_default();
+    let tail = boundaries()
+        .rev()
+        .map(|start| &text[start..])
+        .take_while(|tail| tail.width() <= tail_width)
+        .last()
+        .unwrap_or_default();
+
+    // A combining mark that has lost its letter would attach to the ellipsis.
+    let tail = tail.trim_start_matches(|c: char| c.width() == Some(0));
+    format!("{head}…{tail}")
 }
 
 const COLUMN_GAP: &str = "  ";
@@ -133,7 +149,7 @@ pub(crate) enum Overflow {
 
 /// A table with aligned columns. Put long values in the last column, which is not padded.
 pub(crate) struct TextTable<const N: usize> {
-    /// Zero for a column that is omitted.
+    /// In terminal columns, of which a CJK character takes two. Zero for a column that is omitted.
     widths: [usize; N],
     right_aligned: [bool; N],
     first_column_on_own_line: bool,
@@ -155,12 +171,12 @@ impl<const N: usize> TextTable<N> {
 
     pub(crate) fn push(&mut self, row: [String; N]) {
         for (width, cell) in self.widths.iter_mut().zip(&row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.width());
         }
         self.rows.push(row);
     }
 
-    /// Narrows the table to `limit` characters, as far as `overflow` allows. The first column stays
+    /// Narrows the table to a width of `limit`, as far as `overflow` allows. The first column stays
     /// complete, but may get a line of its own.
     pub(crate) fn fit(&mut self, limit: usize, overflow: [Overflow; N]) {
         debug_assert!(overflow[0] == Overflow::Keep);
@@ -219,14 +235,16 @@ impl<const N: usize> TextTable<N> {
 
                 let gap = if column == 0 { "" } else { COLUMN_GAP };
                 let cell = elide(cell, width);
+                // The padding of `write!` would count characters, whatever their width.
+                let padding = " ".repeat(width.saturating_sub(cell.width()));
                 if column == 0 && self.first_column_on_own_line {
                     writeln!(out, "{cell}")?;
                 } else if self.right_aligned[column] {
-                    write!(out, "{gap}{cell:>width$}")?;
+                    write!(out, "{gap}{padding}{cell}")?;
                 } else if Some(column) == last {
                     write!(out, "{gap}{cell}")?;
                 } else {
-                    write!(out, "{gap}{cell:width$}")?;
+                    write!(out, "{gap}{cell}{padding}")?;
                 }
             }
             writeln!(out)?;
@@ -332,5 +350,56 @@ mod tests {
             let out = String::from_utf8_lossy(&out);
             assert!(out.ends_with(&format!("VALUE\n{row}\n")), "{limit}:\n{out}");
         }
+    }
+
+    fn render<const N: usize>(mut table: TextTable<N>) -> String {
+        let mut out = Vec::new();
+        table.write(&mut out).expect("write table");
+        String::from_utf8(out).expect("valid UTF-8")
+    }
+
+    #[test]
+    fn pads_by_display_width() {
+        let mut table = TextTable::new(["KEY", ">RIGHT", "LAST"]);
+        table.push(["注文:42", "在庫", "a"].map(str::to_owned));
+        table.push(["cafe\u{301}", "e\u{301}", "b"].map(str::to_owned));
+        table.push(["🔒", "x", "c"].map(str::to_owned));
+
+        let expected = [
+            "KEY      RIGHT  LAST",
+            "注文:42   在庫  a",
+            "cafe\u{301}         e\u{301}  b",
+            "🔒           x  c",
+        ];
+        assert_eq!(render(table).lines().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn elides_by_display_width() {
+        for (text, width, output) in [
+            ("一二三四五", 10, "一二三四五"),
+            ("一二三四五", 9, "一二…四五"),
+            // Half of a wide character does not fit.
+            ("一二三四五", 8, "一…四五"),
+            ("cafe\u{301}", 4, "cafe\u{301}"),
+            // An accent is kept or dropped with its letter.
+            ("ae\u{301}xxe\u{301}yz", 5, "ae\u{301}…yz"),
+        ] {
+            assert_eq!(elide(text, width), output);
+        }
+    }
+
+    #[test]
+    fn fits_wide_characters_to_a_terminal() {
+        use Overflow::{Keep, Shorten};
+
+        let mut table = TextTable::new(["KEY", "NAME", "STATE"]);
+        table.push(["注文", "一二三四五六七八九十", "held"].map(str::to_owned));
+        table.fit(19, [Keep, Shorten, Keep]);
+
+        assert_eq!(
+            render(table),
+            "KEY\n  NAME        STATE\n注文\n  一二…九十   held\n"
+        );
     }
 }
