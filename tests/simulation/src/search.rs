@@ -35,7 +35,8 @@ pub fn run_seeds(
     threads: Option<NonZeroUsize>,
     progress: impl Fn(u64, &Report) -> ControlFlow<()> + Sync,
 ) -> Report {
-    let (seeds, report) = (Mutex::new(seeds), Mutex::new(Report::default()));
+    let seeds = Mutex::new(seeds);
+    let report = Mutex::new(Report::default());
     let next_seed = || seeds.lock().expect("not poisoned").next();
     let work = || {
         while let Some(seed) = next_seed() {
@@ -82,8 +83,9 @@ impl fmt::Display for Report {
         for violation in self.failures.values() {
             *kinds.entry(violation.property).or_insert(0) += 1;
         }
-        kinds
-            .iter()
-            .try_for_each(|(kind, count)| write!(f, "; {kind:?}: {count}"))
+        for (kind, count) in kinds {
+            write!(f, "; {kind:?}: {count}")?;
+        }
+        Ok(())
     }
 }

@@ -10,6 +10,9 @@ pub const MS: Micros = 1000;
 pub const SECOND: Micros = 1000 * MS;
 pub(crate) const NEVER: Micros = Micros::MAX;
 
+/// The checkers' allowance for clock drift, in percent. No simulated clock drifts by more than 2%.
+const DRIFT_MARGIN: u64 = 3;
+
 /// A monotonic clock with its own origin and rate.
 #[derive(Clone, Copy)]
 pub(crate) struct Clock {
@@ -34,6 +37,16 @@ impl Clock {
         let ticks = reading.saturating_sub(self.origin);
         ticks.saturating_mul(SECOND).div_ceil(self.ticks_per_second)
     }
+}
+
+/// Shortens a duration by more than any clock can drift during it.
+pub(crate) fn minus_drift(duration: Micros) -> Micros {
+    duration * (100 - DRIFT_MARGIN) / 100
+}
+
+/// Lengthens a duration by more than any clock can drift during it.
+pub(crate) fn plus_drift(duration: Micros) -> Micros {
+    duration * (100 + DRIFT_MARGIN) / 100
 }
 
 pub(crate) fn seconds(time: Micros) -> f64 {

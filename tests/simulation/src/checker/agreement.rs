@@ -39,17 +39,18 @@ pub(crate) fn overlap(beliefs: &[Beliefs]) -> Option<String> {
 
 /// Describes a holder whose lock the active node lacks.
 pub(crate) fn wrong_holder(beliefs: &[Beliefs], table: &LockTable, clock: Time) -> Option<String> {
-    let mut holds = beliefs.iter().flat_map(|beliefs| &beliefs.holds);
-    holds.find_map(
-        |(hold, remaining)| match table.grant(clock, hold.key.as_ref(), hold.token) {
-            Some(grant) if grant.outranked || grant.retained.is_some() => {
-                Some(format!("{hold:?} does not know that its token is stale"))
-            }
-            Some(grant) if grant.remaining.0 * MS >= *remaining => None,
-            Some(_) => Some(format!("{hold:?} relies on a longer lease than it has")),
-            None => Some(format!("{hold:?} does not know that it lost its lock")),
-        },
-    )
+    for (hold, remaining) in beliefs.iter().flat_map(|beliefs| &beliefs.holds) {
+        let Some(grant) = table.grant(clock, hold.key.as_ref(), hold.token) else {
+            return Some(format!("{hold:?} does not know that it lost its lock"));
+        };
+        if grant.outranked || grant.retained.is_some() {
+            return Some(format!("{hold:?} does not know that its token is stale"));
+        }
+        if grant.remaining.0 * MS < *remaining {
+            return Some(format!("{hold:?} relies on a longer lease than it has"));
+        }
+    }
+    None
 }
 
 /// Describes how the observers disagree with each other, or with an application that leads.

@@ -54,7 +54,8 @@ impl Attaches {
     pub(super) fn succeeded(
         &mut self,
         id: AcquireId,
-        (old, new): (Token, Token),
+        old: Token,
+        new: Token,
         model: &Model,
     ) -> Result<(), String> {
         let detached = self.0.get_mut(&old).expect("the attach has started");
@@ -86,9 +87,10 @@ impl Attaches {
     ) -> Result<(), String> {
         let detached = &self.0[&token];
         coverage.add(Case::SecondAttachRefused, detached.winner.is_some());
-        match detached.is_guaranteed(model) && now < detached.attachable_until {
-            true => Err(format!("the only attach of {token} was refused")),
-            false => Ok(()),
+        if detached.is_guaranteed(model) && now < detached.attachable_until {
+            Err(format!("the only attach of {token} was refused"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -47,11 +47,12 @@ impl Calls {
 
     /// Checks a `WaitTimeout` (Clients 6).
     pub(super) fn check_contention(&self, lease: Millis) -> Result<(), String> {
-        match self.answered.contains(&lease) {
-            true => Ok(()),
-            false => Err(format!(
+        if self.answered.contains(&lease) {
+            Ok(())
+        } else {
+            Err(format!(
                 "no node found the key busy for the call with {lease:?}"
-            )),
+            ))
         }
     }
 

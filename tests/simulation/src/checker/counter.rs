@@ -22,9 +22,12 @@ impl Counters {
 
     /// Writes the incremented value. The holder may have lost its lock since the read.
     pub(super) fn write(&mut self, hold: &Hold, coverage: &mut Coverage) -> Result<(), String> {
-        let Some(read) = self.reads.remove(hold).filter(|_| self.admits(hold)) else {
-            coverage.hit(Case::FenceRejection);
-            return Ok(());
+        let read = match self.reads.remove(hold) {
+            Some(read) if self.admits(hold) => read,
+            _ => {
+                coverage.hit(Case::FenceRejection);
+                return Ok(());
+            }
         };
         coverage.hit(Case::FencedWrite);
         match self.values.insert(hold.key.clone(), read + 1) {

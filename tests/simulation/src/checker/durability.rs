@@ -47,23 +47,28 @@ struct Grant {
 }
 
 impl Grant {
-    /// Returns the running nodes that have, or may lack, a copy.
-    fn nodes<'a>(
+    /// Returns the running nodes that must have a copy.
+    fn nodes_with_copy<'a>(
         &self,
         model: &'a Model,
-        with_copy: bool,
     ) -> impl Iterator<Item = &'a NodeModel> + use<'a> {
         let nodes = model.nodes().iter().zip(self.copies);
-        nodes.filter_map(move |(node, copy)| (node.running && copy == with_copy).then_some(node))
+        nodes.filter_map(|(node, has_copy)| (node.running && has_copy).then_some(node))
+    }
+
+    /// Returns the running nodes that may lack a copy.
+    fn nodes_without_copy<'a>(
+        &self,
+        model: &'a Model,
+    ) -> impl Iterator<Item = &'a NodeModel> + use<'a> {
+        let nodes = model.nodes().iter().zip(self.copies);
+        nodes.filter_map(|(node, has_copy)| (node.running && !has_copy).then_some(node))
     }
 
     /// Handles a possible failover, in which a standby that lags behind can win (Clustering 4).
     fn fail_over(&mut self, model: &Model) {
-        if !model.is_raft()
-            && self
-                .nodes(model, false)
-                .any(|node| node.started_at <= self.confirmed_at)
-        {
+        let may_lag = |node: &NodeModel| node.started_at <= self.confirmed_at;
+        if !model.is_raft() && self.nodes_without_copy(model).any(may_lag) {
             match self.acknowledgements {
                 0 => self.status = Status::InDoubt,
                 _ => self.acknowledgements -= 1,
@@ -76,11 +81,15 @@ impl Grant {
             return;
         }
         // A short lease can expire on the side that does not get its renewals.
-        let on_every_side = self.long && self.nodes(model, false).next().is_none();
+        let on_every_side = self.long && self.nodes_without_copy(model).next().is_none();
+        if on_every_side {
+            return;
+        }
+
         let may_win = |node: &NodeModel| {
             node.started_at > self.confirmed_at && self.may_elect(now, token, node, model)
         };
-        if !on_every_side && (model.allowed().divergence || self.nodes(model, false).any(may_win)) {
+        if model.allowed().divergence || self.nodes_without_copy(model).any(may_win) {
             self.status = Status::InDoubt;
         }
     }
@@ -96,7 +105,8 @@ impl Grant {
             && node.started_at > model.last_exit()
             && now < node.started_at + DISCOVERY_TIME;
         let waiting_for_peer = discovering && model.running() < model.nodes().len();
-        !waiting_for_peer && !self.nodes(model, true).any(outranks)
+
+        !waiting_for_peer && !self.nodes_with_copy(model).any(outranks)
     }
 }
 
@@ -124,8 +134,8 @@ impl Durability {
         acquire: Acquire,
         model: &Model,
     ) -> bool {
-        if self.tokens.insert(acquire.id, token) == Some(token) || self.grants.contains_key(&token)
-        {
+        let previous = self.tokens.insert(acquire.id, token);
+        if previous == Some(token) || self.grants.contains_key(&token) {
             return false;
         }
         // The issuer may have made the grant just before a pause in which it was replaced.
@@ -163,9 +173,12 @@ impl Durability {
         model: &Model,
     ) {
         let acknowledgements = self.acknowledgements(model);
-        if let Some(grant) = self.grants.get_mut(&token)
-            && std::mem::replace(&mut grant.lease, lease) < lease
-        {
+        let Some(grant) = self.grants.get_mut(&token) else {
+            return;
+        };
+
+        let previous = std::mem::replace(&mut grant.lease, lease);
+        if previous < lease {
             grant.confirmed_at = now;
             grant.fsynced_by = Some(node);
             grant.copies = std::array::from_fn(|index| index == node);
@@ -176,9 +189,10 @@ impl Durability {
 
     /// Returns how many standbys must have a change before its reply is sent.
     fn acknowledgements(&self, model: &Model) -> usize {
-        match model.is_settled() {
-            true => self.sync_standbys.min(model.running() - 1),
-            false => 0,
+        if model.is_settled() {
+            self.sync_standbys.min(model.running() - 1)
+        } else {
+            0
         }
     }
 
@@ -195,9 +209,11 @@ impl Durability {
         };
         let survived = grant.survived.take();
         if grant.status == Status::InDoubt {
-            (grant.status, grant.confirmed_at) = (Status::Guaranteed(now), now);
             coverage.hit(Case::SurvivedMerge);
-            (grant.fsynced_by, grant.acknowledgements) = (None, 0);
+            grant.status = Status::Guaranteed(now);
+            grant.confirmed_at = now;
+            grant.fsynced_by = None;
+            grant.acknowledgements = 0;
             grant.copies = std::array::from_fn(|index| index == node);
         } else if let Some(case) = survived {
             coverage.hit(case);
@@ -244,11 +260,9 @@ impl Durability {
                 continue;
             }
             if now >= grant.confirmed_at + model.replication_lag() {
-                grant
-                    .copies
-                    .iter_mut()
-                    .zip(model.nodes())
-                    .for_each(|(copy, node)| *copy |= node.running);
+                for (has_copy, node) in grant.copies.iter_mut().zip(model.nodes()) {
+                    *has_copy |= node.running;
+                }
             }
         }
     }

@@ -27,7 +27,8 @@ impl Holders {
         grants: &Durability,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        if self.held.insert(hold.clone(), until).is_some() {
+        let is_extension = self.held.insert(hold.clone(), until).is_some();
+        if is_extension {
             return Ok(());
         }
         tracing::debug!("acquired {hold:?}");
@@ -75,10 +76,10 @@ impl Holders {
         grants: &Durability,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        for hold in self
+        let denied_holds = self
             .valid(now)
-            .filter(|hold| denied(hold) && grants.sent_at(hold.token) < read_at)
-        {
+            .filter(|hold| denied(hold) && grants.sent_at(hold.token) < read_at);
+        for hold in denied_holds {
             if grants.is_guaranteed_since(hold.token, read_at) {
                 return Err(format!(
                     "lost {hold:?}, granted at {:.6} s",

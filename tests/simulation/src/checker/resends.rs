@@ -37,10 +37,9 @@ impl Resends {
             self.second = now / SECOND;
             self.counts.clear();
         }
-        for request in data
-            .split_inclusive(|byte| *byte == b'\n')
-            .filter_map(identify)
-        {
+
+        let lines = data.split_inclusive(|byte| *byte == b'\n');
+        for request in lines.filter_map(identify) {
             let count = self.counts.entry((client, request)).or_default();
             *count += 1;
             let limit = match request {

@@ -106,14 +106,12 @@ impl Service {
     /// A client has service if the cluster is available, and it reaches every node that serves.
     pub(super) fn update_client(&mut self, now: Micros, client: usize, reaches: PerNode<bool>) {
         let client = &mut self.clients[client];
-        for (node, reached) in std::mem::replace(&mut client.reaches, reaches)
-            .into_iter()
-            .enumerate()
-        {
-            if !reached || !reaches[node] {
-                client.cut_off_at[node] = Some(now);
+        for (node, cut_off_at) in client.cut_off_at.iter_mut().enumerate() {
+            if !client.reaches[node] || !reaches[node] {
+                *cut_off_at = Some(now);
             }
         }
+        client.reaches = reaches;
         // Retransmissions end a moment after the link is repaired.
         let is_cut_off =
             |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + SECOND / 2);
@@ -154,9 +152,12 @@ impl Service {
         commits: impl Iterator<Item = Range<Micros>>,
     ) -> Micros {
         let client = &self.clients[client];
+        if !self.has_outages {
+            return self.round_trips;
+        }
+
         let current = client.unserved_since.map(|start| start..period.end);
         let mut outages = Vec::from_iter(commits.chain(client.outages.clone()).chain(current));
-        outages.retain(|_| self.has_outages);
         outages.sort_by_key(|outage| outage.start);
         let mut total = self.round_trips;
         let mut counted_until = period.start;

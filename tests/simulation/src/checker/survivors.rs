@@ -58,52 +58,55 @@ impl Survivors {
             FaultEvent::DiskReplaced(node) => self.processes[node].lost_term_file = true,
             FaultEvent::Stopping(node) => self.processes[node].stopping = true,
             FaultEvent::Stopped(node) | FaultEvent::Crashed(node, _) => {
-                self.processes[node].stopping = false;
-                let given_up = std::mem::take(&mut self.processes[node].given_up);
-                let reached = self.processes[node].reached.drain(..);
-                if let (FaultEvent::Stopped(_), Some(journals)) = (event, &mut self.journals)
-                    && !given_up
+                let process = &mut self.processes[node];
+                if matches!(event, FaultEvent::Stopped(_))
+                    && !process.given_up
+                    && let Some(journals) = &mut self.journals
                 {
-                    journals.extend(reached.filter(|end| usize::from(end.node) == node));
+                    let own_terms = process
+                        .reached
+                        .iter()
+                        .filter(|end| usize::from(end.node) == node);
+                    journals.extend(own_terms);
                 }
+
+                process.stopping = false;
+                process.given_up = false;
+                process.reached.clear();
             }
             _ => {}
         }
     }
 
     pub(super) fn reached(&mut self, node: usize, position: Position) {
+        let process = &self.processes[node];
+        if position == process.recovered {
+            return;
+        }
+        let is_own_term = usize::from(position.node) == node;
+        let lost_term_file = process.lost_term_file;
+
         // An empty node takes itself for part of a new cluster, and waits only briefly.
-        let Process {
-            recovered, reached, ..
-        } = &self.processes[node];
-        let is_empty = *recovered == Position::default() && reached.is_empty();
-        if is_empty && position != *recovered && usize::from(position.node) == node {
+        let is_empty = process.recovered == Position::default() && process.reached.is_empty();
+        if is_empty && is_own_term {
             self.discard_journals();
         }
+
         // A node that lost its term file can reuse a term that no running process remembers
         // (Fencing tokens 5). The positions of the first use then belong to another history.
-        let (process, start) = (
-            &self.processes[node],
-            Position {
-                index: 0,
-                ..position
-            },
-        );
-        if process.lost_term_file
-            && usize::from(position.node) == node
-            && position != process.recovered
-            && self.find(&[start]).is_none()
-        {
+        let start = Position {
+            index: 0,
+            ..position
+        };
+        if lost_term_file && is_own_term && self.find(&[start]).is_none() {
             let leases = self.leases.values_mut().map(|lease| &mut lease.positions);
             for positions in leases.chain(self.releases.values_mut()) {
                 positions.retain(|old| !includes(*old, start));
             }
         }
-        let Process {
-            recovered, reached, ..
-        } = &mut self.processes[node];
+
+        let reached = &mut self.processes[node].reached;
         match reached.last_mut() {
-            _ if position == *recovered => {}
             Some(last) if includes(position, *last) => *last = position,
             _ => reached.push(position),
         }
@@ -115,7 +118,8 @@ impl Survivors {
     pub(super) fn extended(&mut self, token: Token, until: Micros, position: Position) {
         let lease = self.leases.entry(token).or_default();
         if until >= lease.until {
-            (lease.until, lease.positions) = (until, vec![position]);
+            lease.until = until;
+            lease.positions = vec![position];
         }
     }
 
@@ -152,8 +156,11 @@ impl Survivors {
     /// Returns a node that had the grant and its latest renewal while active, and stopped gracefully.
     pub(super) fn journal_with(&self, token: Token) -> Option<u8> {
         let changes = &self.leases.get(&token)?.positions;
-        let has_change = |end: &&Position| changes.iter().any(|change| includes(**end, *change));
-        Some(self.journals.as_ref()?.iter().find(has_change)?.node)
+        let journals = self.journals.as_ref()?;
+        let end = journals
+            .iter()
+            .find(|end| changes.iter().any(|change| includes(**end, *change)))?;
+        Some(end.node)
     }
 
     /// Records that a node may have become active without the others' journals (Durability 7).
@@ -161,7 +168,9 @@ impl Survivors {
         for process in &mut self.processes {
             process.given_up = process.stopping;
         }
-        self.journals.iter_mut().for_each(Vec::clear);
+        if let Some(journals) = &mut self.journals {
+            journals.clear();
+        }
     }
 
     /// Returns a running node that has known a release of the grant.
@@ -179,5 +188,5 @@ impl Survivors {
 
 /// Only entries of the same term and node are known to share a history.
 fn includes(end: Position, entry: Position) -> bool {
-    (end.term, end.node) == (entry.term, entry.node) && end.index >= entry.index
+    end.term == entry.term && end.node == entry.node && end.index >= entry.index
 }

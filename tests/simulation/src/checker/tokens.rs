@@ -43,7 +43,10 @@ impl Tokens {
             self.floor.cluster = None;
         }
         let (node, wall) = match event {
-            FaultEvent::DiskReplaced(node) => return self.lost_term_file[node] = true,
+            FaultEvent::DiskReplaced(node) => {
+                self.lost_term_file[node] = true;
+                return;
+            }
             FaultEvent::Started { node, wall, .. } => (node, wall),
             FaultEvent::WallClockStepped(node) => (node, 0),
             _ => return,
@@ -90,8 +93,16 @@ impl Tokens {
             self.floor.cluster = self.floor.cluster.max(Some(token));
         }
         let (read_at, floor) = self.requests[&id];
-        let own = floor.by_node[node].filter(|_| !self.may_repeat(token));
-        let cluster = floor.cluster.filter(|_| model.is_continuous_since(read_at));
+        let own = if self.may_repeat(token) {
+            None
+        } else {
+            floor.by_node[node]
+        };
+        let cluster = if model.is_continuous_since(read_at) {
+            floor.cluster
+        } else {
+            None
+        };
         coverage.add(
             Case::TokenOrderAcrossNodes,
             cluster.is_some_and(|other| node_of(other) != node_of(token)),

@@ -58,10 +58,8 @@ impl Nemesis<'_> {
     }
 
     fn reset_during_split_brain(&mut self, active: usize) -> Result {
-        for peer in (0..self.nodes)
-            .filter(|node| *node != active)
-            .map(Host::Node)
-        {
+        let peers = (0..self.nodes).filter(|node| *node != active);
+        for peer in peers.map(Host::Node) {
             self.world.inject(Fault::Cut(Host::Node(active), peer));
             self.world.inject(Fault::Cut(peer, Host::Node(active)));
         }

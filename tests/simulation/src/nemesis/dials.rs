@@ -87,9 +87,10 @@ impl Nemesis<'_> {
             1 => self.dials_from(node),
             _ => self.random_dials(),
         };
-        match one_in(&mut self.rng, 5) {
-            true => self.heal_behind_firewall(&dials)?,
-            false => self.install_firewall(&dials),
+        if one_in(&mut self.rng, 5) {
+            self.heal_behind_firewall(&dials)?;
+        } else {
+            self.install_firewall(&dials);
         }
         self.wait_scaled(0..6 * SECOND)?;
 
@@ -142,9 +143,10 @@ impl Nemesis<'_> {
         let firewall = self.firewall();
         self.block(dials, firewall);
 
-        match one_in(&mut self.rng, 3) {
-            true => self.world.hit(Case::ConnectionsKept),
-            false => self.end_connections(dials, firewall),
+        if one_in(&mut self.rng, 3) {
+            self.world.hit(Case::ConnectionsKept);
+        } else {
+            self.end_connections(dials, firewall);
         }
     }
 
@@ -178,7 +180,10 @@ impl Nemesis<'_> {
 
     fn operate_with_blocked_dials(&mut self) -> Result {
         let node = self.target();
-        match (self.rng.u8(..10), self.stopped_node()) {
+        let roll = self.rng.u8(..10);
+        let stopped = self.stopped_node();
+
+        match (roll, stopped) {
             (..7, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
             (..3, _) => {
                 self.world.inject(Fault::Stop(node));

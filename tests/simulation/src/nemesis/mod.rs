@@ -26,6 +26,27 @@ const GRANT_TIME: Micros = 15 * SECOND;
 /// from the fsyncs of its start.
 const RESTART_TIME: Micros = 10 * SECOND;
 
+/// The slow paths of an episode that also cuts them for a while.
+const PATHS_WITH_GAPS: &[Path] = &[path(0, 0, 0), path(300, 0, 0), path(300, 900, 0)];
+/// The slow paths of any other episode.
+const PATHS_WITHOUT_GAPS: &[Path] = &[
+    path(80, 0, 5),
+    path(600, 0, 2),
+    path(600, 600, 10),
+    path(300, 2200, 0),
+    path(1100, 0, 0),
+    path(1800, 0, 2),
+    path(2500, 0, 0),
+];
+
+const fn path(round_trip_ms: u64, jitter_ms: u64, loss_percent: u8) -> Path {
+    Path {
+        round_trip: round_trip_ms * MS,
+        jitter: jitter_ms * MS,
+        loss: loss_percent,
+    }
+}
+
 pub(crate) struct Nemesis<'a> {
     world: &'a mut World,
     rng: Rng,
@@ -109,9 +130,10 @@ impl<'a> Nemesis<'a> {
         if one_in(&mut self.rng, 3) {
             return self.hand_off();
         }
-        let fault = self
-            .stopped_node()
-            .map_or(Fault::Stop(self.target()), Fault::Start);
+
+        let stopped = self.stopped_node();
+        let target = self.target();
+        let fault = stopped.map_or(Fault::Stop(target), Fault::Start);
         self.world.inject(fault);
         Ok(())
     }
@@ -234,7 +256,10 @@ impl<'a> Nemesis<'a> {
 
     fn ordinary_operation(&mut self) -> Result {
         let node = self.target();
-        let fault = match (self.rng.u8(..16), self.stopped_node()) {
+        let roll = self.rng.u8(..16);
+        let stopped = self.stopped_node();
+
+        let fault = match (roll, stopped) {
             (..4, Some(stopped)) => Fault::Start(stopped),
             (4..6, Some(stopped)) => Fault::Boot(stopped, self.rng.u64(..=20 * SECOND)),
             // A restart that does not wait for the previous node to sync.
@@ -269,7 +294,10 @@ impl<'a> Nemesis<'a> {
 
     fn single_fault(&mut self) -> Result {
         let node = self.target();
-        let fault = match (self.stopped_node(), self.rng.u8(..10)) {
+        let stopped = self.stopped_node();
+        let roll = self.rng.u8(..10);
+
+        let fault = match (stopped, roll) {
             (Some(stopped), ..2) if !self.raft => return self.misconfigure(stopped),
             (Some(stopped), ..7) => Fault::Start(stopped),
             (Some(_), _) | (_, ..4) => return self.crash(node),
@@ -308,15 +336,15 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    fn partition_and_heal(&mut self, with_crash: bool) -> Result {
+    fn partition_and_heal(&mut self) -> Result {
+        self.partition_for_a_while()?;
+        self.heal(|_| Ok(()))
+    }
+
+    fn partition_for_a_while(&mut self) -> Result {
         self.partition();
         let longest = pick(&mut self.rng, &[3, 3, 3, 6, 6, 14]) * SECOND;
-        self.wait(500 * MS..longest)?;
-        if with_crash {
-            let node = self.rng.usize(..self.nodes);
-            self.crash(node)?;
-        }
-        self.heal(|_| Ok(()))
+        self.wait(500 * MS..longest)
     }
 
     /// Ends a partition by powering off one side, and checks that the other can work without it.
@@ -343,7 +371,10 @@ impl<'a> Nemesis<'a> {
     fn heal(&mut self, meanwhile: fn(&mut Self) -> Result) -> Result {
         let mut links = self.world.network().impaired_links();
         self.rng.shuffle(&mut links);
-        let (ascending, mut max_gap) = (self.rng.bool(), 1);
+        let ascending = self.rng.bool();
+
+        // Keep only the links that heal before `meanwhile` runs.
+        let mut max_gap = 1;
         let mut last_gap = 0..2500 * MS;
         let serving: Vec<_> = self.world.serving().into_iter().map(Host::Node).collect();
         match self.rng.u8(..4) {
@@ -405,7 +436,9 @@ impl<'a> Nemesis<'a> {
             let nodes = (0..world.plan().nodes).filter_map(|node| world.node(node));
             nodes.filter(|node| node.engine().is_active()).count()
         };
-        let (before, latency) = (active(self.world), self.world.plan().latency.end);
+
+        let before = active(self.world);
+        let latency = self.world.plan().latency.end;
         let deadline = self.world.now() + 1500 * MS;
         while before > 1 && self.world.now() < deadline {
             self.world.run_for(latency / 2)?;
@@ -420,11 +453,15 @@ impl<'a> Nemesis<'a> {
 
     fn disrupt(&mut self) -> Result {
         let node = self.target();
-        match (self.rng.u8(..12), self.stopped_node()) {
+        let roll = self.rng.u8(..12);
+        let stopped = self.stopped_node();
+
+        match (roll, stopped) {
             (..3, Some(stopped)) => self.world.inject(Fault::Start(stopped)),
-            (..4, _) => self
-                .world
-                .inject(Fault::Pause(node, self.rng.u64(100 * MS..4 * SECOND))),
+            (..4, _) => {
+                let duration = self.rng.u64(100 * MS..4 * SECOND);
+                self.world.inject(Fault::Pause(node, duration));
+            }
             (4..6, _) => self.world.inject(Fault::Stop(node)),
             (6, _) => self.hand_off()?,
             (7..9, _) => self.crash(node)?,
@@ -446,12 +483,12 @@ impl<'a> Nemesis<'a> {
         if self.raft && self.rng.bool() {
             self.depose()?;
         } else {
-            self.partition_and_heal(false)?;
+            self.partition_and_heal()?;
         }
         while one_in(&mut self.rng, 3) {
             self.wait(0..400 * MS)?;
             if self.rng.bool() {
-                self.partition_and_heal(false)?;
+                self.partition_and_heal()?;
             } else {
                 self.break_connection()?;
             }
@@ -462,7 +499,13 @@ impl<'a> Nemesis<'a> {
     fn outage(&mut self) -> Result {
         let node = self.target();
         match self.rng.u8(..8) {
-            0 | 1 if self.nodes > 1 => self.partition_and_heal(true),
+            // A crash during a partition.
+            0 | 1 if self.nodes > 1 => {
+                self.partition_for_a_while()?;
+                let node = self.rng.usize(..self.nodes);
+                self.crash(node)?;
+                self.heal(|_| Ok(()))
+            }
             // A handoff that loses its quorum.
             5 if self.raft => {
                 self.world.inject(Fault::Stop(node));
@@ -523,7 +566,10 @@ impl<'a> Nemesis<'a> {
         let network = self.world.network();
         let mut sockets = network.open_sockets();
         sockets.retain(|socket| network.is_client_end(*socket));
-        match (self.rng.u8(..8), self.rng.choice(sockets)) {
+
+        let roll = self.rng.u8(..8);
+        let socket = self.rng.choice(sockets);
+        match (roll, socket) {
             (0, _) if self.nodes == 1 => {
                 self.world.inject(Fault::Pause(0, 3500 * MS));
                 self.world.run_for(3500 * MS)
@@ -545,37 +591,28 @@ impl<'a> Nemesis<'a> {
     /// Slows down about half of the clients, so that the others could overtake them. Sometimes
     /// their paths also have gaps.
     fn slow_paths(&mut self) -> Result {
-        let mut clients: Vec<_> = (0..self.world.plan().clients).collect();
-        clients.truncate(clients.len().div_ceil(2));
+        let clients = 0..self.world.plan().clients.div_ceil(2);
         let has_gaps = one_in(&mut self.rng, 3);
-        // The round trip and the jitter in milliseconds, and the loss in percent.
-        let paths: &[_] = match has_gaps {
-            true => &[(0, 0, 0), (300, 0, 0), (300, 900, 0)],
-            false => &[
-                (80, 0, 5),
-                (600, 0, 2),
-                (600, 600, 10),
-                (300, 2200, 0),
-                (1100, 0, 0),
-                (1800, 0, 2),
-                (2500, 0, 0),
-            ],
+
+        let paths = if has_gaps {
+            PATHS_WITH_GAPS
+        } else {
+            PATHS_WITHOUT_GAPS
         };
-        for &client in &clients {
-            let (round_trip, jitter, loss) = pick(&mut self.rng, paths);
-            let path = Path {
-                round_trip: round_trip * MS,
-                jitter: jitter * MS,
-                loss,
-            };
+        for client in clients.clone() {
+            let path = pick(&mut self.rng, paths);
             self.world.inject(Fault::SlowPath(client, path));
         }
+
         let mut links = Vec::new();
-        for client in clients.into_iter().map(Host::Client).filter(|_| has_gaps) {
-            for node in (0..self.nodes).map(Host::Node) {
-                links.extend([(client, node), (node, client)]);
+        if has_gaps {
+            for client in clients.map(Host::Client) {
+                for node in (0..self.nodes).map(Host::Node) {
+                    links.extend([(client, node), (node, client)]);
+                }
             }
         }
+
         for _ in 0..self.rng.u8(1..=3) {
             for &(from, to) in &links {
                 self.world.inject(Fault::Cut(from, to));
@@ -591,7 +628,8 @@ impl<'a> Nemesis<'a> {
     }
 
     fn any_fault(&mut self) -> Result {
-        let (node, stopped) = (self.target(), self.stopped_node());
+        let node = self.target();
+        let stopped = self.stopped_node();
         let rng = &mut self.rng;
         let client = Host::Client(rng.usize(..self.world.plan().clients));
         let other = Host::Node(rng.usize(..self.nodes));
@@ -634,8 +672,8 @@ impl<'a> Nemesis<'a> {
     fn crash(&mut self, node: usize) -> Result {
         let crash = self.crash_kind();
         if self.rng.bool() {
-            self.world
-                .inject(Fault::CrashAfter(node, crash, self.rng.u32(..12)));
+            let outputs = self.rng.u32(..12);
+            self.world.inject(Fault::CrashAfter(node, crash, outputs));
             let deadline = self.world.now() + SECOND;
             while self.world.node(node).is_some() && self.world.now() < deadline {
                 self.world.run_for(MS)?;
@@ -781,11 +819,13 @@ impl<'a> Nemesis<'a> {
     }
 
     fn target(&mut self) -> usize {
-        let active = self
-            .rng
-            .choice(self.world.serving())
-            .filter(|_| self.rng.bool());
-        active.unwrap_or(self.rng.usize(..self.nodes))
+        let active = self.rng.choice(self.world.serving());
+        let prefers_active = active.is_some() && self.rng.bool();
+        let any = self.rng.usize(..self.nodes);
+        match active {
+            Some(active) if prefers_active => active,
+            _ => any,
+        }
     }
 
     fn stopped_node(&mut self) -> Option<usize> {

@@ -145,7 +145,9 @@ impl LogCopy {
 
     /// Omits the node's own batch, which ends at `index`, from the next update.
     pub(super) fn mark_delivered(&mut self, index: usize) {
-        self.delivered = self.delivered.map(|_| index);
+        if self.delivered.is_some() {
+            self.delivered = Some(index);
+        }
     }
 
     pub(super) fn mark_diverged(&mut self) {
@@ -169,8 +171,9 @@ impl LogCopy {
     fn restore(&self, log: &Log) -> LockTable {
         let mut loader = SnapshotLoader::default();
         for chunk in &self.snapshot {
-            let loaded = loader.load_chunk(self.snapshot_time, 0, chunk);
-            loaded.expect("a valid snapshot");
+            loader
+                .load_chunk(self.snapshot_time, 0, chunk)
+                .expect("a valid snapshot");
         }
         for (index, (time, data)) in (1..).zip(self.batches(log, self.snapshot_index)) {
             loader.apply(time, index, &data).expect("a valid batch");

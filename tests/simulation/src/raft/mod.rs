@@ -75,7 +75,10 @@ impl RaftModel {
     pub(crate) fn expected_table(&self, node: usize) -> Option<LockTable> {
         let Replica { thread, copy, .. } = self.replicas.get(node)?;
         let idle = thread.phase == Phase::Following && thread.next_event() == NEVER;
-        Some(self.log.replay(copy.delivered().filter(|_| idle)?))
+        if !idle {
+            return None;
+        }
+        Some(self.log.replay(copy.delivered()?))
     }
 
     pub(crate) fn fault(&mut self, now: Micros, event: FaultEvent) {
@@ -85,7 +88,8 @@ impl RaftModel {
         self.now = now;
         match event {
             FaultEvent::Started { node, .. } => {
-                let clock_step = self.rng.u64(..2 * SECOND) * u64::from(self.rng.bool());
+                let distance = self.rng.u64(..2 * SECOND);
+                let clock_step = if self.rng.bool() { distance } else { 0 };
                 self.replicas[node].copy.restart(clock_step);
                 self.follow(node, None);
                 if now == 0 {
@@ -182,30 +186,38 @@ impl RaftModel {
 
     /// Returns the time and the node of the next call to [`Self::step`].
     pub(crate) fn next_step(&self) -> (Micros, usize) {
-        let threads = self.replicas.iter().map(|replica| &replica.thread);
-        let awake = threads.zip(0..).filter(|(thread, _)| thread.awake);
-        let steps = awake.map(|(thread, node)| (thread.next_step, node));
-        steps.min().unwrap_or((NEVER, 0))
+        self.replicas
+            .iter()
+            .enumerate()
+            .filter(|(_, replica)| replica.thread.awake)
+            .map(|(node, replica)| (replica.thread.next_step, node))
+            .min()
+            .unwrap_or((NEVER, 0))
     }
 
     pub(crate) fn step(&mut self, now: Micros, network: &Network, node: usize) {
         self.now = now;
         // This comes first, so a leader that was paused can learn of a commit after its deposal.
         self.advance_write(network, node);
-        let thread = &mut self.replicas[node].thread;
-        if now >= thread.timer && thread.peers.is_some() {
-            self.replicate(network, node);
-        } else if now >= thread.timer {
-            self.campaign(network, node);
+        let thread = &self.replicas[node].thread;
+        if now >= thread.timer {
+            if thread.peers.is_some() {
+                self.replicate(network, node);
+            } else {
+                self.campaign(network, node);
+            }
         }
-        let (view, nodes) = (self.view(node), self.replicas.len());
+
+        let view = self.view(node);
+        let nodes = self.replicas.len();
         if let Some(status) = self.replicas[node].thread.update_view(view, node, nodes) {
             self.send(node, status);
         }
         self.advance_phase(network, node, view.leader);
 
         let replica = &mut self.replicas[node];
-        let (time, min_bytes) = (replica.time(now), self.plan.journal.compaction_bytes);
+        let time = replica.time(now);
+        let min_bytes = self.plan.journal.compaction_bytes;
         if one_in(&mut self.rng, 8) && replica.copy.compact(time, &self.log, min_bytes as usize) {
             self.coverage.hit(Case::Compaction);
         }
@@ -252,7 +264,8 @@ impl RaftModel {
             Phase::Leading(epoch) => {
                 let successor = self.choose_successor(network, node);
                 if !leaving && successor.is_none() {
-                    return self.answer_request(node);
+                    self.answer_request(node);
+                    return;
                 }
                 self.send(node, RaftEvent::Freeze);
                 Phase::Freezing(epoch, successor)
@@ -289,8 +302,10 @@ impl RaftModel {
     fn start_write(&mut self, network: &Network, node: usize) {
         let due = self.now + self.delay(network, node) + self.replicas[node].fsync_time;
         let thread = &mut self.replicas[node].thread;
-        let committed = None;
-        thread.write = Some(Write { due, committed });
+        thread.write = Some(Write {
+            due,
+            committed: None,
+        });
         thread.next_step = thread.next_step.min(due);
     }
 
@@ -320,7 +335,8 @@ impl RaftModel {
         replica.thread.write = None;
         replica.copy.apply_until(replica.time(self.now), index);
         if phase == Phase::Beginning {
-            (replica.thread.phase, replica.thread.requested) = (Phase::Leading(epoch), None);
+            replica.thread.phase = Phase::Leading(epoch);
+            replica.thread.requested = None;
             self.deliver(node);
             self.send(node, RaftEvent::BecameLeader { epoch });
         } else {
@@ -331,11 +347,15 @@ impl RaftModel {
 
     /// Contacts the followers. Returns whether a majority has acknowledged this leader.
     fn replicate(&mut self, network: &Network, node: usize) -> bool {
-        let (now, term) = (self.now, self.replicas[node].term);
+        let now = self.now;
+        let term = self.replicas[node].term;
         let Some(mut peers) = self.replicas[node].thread.peers else {
             return false;
         };
-        let (mut acknowledgements, mut highest_term) = (1, term);
+
+        // The leader counts itself.
+        let mut acknowledgements = 1;
+        let mut highest_term = term;
         for (peer, progress) in peers.iter_mut().enumerate().take(self.replicas.len()) {
             if self.extra_delay(network, node, peer).is_none() {
                 continue;
@@ -401,7 +421,8 @@ impl RaftModel {
         let due = self.now + self.delay(network, node);
         let replica = &mut self.replicas[node];
         replica.term = term;
-        (replica.thread.peers, replica.thread.timer) = (Some(Default::default()), due);
+        replica.thread.peers = Some(Default::default());
+        replica.thread.timer = due;
     }
 
     /// Makes `node` a follower, and restarts its election timer (Raft mode 6).
@@ -411,7 +432,9 @@ impl RaftModel {
         if thread.contact.map(|(leader, _)| leader) != leader {
             thread.next_step = thread.next_step.min(self.now + self.rng.u64(..MS));
         }
-        (thread.peers, thread.forced) = (None, false);
+
+        thread.peers = None;
+        thread.forced = false;
         thread.pinned &= leader.is_none();
         thread.contact = leader.map(|leader| (leader, self.now));
         thread.timer = self.now + self.rng.u64(timeout * 5 / 4..timeout * 3 / 2);
@@ -428,12 +451,15 @@ impl RaftModel {
             None => return None,
         };
         let peers = thread.peers?;
-        candidates.find(|peer| {
-            peers[*peer].is_some_and(|progress| {
+
+        candidates.find(|&peer| {
+            let is_synced = peers[peer].is_some_and(|progress| {
                 self.is_recent(progress.acknowledged_at)
                     && self.now >= progress.synced_since + delay
-            }) && self.extra_delay(network, node, *peer).is_some()
-                && !self.replicas[*peer].thread.leaving
+            });
+            is_synced
+                && self.extra_delay(network, node, peer).is_some()
+                && !self.replicas[peer].thread.leaving
         })
     }
 
@@ -448,22 +474,26 @@ impl RaftModel {
     fn force_election(&mut self, node: usize, at: Micros) {
         let thread = &mut self.replicas[node].thread;
         if thread.peers.is_none() {
-            (thread.forced, thread.timer) = (true, at);
+            thread.forced = true;
+            thread.timer = at;
             thread.next_step = thread.next_step.min(at);
         }
     }
 
     fn wake(&mut self, node: usize) {
         let thread = &mut self.replicas[node].thread;
-        (thread.awake, thread.next_step) = (true, self.now + self.rng.u64(..2 * MS));
+        thread.awake = true;
+        thread.next_step = self.now + self.rng.u64(..2 * MS);
     }
 
     fn exit(&mut self, node: usize, crash: Crash) {
         self.replicas[node].thread = Thread::default();
+
         // Followers stop redirecting to a leader whose connection closes.
-        for Replica { thread, .. } in &mut self.replicas {
-            let closed = |(leader, _): &mut _| *leader == node && crash == Crash::Kill;
-            thread.contact.take_if(closed);
+        if crash == Crash::Kill {
+            for Replica { thread, .. } in &mut self.replicas {
+                thread.contact.take_if(|(leader, _)| *leader == node);
+            }
         }
     }
 
@@ -476,9 +506,10 @@ impl RaftModel {
         let contact = thread.contact.filter(|(_, time)| self.is_recent(*time));
         View {
             term: *term,
-            leader: match count + 1 >= self.plan.quorum() {
-                true => Some(node),
-                false => contact.map(|(leader, _)| leader),
+            leader: if count + 1 >= self.plan.quorum() {
+                Some(node)
+            } else {
+                contact.map(|(leader, _)| leader)
             },
             followers,
             pinned: thread.pinned,
@@ -493,12 +524,15 @@ impl RaftModel {
                 && !replica.disk_failed
                 && network.is_online(self.now, Host::Node(node))
         };
-        let [from, to] = [node, peer].map(Host::Node);
+
+        let from = Host::Node(node);
+        let to = Host::Node(peer);
         let delay = network
             .impairment(from, to)
             .saturating_add(network.impairment(to, from));
-        (node != peer && works(node) && works(peer) && delay < self.failure_timeout())
-            .then_some(delay)
+
+        let answers = node != peer && works(node) && works(peer) && delay < self.failure_timeout();
+        answers.then_some(delay)
     }
 
     /// Returns how long a message between `node` and a majority takes, including an fsync.

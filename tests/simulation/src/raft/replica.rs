@@ -93,7 +93,8 @@ impl Thread {
     /// Queues an event. A busy node receives it late, but always in order.
     pub(super) fn send(&mut self, now: Micros, rng: &mut Rng, event: RaftEvent) {
         let slow = matches!(event, RaftEvent::Reset(_)) || one_in(rng, 32);
-        let delay = rng.u64(..if slow { 40 * MS } else { 200 });
+        let max_delay = if slow { 40 * MS } else { 200 };
+        let delay = rng.u64(..max_delay);
         self.events.push_back((now + delay, event));
     }
 
@@ -102,7 +103,10 @@ impl Thread {
     }
 
     pub(super) fn poll_event(&mut self, now: Micros) -> Option<RaftEvent> {
-        self.events.front().filter(|(due, _)| *due <= now)?;
+        let (due, _) = self.events.front()?;
+        if *due > now {
+            return None;
+        }
         self.events.pop_front().map(|(_, event)| event)
     }
 
@@ -116,22 +120,26 @@ impl Thread {
         if self.view.replace(view) == Some(view) {
             return None;
         }
+
+        let health = |index: usize| {
+            if index == node || view.followers[index] {
+                MemberHealth::Synced
+            } else {
+                MemberHealth::Unreachable
+            }
+        };
         let member = |index| MemberStatus {
             id: index as u64,
             address: node_address(index),
             advertise: node_address(index),
-            role: match view.leader == Some(index) {
-                true => MemberRole::Leader,
-                false => MemberRole::Follower,
+            role: if view.leader == Some(index) {
+                MemberRole::Leader
+            } else {
+                MemberRole::Follower
             },
             is_self: index == node,
             is_reachable: true,
-            health: (view.leader == Some(node)).then_some(
-                match index == node || view.followers[index] {
-                    true => MemberHealth::Synced,
-                    false => MemberHealth::Unreachable,
-                },
-            ),
+            health: (view.leader == Some(node)).then_some(health(index)),
             lag: None,
         };
         let other_leader = view.leader.filter(|leader| *leader != node);

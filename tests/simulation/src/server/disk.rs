@@ -5,6 +5,14 @@ use crate::fault::{Crash, DiskState};
 use crate::time::{Micros, NEVER};
 use fairlock_engine::journal::{DiskCompletion, DiskJob, DiskQueue, FileContents, MemoryDisk};
 
+/// What a replaced disk contains.
+#[derive(Clone, Copy)]
+pub(crate) enum Replacement {
+    Empty,
+    /// The files as they were when the node last started.
+    Backup,
+}
+
 #[derive(Default)]
 pub(super) struct Disk {
     contents: MemoryDisk,
@@ -29,15 +37,17 @@ impl Disk {
             DiskState::Failing(fault) => Some(fault),
             _ => None,
         });
-        let fault = Some(state).filter(|state| *state != DiskState::Healthy);
-        std::mem::replace(&mut self.fault, fault) != fault
+
+        let fault = (state != DiskState::Healthy).then_some(state);
+        let has_changed = self.fault != fault;
+        self.fault = fault;
+        has_changed
     }
 
-    pub(super) fn replace(&mut self, from_backup: bool) {
-        self.contents = if from_backup {
-            self.backup.clone()
-        } else {
-            MemoryDisk::default()
+    pub(super) fn replace(&mut self, replacement: Replacement) {
+        self.contents = match replacement {
+            Replacement::Empty => MemoryDisk::default(),
+            Replacement::Backup => self.backup.clone(),
         };
         self.set_state(self.fault.unwrap_or(DiskState::Healthy));
     }
@@ -65,11 +75,10 @@ impl Disk {
     }
 
     pub(super) fn next_step(&self) -> Micros {
-        let next = self
-            .busy
-            .last()
-            .filter(|_| self.fault != Some(DiskState::Stalled));
-        next.map_or(NEVER, |(at, _)| *at)
+        if self.fault == Some(DiskState::Stalled) {
+            return NEVER;
+        }
+        self.busy.last().map_or(NEVER, |(at, _)| *at)
     }
 
     /// Executes the operations that are due, until one completes a job.

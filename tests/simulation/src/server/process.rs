@@ -26,6 +26,24 @@ struct Stream {
     unsent: Vec<u8>,
 }
 
+impl Stream {
+    fn accepted(id: SocketId) -> Self {
+        Self {
+            id,
+            dialing: false,
+            unsent: Vec::new(),
+        }
+    }
+
+    fn dialing(id: SocketId) -> Self {
+        Self {
+            id,
+            dialing: true,
+            unsent: Vec::new(),
+        }
+    }
+}
+
 pub(super) struct Process {
     index: usize,
     node: Node,
@@ -63,6 +81,11 @@ impl Process {
 
     /// Feeds the node all ready input, then executes its outputs.
     pub(super) fn step(&mut self, cx: &mut Context, now: Now, disk: &mut Disk) -> Result<(), Exit> {
+        self.feed_inputs(cx, now, disk);
+        self.execute_outputs(cx, now, disk)
+    }
+
+    fn feed_inputs(&mut self, cx: &mut Context, now: Now, disk: &mut Disk) {
         let timed_out = self.node.poll_timeout().is_some_and(|at| at <= now.time);
         // A process can be paused between polling its sockets and checking its timer.
         let timer_first = timed_out && cx.rng.bool();
@@ -87,6 +110,9 @@ impl Process {
         for input in self.signals.drain(..) {
             self.node.handle(now, input);
         }
+    }
+
+    fn execute_outputs(&mut self, cx: &mut Context, now: Now, disk: &mut Disk) -> Result<(), Exit> {
         for _ in 0..MAX_OUTPUTS_PER_STEP {
             let Some(output) = self.node.poll_output(now) else {
                 return Ok(());
@@ -140,7 +166,7 @@ impl Process {
                 address,
             } => {
                 let socket = cx.network.connect(cx.now, host, resolve(&address));
-                self.register(socket, id, true);
+                self.register(socket, Stream::dialing(id));
             }
             Output::Disk(job) => {
                 cx.coverage.add(Case::Compaction, self.is_compaction(&job));
@@ -172,9 +198,10 @@ impl Process {
         if !self.streams.contains_key(&socket) && cx.network.read(socket) == Some(Packet::Syn) {
             let address = SocketAddr::from(([10, 0, 0, 1], 1));
             let Some(id) = self.node.accept(now, address, address) else {
-                return cx.network.close(cx.now, socket, false);
+                cx.network.close(cx.now, socket);
+                return;
             };
-            self.register(socket, id, false);
+            self.register(socket, Stream::accepted(id));
             self.node.handle(now, Input::Connected(id));
         }
         while let Some(&Stream { id, dialing, .. }) = self.streams.get(&socket)
@@ -212,7 +239,8 @@ impl Process {
         }
         if cx.network.is_broken(socket) {
             let id = *id;
-            return self.close(cx, now, id, failure(cx, socket, id));
+            self.close(cx, now, id, failure(cx, socket, id));
+            return;
         }
         let len = cx.network.write(cx.now, socket, unsent);
         unsent.drain(..len);
@@ -226,24 +254,16 @@ impl Process {
         }
     }
 
-    fn register(&mut self, socket: Socket, id: SocketId, dialing: bool) {
-        let unsent = Vec::new();
-        self.streams.insert(
-            socket,
-            Stream {
-                id,
-                dialing,
-                unsent,
-            },
-        );
-        self.sockets.insert(id, socket);
+    fn register(&mut self, socket: Socket, stream: Stream) {
+        self.sockets.insert(stream.id, socket);
+        self.streams.insert(socket, stream);
     }
 
     fn close(&mut self, cx: &mut Context, now: Now, id: SocketId, report: Input<'_>) {
         if let Some(socket) = self.sockets.remove(&id) {
             self.streams.remove(&socket);
             self.observe(cx, socket, Traffic::Closed);
-            cx.network.close(cx.now, socket, false);
+            cx.network.close(cx.now, socket);
             self.node.handle(now, report);
         }
     }
@@ -272,8 +292,9 @@ impl Process {
 /// Reports a broken connection. A reset that the client does not know of yet counts as a timeout,
 /// because it could otherwise cause two holders (Disconnected holders 3).
 fn failure(cx: &Context, socket: Socket, id: SocketId) -> Input<'static> {
-    match cx.network.is_closed_by_peer(socket) {
-        true => Input::Reset(id),
-        false => Input::Closed(id),
+    if cx.network.is_closed_by_peer(socket) {
+        Input::Reset(id)
+    } else {
+        Input::Closed(id)
     }
 }
