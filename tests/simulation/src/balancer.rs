@@ -7,6 +7,7 @@ use fairlock_engine::Node;
 use fastrand::Rng;
 use std::collections::BTreeMap;
 
+/// The only address that the clients are configured with.
 pub(crate) const ADDRESS: &str = "balancer:1";
 
 /// The nodes that a dial can reach.
@@ -54,6 +55,7 @@ impl Balancer {
         }
     }
 
+    /// Updates the nodes to which dials may be routed.
     pub(crate) fn check_health(&mut self, servers: &[Server]) {
         let is_ready = |node: &Node| node.status().not_ready.is_none();
         let passes = |server: &Server| match self.kind {
@@ -61,6 +63,7 @@ impl Balancer {
             Kind::Service => server.state().is_some() && server.node().is_some_and(is_ready),
             Kind::HostName => true,
         };
+
         let nodes = (0..servers.len()).filter(|node| passes(&servers[*node]));
         self.backends = nodes.map(Host::Node).collect();
     }
@@ -82,6 +85,7 @@ impl Balancer {
                 Advertised::Forbidden => panic!("{address} is not listed"),
             };
         }
+
         let mut hosts = self.backends.clone();
         if self.kind == Kind::HostName {
             hosts.rotate_left(rotation.checked_rem(self.backends.len())?);
@@ -90,6 +94,7 @@ impl Balancer {
         if self.kind == Kind::Proxy {
             hosts.retain(|host| network.is_listening(*host));
         }
+
         let round = self.rounds.entry(client).or_default();
         round.retain(|host| hosts.contains(host));
         if round.is_empty() {

@@ -41,6 +41,7 @@ pub fn run_seeds(
     let work = || {
         while let Some(seed) = next_seed() {
             let run = run_seed(mode, faults, seed);
+
             let mut report = report.lock().expect("not poisoned");
             report.runs += 1;
             report.duration += run.duration;
@@ -49,17 +50,21 @@ pub fn run_seeds(
             if let Err(violation) = run.result {
                 report.failures.insert(seed, violation);
             }
+
             if progress(seed, &report).is_break() {
+                // The other threads finish their current seeds, and then find no more.
                 *seeds.lock().expect("not poisoned") = 0..0;
             }
         }
     };
+
     let threads = threads.or(thread::available_parallelism().ok());
     thread::scope(|scope| {
         for _ in 0..threads.map_or(1, usize::from) {
             scope.spawn(work);
         }
     });
+
     report.into_inner().expect("not poisoned")
 }
 
@@ -79,6 +84,7 @@ impl fmt::Display for Report {
             write!(f, "{total} {name}, ")?;
         }
         write!(f, "{} violations", self.failures.len())?;
+
         let mut kinds = BTreeMap::new();
         for violation in self.failures.values() {
             *kinds.entry(violation.property).or_insert(0) += 1;

@@ -12,6 +12,7 @@ impl CheckedSession {
         Self(session)
     }
 
+    /// Changes the session with `input`, and then checks its invariants.
     pub(crate) fn input<T>(&mut self, input: impl FnOnce(&mut Session) -> T) -> T {
         let result = input(&mut self.0);
         self.0.check_invariants();

@@ -8,6 +8,7 @@ pub type Micros = u64;
 pub const MS: Micros = 1000;
 /// One second.
 pub const SECOND: Micros = 1000 * MS;
+/// A time that no run reaches.
 pub(crate) const NEVER: Micros = Micros::MAX;
 
 /// The checkers' allowance for clock drift, in percent. No simulated clock drifts by more than 2%.

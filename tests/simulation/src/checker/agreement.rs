@@ -29,6 +29,7 @@ pub(crate) fn overlap(beliefs: &[Beliefs]) -> Option<String> {
             .flat_map(|beliefs| &beliefs.holds)
             .map(|(hold, _)| hold)
     };
+
     holds().find_map(|hold| {
         let others =
             Vec::from_iter(holds().filter(|other| other.key == hold.key && *other != hold));
@@ -59,6 +60,7 @@ pub(crate) fn wrong_leader(beliefs: &[Beliefs]) -> Option<String> {
     let leading = holds.filter(|(hold, _)| hold.key.bytes() == ELECTION);
     let observed = beliefs.iter().filter_map(|beliefs| beliefs.leader);
     let leaders = Vec::from_iter(leading.map(|(hold, _)| Some(hold.token)).chain(observed));
+
     let agree = leaders.iter().all(|leader| *leader == leaders[0]);
     (!agree).then(|| format!("the applications name the leaders {leaders:?}"))
 }

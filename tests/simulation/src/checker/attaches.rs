@@ -7,11 +7,13 @@ use crate::time::Micros;
 use fairlock_protocol::Token;
 use std::collections::BTreeMap;
 
+/// A grant that clients have tried to attach.
 struct Detached {
     /// When the first attach started.
     since: Micros,
     /// Until when no attach may fail, or 0 if there are several.
     attachable_until: Micros,
+    /// The first attach that succeeded.
     winner: Option<AcquireId>,
     replacement: Option<Token>,
     /// The holders of the key when an attach started.
@@ -29,6 +31,7 @@ impl Detached {
 pub(super) struct Attaches(BTreeMap<Token, Detached>);
 
 impl Attaches {
+    /// Records the start of an attach of `token`, and the current holders of its key.
     pub(super) fn started(
         &mut self,
         now: Micros,
@@ -61,6 +64,7 @@ impl Attaches {
         let detached = self.0.get_mut(&old).expect("the attach has started");
         let winner = *detached.winner.get_or_insert(id);
         detached.replacement = Some(new);
+
         if winner != id && detached.is_guaranteed(model) {
             Err(format!("{old} was attached by {winner:?} and by {id:?}"))
         } else if new <= old && detached.is_guaranteed(model) {

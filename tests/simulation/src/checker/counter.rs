@@ -9,10 +9,12 @@ use std::collections::BTreeMap;
 pub(super) struct Counters {
     highest_tokens: BTreeMap<Key, Token>,
     values: BTreeMap<Key, u64>,
+    /// The value that each holder has read, and will increment when it stops working.
     reads: BTreeMap<Hold, u64>,
 }
 
 impl Counters {
+    /// Records the holder's token and reads the counter, unless the token is stale.
     pub(super) fn read(&mut self, hold: &Hold) {
         if self.admits(hold) {
             let value = self.values.get(&hold.key).copied().unwrap_or(0);
@@ -29,6 +31,7 @@ impl Counters {
                 return Ok(());
             }
         };
+
         coverage.hit(Case::FencedWrite);
         match self.values.insert(hold.key.clone(), read + 1) {
             Some(value) if value != read => {

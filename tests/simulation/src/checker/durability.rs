@@ -34,6 +34,7 @@ struct Grant {
     /// When a node last proved that it had the grant.
     confirmed_at: Micros,
     fsynced_by: Option<usize>,
+    /// Whether its lease outlasts the run.
     long: bool,
     /// The duration of its acquire or of its last renewal.
     lease: Millis,
@@ -76,10 +77,12 @@ impl Grant {
         }
     }
 
+    /// Ends the guarantee if a node without a copy may now serve.
     fn reassess(&mut self, now: Micros, token: Token, model: &Model) {
         if model.is_raft() {
             return;
         }
+
         // A short lease can expire on the side that does not get its renewals.
         let on_every_side = self.long && self.nodes_without_copy(model).next().is_none();
         if on_every_side {
@@ -100,6 +103,7 @@ impl Grant {
         let newer_journal =
             (node.recovered.term, node.recovered.node) > (term_of(token), node_of(token));
         let outranks = |rival: &NodeModel| !rival.stopping && (rival.synced || !newer_journal);
+
         let discovering = model.nodes().len() > 1
             && node.recovered != Position::default()
             && node.started_at > model.last_exit()
@@ -113,6 +117,7 @@ impl Grant {
 pub(super) struct Durability {
     sync_standbys: usize,
     grants: BTreeMap<Token, Grant>,
+    /// The last token that was sent for each request.
     tokens: BTreeMap<AcquireId, Token>,
 }
 
@@ -138,6 +143,7 @@ impl Durability {
         if previous == Some(token) || self.grants.contains_key(&token) {
             return false;
         }
+
         // The issuer may have made the grant just before a pause in which it was replaced.
         let deposed = !model.is_raft()
             && model.nodes().len() > 1
@@ -157,13 +163,14 @@ impl Durability {
             },
             survived: None,
         };
+
         grant.reassess(now, token, model);
         self.grants.insert(token, grant);
         true
     }
 
-    /// Records that `node` confirmed a renewal. A failover restarts the last replicated duration, so
-    /// a longer one is as easily lost as a new grant (Clustering 8).
+    /// Records that `node` confirmed a renewal. A failover restarts the last replicated duration,
+    /// so a longer one is as easily lost as a new grant (Clustering 8).
     pub(super) fn renewed(
         &mut self,
         now: Micros,
@@ -207,6 +214,7 @@ impl Durability {
         let Some(grant) = self.grants.get_mut(&token) else {
             return;
         };
+
         let survived = grant.survived.take();
         if grant.status == Status::InDoubt {
             coverage.hit(Case::SurvivedMerge);
@@ -248,6 +256,7 @@ impl Durability {
                 FaultEvent::DiskReplaced(node) => grant.copies[node] = false,
                 _ => {}
             }
+
             grant.fsynced_by.take_if(|node| !grant.copies[*node]);
             grant.reassess(now, *token, model);
         }
@@ -273,6 +282,7 @@ impl Durability {
         matches!(status, Some(Status::Guaranteed(since)) if since <= time)
     }
 
+    /// Returns when the grant was first sent, or `NEVER` if it is unknown.
     pub(super) fn sent_at(&self, token: Token) -> Micros {
         self.grants.get(&token).map_or(NEVER, |grant| grant.sent_at)
     }

@@ -32,6 +32,7 @@ impl Holders {
             return Ok(());
         }
         tracing::debug!("acquired {hold:?}");
+
         let others: Vec<_> = self
             .valid(now)
             .filter(|other| other.key == hold.key && *other != hold)
@@ -48,6 +49,7 @@ impl Holders {
             }
             coverage.hit(Case::ExcusedOverlap);
         }
+
         Ok(())
     }
 
@@ -63,6 +65,7 @@ impl Holders {
         self.lost.insert(hold.clone());
     }
 
+    /// Returns the holds that applications work under, including those that they know are lost.
     pub(super) fn working(&self, now: Micros) -> impl Iterator<Item = &Hold> {
         self.valid(now).chain(&self.lost)
     }
@@ -95,6 +98,7 @@ impl Holders {
         self.held.get(hold).copied()
     }
 
+    /// Returns the holds that their clients still consider valid.
     pub(super) fn valid(&self, now: Micros) -> impl Iterator<Item = &Hold> {
         self.held
             .iter()
@@ -112,6 +116,7 @@ pub(super) fn conflicts<'a>(
     let mut groups = Vec::new();
     // The groups of permits that fit so far.
     let mut fitting = vec![vec![hold]];
+
     for &other in others {
         match (hold.mode, other.mode) {
             (Mode::Shared, Mode::Shared) => coverage.hit(Case::SharedTogether),
@@ -131,6 +136,7 @@ pub(super) fn conflicts<'a>(
             _ => groups.push(vec![hold, other]),
         }
     }
+
     groups
 }
 

@@ -32,6 +32,7 @@ pub(super) struct Resends {
 }
 
 impl Resends {
+    /// Counts the requests in `data`, and fails if one exceeds its limit.
     pub(super) fn sent(&mut self, now: Micros, client: usize, data: &[u8]) -> Result<(), String> {
         if self.second != now / SECOND {
             self.second = now / SECOND;
@@ -42,6 +43,7 @@ impl Resends {
         for request in lines.filter_map(identify) {
             let count = self.counts.entry((client, request)).or_default();
             *count += 1;
+
             let limit = match request {
                 Identity::Renewal(..) => MAX_RENEWALS_PER_SECOND,
                 Identity::Attempt(_) => MAX_ATTEMPTS_PER_SECOND,

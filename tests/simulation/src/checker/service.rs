@@ -23,6 +23,7 @@ struct Client {
     unserved_since: Option<Micros>,
     outages: Vec<Range<Micros>>,
     reaches: PerNode<bool>,
+    /// When it was last unable to reach each node.
     cut_off_at: PerNode<Option<Micros>>,
 }
 
@@ -74,6 +75,7 @@ impl Service {
         let is_serving = |node: &usize| states[*node] == Some(ServingState::Serving);
         self.serving = (0..states.len()).filter(is_serving).collect();
         self.is_available = !self.serving.is_empty();
+
         let is_recent = |time| time > 0 && now < time + DETECTION_TIME;
         for (node, state) in states.iter().enumerate() {
             match state {
@@ -100,6 +102,7 @@ impl Service {
                 _ => self.is_available &= !self.served_at[node].is_some_and(is_recent),
             }
         }
+
         self.is_available &= now >= self.silent_until;
     }
 
@@ -112,6 +115,7 @@ impl Service {
             }
         }
         client.reaches = reaches;
+
         // Retransmissions end a moment after the link is repaired.
         let is_cut_off =
             |node: &usize| client.cut_off_at[*node].is_some_and(|at| now < at + SECOND / 2);
@@ -137,7 +141,8 @@ impl Service {
         self.clients[client].cut_off_at[node].is_some_and(|at| at >= since)
     }
 
-    /// Returns how much of `period` is left after the client's outages and the delay of a slow path.
+    /// Returns how much of `period` is left after the client's outages and the delay of a slow
+    /// path.
     pub(super) fn uptime(&self, client: usize, period: Range<Micros>) -> Micros {
         let delay = if self.has_outages { 0 } else { SLOW_PATH_DELAY };
         let downtime = self.downtime(client, period.clone(), std::iter::empty());
@@ -159,6 +164,8 @@ impl Service {
         let current = client.unserved_since.map(|start| start..period.end);
         let mut outages = Vec::from_iter(commits.chain(client.outages.clone()).chain(current));
         outages.sort_by_key(|outage| outage.start);
+
+        // Overlapping outages count only once.
         let mut total = self.round_trips;
         let mut counted_until = period.start;
         for outage in outages {

@@ -10,6 +10,7 @@ use fairlock_engine::log::Position;
 use fairlock_protocol::Token;
 use std::collections::BTreeMap;
 
+/// What the running process of one node has known.
 #[derive(Default)]
 struct Process {
     /// A journal can lose to that of a node that started earlier (Durability 7).
@@ -78,6 +79,7 @@ impl Survivors {
         }
     }
 
+    /// Records that the log of `node` ends at `position`.
     pub(super) fn reached(&mut self, node: usize, position: Position) {
         let process = &self.processes[node];
         if position == process.recovered {
@@ -153,7 +155,8 @@ impl Survivors {
         self.find(&self.leases.get(&token)?.positions)
     }
 
-    /// Returns a node that had the grant and its latest renewal while active, and stopped gracefully.
+    /// Returns a node that had the grant and its latest renewal while active, and stopped
+    /// gracefully.
     pub(super) fn journal_with(&self, token: Token) -> Option<u8> {
         let changes = &self.leases.get(&token)?.positions;
         let journals = self.journals.as_ref()?;
@@ -178,6 +181,7 @@ impl Survivors {
         self.find(self.releases.get(&token)?)
     }
 
+    /// Returns a running node that has known any of the changes.
     fn find(&self, changes: &[Position]) -> Option<usize> {
         let has_change = |end: &Position| changes.iter().any(|change| includes(*end, *change));
         self.processes

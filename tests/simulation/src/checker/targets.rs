@@ -1,6 +1,6 @@
 //! The grants that a call has tried to end without their handles: by a release or an attach of the
-//! token, or by a forced release. Such a *target* can end at any moment, and its holder is owed only
-//! a prompt report (Leases 6).
+//! token, or by a forced release. Such a *target* can end at any moment, and its holder is owed
+//! only a prompt report (Leases 6).
 
 use super::agreement::AGREEMENT_TIME;
 use crate::time::Micros;

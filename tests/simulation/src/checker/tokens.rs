@@ -20,6 +20,7 @@ struct Floor {
 
 #[derive(Default)]
 pub(super) struct Tokens {
+    /// The request to which each token was granted.
     owners: BTreeMap<Token, AcquireId>,
     floor: Floor,
     /// When each acquire was first read, and the floor at that time.
@@ -42,6 +43,7 @@ impl Tokens {
         if !Self::terms_are_shared(now, model) {
             self.floor.cluster = None;
         }
+
         let (node, wall) = match event {
             FaultEvent::DiskReplaced(node) => {
                 self.lost_term_file[node] = true;
@@ -92,6 +94,7 @@ impl Tokens {
         if Self::terms_are_shared(now, model) {
             self.floor.cluster = self.floor.cluster.max(Some(token));
         }
+
         let (read_at, floor) = self.requests[&id];
         let own = if self.may_repeat(token) {
             None
@@ -103,6 +106,7 @@ impl Tokens {
         } else {
             None
         };
+
         coverage.add(
             Case::TokenOrderAcrossNodes,
             cluster.is_some_and(|other| node_of(other) != node_of(token)),
@@ -111,6 +115,7 @@ impl Tokens {
             Case::TokenOrderAcrossTerms,
             cluster.is_some_and(|other| term_of(other) != term_of(token)),
         );
+
         match own.max(cluster) {
             Some(earlier) if earlier >= token => {
                 Err(format!("token {token} was granted after {earlier}"))
@@ -123,6 +128,7 @@ impl Tokens {
         self.owners.get(&token).copied()
     }
 
+    /// Returns whether the token is from a term that its node may have used twice.
     pub(super) fn may_repeat(&self, token: Token) -> bool {
         term_of(token) <= self.reusable_term[usize::from(node_of(token))]
     }

@@ -9,15 +9,18 @@ use crate::time::{MS, SECOND};
 use crate::world::World;
 
 impl Nemesis<'_> {
+    /// Injects one fault, and checks how soon the clients are served again.
     pub(super) fn fault_behind_balancer(&mut self) -> Result {
         // A client that has never used a node may choose either side of a split brain.
         self.expect_grants(GRANT_TIME, "without a fault")?;
         self.release_free_keys();
+
         // Meanwhile the clients may close the connections that they do not need.
         self.wait(SECOND..7 * SECOND)?;
         let [active] = self.world.serving()[..] else {
             return Ok(());
         };
+
         match self.rng.u8(..if self.raft { 4 } else { 5 }) {
             0 => {
                 self.break_flows(Fault::Silence);
@@ -51,6 +54,7 @@ impl Nemesis<'_> {
             }
             _ => self.reset_during_split_brain(active)?,
         }
+
         self.release_free_keys();
         // The next fault must not coincide with silent sockets or with a preemption.
         self.world.set_light_load(true);
@@ -64,8 +68,10 @@ impl Nemesis<'_> {
             self.world.inject(Fault::Cut(peer, Host::Node(active)));
         }
         self.await_successor(active)?;
+
         // A client that changes sides loses these locks.
         self.expect_grants(SECOND, "during a split brain")?;
+
         self.wait(SECOND..6 * SECOND)?;
         self.break_flows(Fault::Reset);
         self.world.run_for(3 * SECOND)?;
@@ -75,6 +81,7 @@ impl Nemesis<'_> {
             all_hold_free_keys,
         )?;
         self.world.hit(Case::StayedInSplitBrain);
+
         self.world.inject(Fault::Heal);
         Ok(())
     }

@@ -162,7 +162,8 @@ impl Nemesis<'_> {
 
     /// Ends the connections that the dials have opened.
     fn end_connections(&mut self, dials: &[Dial], firewall: Firewall) {
-        // A firewall notifies at most the dialer. An operator may also reset the peers' connections.
+        // A firewall notifies at most the dialer. An operator may also reset the peers'
+        // connections.
         let resets_peers = self.rng.bool();
         for socket in self.world.network().open_sockets() {
             if let (from, Host::Node(to)) = self.world.network().route(socket)

@@ -47,11 +47,13 @@ const fn path(round_trip_ms: u64, jitter_ms: u64, loss_percent: u8) -> Path {
     }
 }
 
+/// Chooses and injects the faults of one run.
 pub(crate) struct Nemesis<'a> {
     world: &'a mut World,
     rng: Rng,
     nodes: usize,
     raft: bool,
+    /// The longest fsync of the disks that were last slowed down.
     slowest_fsync: Micros,
 }
 
@@ -72,9 +74,11 @@ impl<'a> Nemesis<'a> {
         let max_gap = pick(&mut self.rng, &[200 * MS, SECOND, 3 * SECOND]);
         let end = self.rng.u64(6 * SECOND..20 * SECOND);
         let end = self.world.plan().scale(end);
+
         if profile != Profile::Chaos || !one_in(&mut self.rng, 4) {
             self.settle()?;
         }
+
         while self.world.now() < end {
             if profile != Profile::Chaos {
                 self.wait(0..2 * SECOND)?;
@@ -97,12 +101,14 @@ impl<'a> Nemesis<'a> {
                 _ => self.settle()?,
             }
         }
+
         if profile == Profile::SingleFaults && self.world.plan().calls_by_token {
             self.lose_notifications()?;
         }
         if profile == Profile::Partitions && self.world.plan().has_synchronized_clocks() {
             self.power_off_one_side()?;
         }
+
         self.world.inject(Fault::Heal);
         for node in 0..self.nodes {
             self.world.inject(Fault::Disk(node, DiskState::Healthy));
@@ -120,6 +126,7 @@ impl<'a> Nemesis<'a> {
         let active = self.rng.choice(self.world.serving()).unwrap_or(0);
         self.world.inject(Fault::Handoff(active, target));
         self.wait_round_trips()?;
+
         if !one_in(&mut self.rng, 4) {
             self.world.inject(Fault::Handoff(target, target));
         }
@@ -151,9 +158,11 @@ impl<'a> Nemesis<'a> {
                 self.world.inject(Fault::SlowDisk(node, time));
             }
         }
+
         if self.world.checker().is_settled() && (slows_disks || one_in(&mut self.rng, 4)) {
             self.hold_free_key()?;
         }
+
         for _ in 0..self.rng.u8(2..16) {
             self.ordinary_operation()?;
             match pick(&mut self.rng, &[0, 0, 300 * MS, 1500 * MS, 5 * SECOND]) {
@@ -161,6 +170,7 @@ impl<'a> Nemesis<'a> {
                 longest => self.wait(0..longest)?,
             }
         }
+
         if !one_in(&mut self.rng, 8) {
             self.start_all()?;
         }
@@ -174,6 +184,7 @@ impl<'a> Nemesis<'a> {
         let key = format!("free{}", self.world.now());
         let holds = |world: &mut World| world.workload(client).holds_free_key();
         self.world.workload(client).hold_free_key(&key);
+
         // A preemption may still be due, and starts the request again.
         while !holds(self.world) {
             let serving = self.world.serving();
@@ -181,6 +192,7 @@ impl<'a> Nemesis<'a> {
             self.expect_within(GRANT_TIME, &format!("{key} was not granted"), ends)?;
         }
         self.world.hit(Case::FreeKeyGranted);
+
         if self.world.plan().journal.durability != Durability::Ephemeral && self.rng.bool() {
             self.restart_alone()?;
             self.expect_within(0, &format!("{key} was lost in a restart"), holds)?;
@@ -194,24 +206,29 @@ impl<'a> Nemesis<'a> {
         let [active] = self.world.serving()[..] else {
             return Ok(());
         };
+
         for node in (0..self.nodes).filter(|node| *node != active) {
             let crash = Fault::Crash(node, self.crash_kind());
             let fault = pick(&mut self.rng, &[Fault::Stop(node), crash]);
             self.world.inject(fault);
         }
         self.wait(3 * SECOND..5 * SECOND)?;
+
         // A preemption may have been in progress.
         if self.world.serving() != [active] {
             return Ok(());
         }
+
         self.world.hit(Case::RestartedAlone);
         let faults = [Fault::Stop(active), Fault::Crash(active, Crash::Kill)];
         self.world.inject(pick(&mut self.rng, &faults));
         while self.world.node(active).is_some() {
             self.world.run_for(100 * MS)?;
         }
+
         self.wait(0..SECOND)?;
         self.world.inject(Fault::Start(active));
+
         let limit = RESTART_TIME + 2 * self.slowest_fsync;
         let serves = |world: &mut World| world.serving() == [active];
         self.expect_within(limit, "the restarted node did not serve", serves)?;
@@ -244,6 +261,7 @@ impl<'a> Nemesis<'a> {
             let key = format!("free{client}-{}", self.world.now());
             self.world.workload(client).hold_free_key(&key);
         }
+
         let problem = format!("a client got no free key {situation}");
         self.expect_within(limit, &problem, all_hold_free_keys)
     }
@@ -317,6 +335,7 @@ impl<'a> Nemesis<'a> {
         let rotation = self.rng.usize(1..self.nodes);
         self.world.inject(Fault::StartMisconfigured(node, rotation));
         self.wait(3 * SECOND..4 * SECOND)?;
+
         self.world.inject(Fault::Crash(node, Crash::Kill));
         self.world.inject(Fault::Start(node));
         Ok(())
@@ -329,8 +348,10 @@ impl<'a> Nemesis<'a> {
             self.world
                 .inject(Fault::Cut(Host::Node(peer), Host::Node(leader)));
         }
+
         let successor = (leader + self.rng.usize(1..self.nodes)) % self.nodes;
         self.world.inject(Fault::Elect(successor));
+
         self.wait(0..2 * SECOND)?;
         self.world.inject(Fault::Heal);
         Ok(())
@@ -351,6 +372,7 @@ impl<'a> Nemesis<'a> {
     fn power_off_one_side(&mut self) -> Result {
         self.partition();
         self.wait(3 * SECOND..8 * SECOND)?;
+
         let survivor = Host::Node(self.rng.choice(self.world.serving()).unwrap_or(0));
         let links = self.world.network().impaired_links();
         let is_cut_off =
@@ -360,6 +382,7 @@ impl<'a> Nemesis<'a> {
             self.world.inject(Fault::Crash(node, Crash::PowerLoss));
         }
         self.world.hit(Case::SidePoweredOff);
+
         self.world.inject(Fault::Heal);
         self.settle()?;
         self.world.set_light_load(true);
@@ -393,11 +416,13 @@ impl<'a> Nemesis<'a> {
                 max_gap = 3 * SECOND / (links.len() as u64 + 1);
             }
         }
+
         for &(from, to) in &links {
             self.wait(0..max_gap)?;
             self.world.inject(Fault::HealLink(from, to));
         }
         meanwhile(self)?;
+
         if !self.world.network().impaired_links().is_empty() {
             self.wait(last_gap)?;
         }
@@ -405,6 +430,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Partitions the cluster, and injects other faults before and during the merge.
     fn disrupted_merge(&mut self) -> Result {
         self.partition();
         while self.rng.bool() {
@@ -412,6 +438,7 @@ impl<'a> Nemesis<'a> {
             self.disrupt()?;
         }
         self.wait(SECOND..4 * SECOND)?;
+
         self.heal(|nemesis| {
             if !one_in(&mut nemesis.rng, 4) {
                 nemesis.wait_for_merge()?;
@@ -423,6 +450,7 @@ impl<'a> Nemesis<'a> {
             }
             Ok(())
         })?;
+
         while let Some(node) = self.stopped_node() {
             self.wait(0..SECOND)?;
             self.world.inject(Fault::Start(node));
@@ -485,6 +513,7 @@ impl<'a> Nemesis<'a> {
         } else {
             self.partition_and_heal()?;
         }
+
         while one_in(&mut self.rng, 3) {
             self.wait(0..400 * MS)?;
             if self.rng.bool() {
@@ -550,6 +579,7 @@ impl<'a> Nemesis<'a> {
                 self.wait_round_trips()?;
                 self.crash(node)
             }
+            // A restart of the whole cluster.
             _ => {
                 for node in self.shuffled_nodes() {
                     self.crash(node)?;
@@ -563,6 +593,7 @@ impl<'a> Nemesis<'a> {
     fn slow_episode(&mut self) -> Result {
         // A slow path may allow no new connection, so let the clients find the active node first.
         self.wait(2 * SECOND..3 * SECOND)?;
+
         let network = self.world.network();
         let mut sockets = network.open_sockets();
         sockets.retain(|socket| network.is_client_end(*socket));
@@ -635,6 +666,7 @@ impl<'a> Nemesis<'a> {
         let other = Host::Node(rng.usize(..self.nodes));
         let mut link = [Host::Node(node), pick(rng, &[client, other])];
         rng.shuffle(&mut link);
+
         let fault = match (rng.u8(..38), stopped) {
             (0..8, Some(stopped)) => Fault::Start(stopped),
             (0..2, None) if self.raft => return self.depose(),
@@ -669,6 +701,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
+    /// Crashes a node, in half of the cases in the middle of a step.
     fn crash(&mut self, node: usize) -> Result {
         let crash = self.crash_kind();
         if self.rng.bool() {
@@ -679,6 +712,7 @@ impl<'a> Nemesis<'a> {
                 self.world.run_for(MS)?;
             }
         }
+
         self.world.inject(Fault::Crash(node, crash));
         Ok(())
     }
@@ -700,6 +734,7 @@ impl<'a> Nemesis<'a> {
             nodes.truncate(2);
         }
         let (left, right) = nodes.split_at(self.rng.usize(1..nodes.len()));
+
         let symmetric = !one_in(&mut self.rng, 4);
         for a in left.iter().copied().map(Host::Node) {
             for b in right.iter().copied().map(Host::Node) {
@@ -709,6 +744,7 @@ impl<'a> Nemesis<'a> {
                 }
             }
         }
+
         let clients = pick(&mut self.rng, &[0, self.world.plan().clients]);
         for client in (0..clients).map(Host::Client) {
             let symmetric = self.rng.bool();
@@ -727,6 +763,7 @@ impl<'a> Nemesis<'a> {
         let [active] = self.world.serving()[..] else {
             return Ok(());
         };
+
         for socket in self.world.network().open_sockets() {
             let (from, to) = self.world.network().route(socket);
             if matches!(from, Host::Client(_))
@@ -736,6 +773,7 @@ impl<'a> Nemesis<'a> {
                 self.world.inject(Fault::Silence(socket));
             }
         }
+
         let node = self.world.node(active).expect("a serving node");
         let mut grants = Vec::from_iter(node.engine().table().grants(Time(0)));
         grants.retain(|grant| is_long(&grant.key) && self.rng.bool());
@@ -749,6 +787,7 @@ impl<'a> Nemesis<'a> {
             self.world.checker().force_out(now, grant);
             self.world.request(active, &line)?;
         }
+
         self.wait(2 * SECOND..4 * SECOND)
     }
 
@@ -758,10 +797,12 @@ impl<'a> Nemesis<'a> {
         let Some(socket) = self.rng.choice(self.world.network().open_sockets()) else {
             return Ok(());
         };
+
         if self.world.network().is_client_end(socket) && self.rng.bool() {
             self.world.inject(Fault::Silence(socket));
             return Ok(());
         }
+
         if self.rng.bool() {
             let duration = self.rng.u64(50 * MS..2 * SECOND);
             self.world.inject(Fault::Stall(socket, duration));
@@ -792,6 +833,7 @@ impl<'a> Nemesis<'a> {
             _ => 20 * SECOND,
         };
         let deadline = start + limit;
+
         while !self.world.checker().is_settled() && self.world.now() < deadline {
             let running = (0..self.nodes).filter_map(|node| self.world.node(node));
             if running.count() < self.world.plan().quorum() {
@@ -801,6 +843,7 @@ impl<'a> Nemesis<'a> {
                 .set_light_load(self.world.now() > start + 2500 * MS);
             self.world.run_for(100 * MS)?;
         }
+
         self.world.set_light_load(false);
         Ok(())
     }
@@ -818,6 +861,7 @@ impl<'a> Nemesis<'a> {
         pick(&mut self.rng, &[Crash::Kill, Crash::Kill, Crash::PowerLoss])
     }
 
+    /// Chooses the node for a fault, with a bias towards those that serve.
     fn target(&mut self) -> usize {
         let active = self.rng.choice(self.world.serving());
         let prefers_active = active.is_some() && self.rng.bool();

@@ -22,6 +22,7 @@ use log::{Log, LogCopy};
 use replica::{Phase, Progress, Replica, Thread, View, Write};
 use std::ops::Range;
 
+/// The time between the periodic steps of a replica.
 const TICK: Range<Micros> = 20 * MS..120 * MS;
 
 /// The replicas of all nodes. There are none in priority mode.
@@ -85,6 +86,7 @@ impl RaftModel {
         if self.replicas.is_empty() {
             return;
         }
+
         self.now = now;
         match event {
             FaultEvent::Started { node, .. } => {
@@ -122,6 +124,7 @@ impl RaftModel {
         request: RaftRequest,
     ) {
         self.now = now;
+
         let phase = self.replicas[node].thread.phase;
         match (request, phase) {
             (
@@ -136,6 +139,7 @@ impl RaftModel {
             {
                 let pending = self.replicas[node].thread.write.is_some();
                 assert!(!pending, "node {node} froze with a proposal pending");
+
                 let mut until = now;
                 if let Some(successor) = successor {
                     self.transfer(network, node, successor);
@@ -199,6 +203,7 @@ impl RaftModel {
         self.now = now;
         // This comes first, so a leader that was paused can learn of a commit after its deposal.
         self.advance_write(network, node);
+
         let thread = &self.replicas[node].thread;
         if now >= thread.timer {
             if thread.peers.is_some() {
@@ -221,6 +226,7 @@ impl RaftModel {
         if one_in(&mut self.rng, 8) && replica.copy.compact(time, &self.log, min_bytes as usize) {
             self.coverage.hit(Case::Compaction);
         }
+
         let thread = &mut replica.thread;
         let write = thread.write.map_or(NEVER, |write| write.due);
         thread.next_step = (now + self.rng.u64(TICK)).min(thread.timer).min(write);
@@ -230,6 +236,7 @@ impl RaftModel {
     fn advance_phase(&mut self, network: &Network, node: usize, leader: Option<usize>) {
         let Thread { phase, leaving, .. } = self.replicas[node].thread;
         let leads = leader == Some(node);
+
         self.replicas[node].thread.phase = match phase {
             Phase::Following if leads && !leaving => {
                 self.start_write(network, node);
@@ -255,6 +262,7 @@ impl RaftModel {
                     Case::HandoffInterrupted,
                     matches!(phase, Phase::Freezing(..)),
                 );
+
                 self.replicas[node].thread.write = None;
                 self.replicas[node].copy.mark_diverged();
                 self.send(node, RaftEvent::SteppedDown);
@@ -275,6 +283,7 @@ impl RaftModel {
                     Some(leader) if leader != node => Case::Handoff,
                     _ => Case::HandoffFailed,
                 });
+
                 let requested = self.replicas[node].thread.requested;
                 if !leaving && requested.is_some_and(|(target, _)| leader != Some(target)) {
                     self.send(node, RaftEvent::HandoffEnded(Err(HandoffError::Failed)));
@@ -294,6 +303,7 @@ impl RaftModel {
             Some((_, deadline)) if self.now >= deadline => Err(HandoffError::NotReady),
             _ => return,
         };
+
         thread.requested = None;
         thread.pinned |= result.is_ok();
         self.send(node, RaftEvent::HandoffEnded(result));
@@ -315,6 +325,7 @@ impl RaftModel {
         let Some(mut write) = write.filter(|write| write.due <= self.now) else {
             return;
         };
+
         let Some((epoch, index)) = write.committed else {
             write.due = self.now + self.rng.u64(TICK);
             // A majority in this term proves that no other node has begun an epoch.
@@ -329,6 +340,7 @@ impl RaftModel {
             self.replicas[node].thread.write = Some(write);
             return;
         };
+
         self.coverage
             .add(Case::LateAcknowledgement, epoch != self.log.epoch());
         let replica = &mut self.replicas[node];
@@ -364,16 +376,19 @@ impl RaftModel {
             if self.replicas[peer].term > term {
                 continue;
             }
+
             acknowledgements += 1;
             let recent = progress.filter(|progress| self.is_recent(progress.acknowledged_at));
             *progress = Some(Progress {
                 synced_since: recent.map_or(now, |progress| progress.synced_since),
                 acknowledged_at: now,
             });
+
             self.replicas[peer].term = term;
             self.follow(peer, Some(node));
             self.catch_up(peer, node);
         }
+
         let replica = &mut self.replicas[node];
         replica.thread.peers = Some(peers);
         replica.thread.timer = now + self.plan.config.cluster.timing.heartbeat_interval.0 * MS;
@@ -381,6 +396,7 @@ impl RaftModel {
             replica.term = highest_term;
             self.follow(node, None);
         }
+
         acknowledgements >= self.plan.quorum()
     }
 
@@ -390,6 +406,7 @@ impl RaftModel {
             .get_disjoint_mut([follower, leader])
             .expect("two nodes");
         let time = to.time(self.now);
+
         if to.copy.applied() < from.copy.snapshot_index() {
             self.coverage.hit(Case::SnapshotResync);
             to.copy = from.copy.send_snapshot(time);
@@ -403,6 +420,7 @@ impl RaftModel {
             forced, leaving, ..
         } = self.replicas[node].thread;
         self.follow(node, None);
+
         let mut voters: Vec<_> = (0..self.replicas.len())
             .filter(|peer| self.extra_delay(network, node, *peer).is_some())
             .filter(|peer| forced || self.view(*peer).leader.is_none())
@@ -412,12 +430,14 @@ impl RaftModel {
         if voters.len() + 1 < self.plan.quorum() || (leaving && !forced) {
             return;
         }
+
         let terms = voters.iter().map(|voter| self.replicas[*voter].term);
         let term = terms.fold(self.replicas[node].term, u64::max) + 1;
         for voter in voters {
             self.replicas[voter].term = term;
             self.follow(voter, None);
         }
+
         let due = self.now + self.delay(network, node);
         let replica = &mut self.replicas[node];
         replica.term = term;
@@ -504,6 +524,7 @@ impl RaftModel {
         });
         let count = followers.iter().filter(|alive| **alive).count();
         let contact = thread.contact.filter(|(_, time)| self.is_recent(*time));
+
         View {
             term: *term,
             leader: if count + 1 >= self.plan.quorum() {
@@ -545,6 +566,7 @@ impl RaftModel {
             + self.rng.u64(self.plan.disk_latency.clone())
     }
 
+    /// Brings the table of `node` up to date with its copy of the log.
     fn deliver(&mut self, node: usize) {
         if let Some(update) = self.replicas[node].copy.take_update(&self.log) {
             match &update {

@@ -10,7 +10,7 @@ use fairlock_protocol::{ClusterId, MemberHealth, MemberRole};
 use fastrand::Rng;
 use std::collections::VecDeque;
 
-/// What outlives a process.
+/// One node's part in the model. All but `thread` outlives its process.
 pub(super) struct Replica {
     pub(super) clock: Clock,
     pub(super) term: u64,
@@ -26,12 +26,14 @@ impl Replica {
     }
 }
 
+/// The role of a node with respect to the log's epochs.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Phase {
     #[default]
     Following,
     /// Committing the entry that begins an epoch.
     Beginning,
+    /// Leading the epoch with this number.
     Leading(u64),
     /// Waiting for the node's last batch, to hand off to this successor.
     Freezing(u64, Option<usize>),
@@ -65,6 +67,7 @@ pub(super) struct Progress {
     pub(super) acknowledged_at: Micros,
 }
 
+/// The state that a process loses when it exits.
 #[derive(Default)]
 pub(super) struct Thread {
     /// False while the process is down or paused.
@@ -142,6 +145,7 @@ impl Thread {
             health: (view.leader == Some(node)).then_some(health(index)),
             lag: None,
         };
+
         let other_leader = view.leader.filter(|leader| *leader != node);
         Some(RaftEvent::Status(RaftStatus {
             cluster_id: Some(ClusterId(1)),

@@ -20,7 +20,7 @@ pub(super) struct Disk {
     fault: Option<DiskState>,
     /// What an fsync takes beyond the latency of every operation.
     pub(super) fsync_time: Micros,
-    /// When each busy queue finishes its next operation.
+    /// When each busy queue finishes its next operation, with the earliest last.
     busy: Vec<(Micros, DiskQueue)>,
 }
 

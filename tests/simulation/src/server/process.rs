@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 
 const MAX_OUTPUTS_PER_STEP: usize = 100_000;
 
+/// How a process has ended.
 pub(super) enum Exit {
     Stopped,
     Crashed(Crash),
@@ -44,6 +45,7 @@ impl Stream {
     }
 }
 
+/// A running node and its sockets.
 pub(super) struct Process {
     index: usize,
     node: Node,
@@ -92,9 +94,11 @@ impl Process {
         if timer_first {
             self.node.handle(now, Input::Timeout);
         }
+
         while let Some(completion) = disk.poll(cx) {
             self.node.handle(now, Input::Disk(completion));
         }
+
         // Events from the Raft thread can arrive between any two reads.
         for socket in cx.network.take_ready(Host::Node(self.index)) {
             if cx.plan.config.raft && cx.rng.bool() {
@@ -104,6 +108,7 @@ impl Process {
             self.write(cx, now, socket);
         }
         self.receive_raft_events(cx, now);
+
         if timed_out && !timer_first {
             self.node.handle(now, Input::Timeout);
         }
@@ -117,6 +122,7 @@ impl Process {
             let Some(output) = self.node.poll_output(now) else {
                 return Ok(());
             };
+
             match &mut self.crash {
                 Some((crash, 0)) => {
                     if let Output::Disk(job) = output {
@@ -204,6 +210,7 @@ impl Process {
             self.register(socket, Stream::accepted(id));
             self.node.handle(now, Input::Connected(id));
         }
+
         while let Some(&Stream { id, dialing, .. }) = self.streams.get(&socket)
             && self.node.read_capacity(id) > 0
             && let Some(packet) = cx.network.read(socket)
@@ -242,6 +249,7 @@ impl Process {
             self.close(cx, now, id, failure(cx, socket, id));
             return;
         }
+
         let len = cx.network.write(cx.now, socket, unsent);
         unsent.drain(..len);
         if len > 0 {
@@ -272,6 +280,7 @@ impl Process {
         self.streams.get_mut(&socket).expect("an open socket")
     }
 
+    /// Reports the traffic of a client connection to the checker.
     fn observe(&self, cx: &mut Context, socket: Socket, traffic: Traffic<'_>) {
         if !cx.network.is_peer_link(socket) {
             let node = self.index;
