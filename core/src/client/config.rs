@@ -4,14 +4,19 @@
 use super::log::OnLog;
 use crate::net::Dialer;
 #[cfg(feature = "tls")]
-use crate::net::tls::{ClientFiles, ClientTls, Connector};
+use crate::net::tls::{self, ClientFiles, ClientTls, Connector, IdentityFiles};
 use crate::reload::Loaded;
-use crate::secret_file::read_secrets;
+use crate::secret_file::Source;
 use crate::sys::fs::absolute;
+#[cfg(feature = "tls")]
+use fairlock_session::config::TlsOptions;
 use fairlock_session::config::{ClientConfig, SecretSource, default_name};
 use fairlock_session::{Error, ErrorExt};
+#[cfg(feature = "tls")]
+use rustls::pki_types::ServerName;
+use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// One or more server addresses: a URL, a comma-separated string, a `SocketAddr`, or a list.
 pub trait IntoServers {
@@ -43,7 +48,7 @@ impl_into_servers! {
 pub(super) struct LoadedConfig {
     pub(super) client: ClientConfig,
     /// The file is read again for each new connection.
-    pub(super) secret_file: Option<(PathBuf, Loaded<Vec<u8>>)>,
+    pub(super) secret_file: Option<(Source, Loaded<Vec<u8>>)>,
     pub(super) on_log: Option<OnLog>,
     /// `None` follows the level of `tracing`.
     pub(super) log_locks: Option<bool>,
@@ -60,8 +65,9 @@ impl LoadedConfig {
         let secret_file = match &client.secret {
             Some(SecretSource::File(path)) => {
                 let path = absolute(path);
-                let loaded = Loaded::read([&path], || read_secret(&path))?;
-                Some((path, loaded))
+                let source = Source::resolve(&path).map_err(|error| unreadable(&path, error))?;
+                let loaded = Loaded::read([&source], || read_secret(&source))?;
+                Some((source, loaded))
             }
             _ => None,
         };
@@ -103,29 +109,59 @@ impl LoadedConfig {
 }
 
 /// Returns the first secret in a file, so that clients and servers can share one.
-pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, Error> {
-    let mut secrets = read_secrets(path).map_err(|error| {
-        let message = format!("cannot read secret file {}: {error}", path.display());
-        Error::invalid_argument(message).with_source(error)
-    })?;
+pub(super) fn read_secret(source: &Source) -> Result<Vec<u8>, Error> {
+    let mut secrets = source
+        .read_secrets()
+        .map_err(|error| unreadable(source.path(), error))?;
     Ok(secrets.swap_remove(0).into_bytes())
 }
 
+fn unreadable(secret_file: &Path, error: io::Error) -> Error {
+    let message = format!("cannot read secret file {}: {error}", secret_file.display());
+    Error::invalid_argument(message).with_source(error)
+}
+
 #[cfg(feature = "tls")]
-fn load_tls(options: &fairlock_session::config::TlsOptions) -> Result<ClientTls, Error> {
-    let path = |path: &Option<PathBuf>| path.as_deref().map(absolute);
-    let files = ClientFiles {
-        root_certs: path(&options.ca_file),
-        identity: path(&options.cert_file).zip(path(&options.key_file)),
+fn load_tls(options: &TlsOptions) -> Result<ClientTls, Error> {
+    let server_name = match &options.server_name {
+        Some(name) => Some(parse_server_name(name)?),
+        None => None,
     };
-    let server_name = options.server_name.clone().map(|name| {
-        let server_name = fairlock_session::option_name::option("server_name");
-        let message = format!("{server_name} must be a host name or IP address, got {name:?}");
-        name.try_into()
-            .map_err(|_| Error::invalid_argument(message))
-    });
-    ClientTls::load(files, server_name.transpose()?).map_err(|error| {
-        Error::invalid_argument(format!("invalid TLS configuration: {error}")).with_source(error)
+
+    resolve_tls_files(options)
+        .and_then(|files| ClientTls::load(files, server_name))
+        .map_err(|error| {
+            let message = format!("invalid TLS configuration: {error}");
+            Error::invalid_argument(message).with_source(error)
+        })
+}
+
+#[cfg(feature = "tls")]
+fn parse_server_name(name: &str) -> Result<ServerName<'static>, Error> {
+    ServerName::try_from(name.to_owned()).map_err(|_| {
+        let option = fairlock_session::option_name::option("server_name");
+        let message = format!("{option} must be a host name or IP address, got {name:?}");
+        Error::invalid_argument(message)
+    })
+}
+
+#[cfg(feature = "tls")]
+fn resolve_tls_files(options: &TlsOptions) -> Result<ClientFiles, tls::ConfigError> {
+    let root_certs = match &options.ca_file {
+        Some(path) => Some(tls::resolve_file(&absolute(path))?),
+        None => None,
+    };
+    let identity = match (&options.cert_file, &options.key_file) {
+        (Some(certificate), Some(key)) => Some(IdentityFiles {
+            certificate: tls::resolve_file(&absolute(certificate))?,
+            key: tls::resolve_file(&absolute(key))?,
+        }),
+        _ => None,
+    };
+
+    Ok(ClientFiles {
+        root_certs,
+        identity,
     })
 }
 

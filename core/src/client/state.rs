@@ -8,6 +8,7 @@ use super::config::{LoadedConfig, read_secret};
 use super::log::{self, OnLog};
 use crate::net::{ConnectionError, Dialer, Transport, connection_error};
 use crate::reload::Reloader;
+use crate::secret_file::Source;
 use crate::sys::{clock, fork};
 use crate::worker::{self, Action};
 use bytes::{Buf, BytesMut};
@@ -18,7 +19,6 @@ use fairlock_session::{
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
@@ -117,7 +117,7 @@ impl SharedClient {
 pub(super) struct ClientState {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
-    secret_file: Option<(PathBuf, Arc<Reloader<Vec<u8>>>)>,
+    secret_file: Option<(Source, Arc<Reloader<Vec<u8>>>)>,
     /// After this time, a new connection uses the previous contents of a file.
     reload_timeout: Duration,
     on_log: OnLog,
@@ -147,7 +147,7 @@ impl ClientState {
             secret_file: config
                 .secret_file
                 .clone()
-                .map(|(path, loaded)| (path, Arc::new(Reloader::new(loaded)))),
+                .map(|(source, loaded)| (source, Arc::new(Reloader::new(loaded)))),
             reload_timeout: (config.client.connect_timeout / 4).min(Duration::from_secs(1)),
             on_log: on_log.unwrap_or_else(|| callback::on_log(log::trace)),
             dials: BTreeMap::new(),
@@ -355,8 +355,8 @@ impl ClientState {
                 let dial = async move {
                     dialer.reload(timeout).await;
                     let transport = dialer.dial(&address, rotation).await?;
-                    if let Some((path, secret)) = secret_file {
-                        let read = move || read_secret(&path);
+                    if let Some((source, secret)) = secret_file {
+                        let read = move || read_secret(&source);
                         secret.reload_in_background(false, timeout, read).await;
                     }
                     Ok(transport)

@@ -2,11 +2,11 @@
 
 use super::error::{ServerError, SettingError};
 use super::settings::Settings;
-use super::tls::{self, PeerAlpn};
+use super::tls::{PeerAlpn, TlsFiles};
 use super::users::{self, ServerSecrets};
 use crate::net::tls::{Acceptor, Connector};
 use crate::reload::{Loaded, ReloadStatus, Reloader};
-use crate::secret_file::{read_secrets, read_text};
+use crate::secret_file::Source;
 use crate::sys;
 use fairlock_engine::acl::User;
 use fairlock_engine::secret::Secret;
@@ -22,6 +22,7 @@ const MIN_PEER_SECRET_BYTES: usize = 16;
 #[derive(Debug)]
 pub(super) struct Credentials {
     settings: Settings,
+    files: Files,
     pub(super) secrets: Arc<Reloader<Vec<Secret>>>,
     cluster_secrets: Arc<Reloader<Vec<Secret>>>,
     /// One of the two above.
@@ -35,43 +36,47 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn load(settings: &Settings) -> Result<Self, ServerError> {
-        let load = |secret: &Option<Secret>, file: &Option<PathBuf>| {
-            let loaded = Loaded::read(file, || match file {
-                Some(path) => read(path),
-                None => Ok(secret.iter().cloned().collect()),
-            });
-            loaded.map(Reloader::new).map(Arc::new)
-        };
-        let secrets = load(&settings.secret, &settings.secret_file)?;
-        let cluster_secrets = load(&settings.cluster_secret, &settings.cluster_secret_file)?;
+        let files = Files::resolve(settings)?;
+        let secrets = load_secrets(&settings.secret, &files.secret)?;
+        let cluster_secrets = load_secrets(&settings.cluster_secret, &files.cluster_secret)?;
+
         // Peers use the shared secret only if there is no cluster secret.
         let (peer_secrets, name, file) = if cluster_secrets.get().is_empty() {
-            (secrets.clone(), "secret", &settings.secret_file)
+            (secrets.clone(), "secret", &files.secret)
         } else {
-            let file = &settings.cluster_secret_file;
+            let file = &files.cluster_secret;
             (cluster_secrets.clone(), "cluster_secret", file)
         };
         check_peer_secrets(settings, &peer_secrets.get()).map_err(|problem| match file {
-            Some(path) => invalid(path, problem),
+            Some(source) => invalid(source.path(), problem),
             None => SettingError::new(name, "…", problem).into(),
         })?;
         let peer_alpn = Arc::new(PeerAlpn::new(settings, peer_secrets.clone()));
-        let acceptor = tls::acceptor(settings)?;
-        let users = Loaded::read(&settings.users_file, || {
-            let secrets = || server_secrets(&secrets, &cluster_secrets);
-            let path = settings.users_file.as_ref();
-            path.map(|path| users::read(path, secrets)).transpose()
+
+        let acceptor = files.tls.as_ref().map(TlsFiles::acceptor).transpose()?;
+        let users = Loaded::read(&files.users, || match &files.users {
+            Some(source) => {
+                users::read(source, || server_secrets(&secrets, &cluster_secrets)).map(Some)
+            }
+            None => Ok(None),
         })?;
+        let admin_secrets = load_secrets(&settings.admin_secret, &files.admin_secret)?;
+        let connector = match &files.tls {
+            Some(tls) => tls.connector(peer_alpn.clone())?.map(Arc::new),
+            None => None,
+        };
+
         let credentials = Self {
             settings: settings.clone(),
+            files,
             secrets,
             cluster_secrets,
             peer_secrets,
-            peer_alpn: peer_alpn.clone(),
-            admin_secrets: load(&settings.admin_secret, &settings.admin_secret_file)?,
+            peer_alpn,
+            admin_secrets,
             users: Arc::new(Reloader::new(users)),
             acceptor,
-            connector: tls::connector(settings, peer_alpn)?.map(Arc::new),
+            connector,
         };
         credentials.check_permissions();
         Ok(credentials)
@@ -86,30 +91,33 @@ impl Credentials {
     ///
     /// They are read in turn, because secrets and users are validated against each other.
     pub(super) async fn reload(self: &Arc<Self>, force: bool) {
-        let (settings, timeout) = (&self.settings, RELOAD_TIMEOUT);
-        let has_peers = settings.peers.is_some();
-        for (secrets, path) in [
-            (&self.secrets, &settings.secret_file),
-            (&self.cluster_secrets, &settings.cluster_secret_file),
+        let timeout = RELOAD_TIMEOUT;
+        let has_peers = self.settings.peers.is_some();
+        for (secrets, source) in [
+            (&self.secrets, &self.files.secret),
+            (&self.cluster_secrets, &self.files.cluster_secret),
         ] {
-            if let Some(path) = path.clone() {
+            if let Some(source) = source.clone() {
                 let this = self.clone();
                 let for_peers = has_peers && Arc::ptr_eq(secrets, &self.peer_secrets);
-                let read = move || this.read_checked(&path, for_peers);
+                let read = move || this.read_checked(&source, for_peers);
                 secrets.reload_in_background(force, timeout, read).await;
             }
         }
-        if let Some(path) = settings.admin_secret_file.clone() {
-            let (secrets, read) = (&self.admin_secrets, move || read(&path));
+        if let Some(source) = self.files.admin_secret.clone() {
+            let (secrets, read) = (&self.admin_secrets, move || read(&source));
             secrets.reload_in_background(force, timeout, read).await;
         }
-        if let Some(path) = settings.users_file.clone() {
+        if let Some(source) = self.files.users.clone() {
             let this = self.clone();
-            let read = move || this.read_users(&path).map(Some);
+            let read = move || this.read_users(&source).map(Some);
             self.users.reload_in_background(force, timeout, read).await;
         }
         let this = self.clone();
-        let check = move || tls::check_own_certificate(&this.settings);
+        let check = move || match &this.files.tls {
+            Some(tls) => tls.check_own_certificate(),
+            None => Ok(()),
+        };
         if let Some(acceptor) = &self.acceptor {
             acceptor
                 .reload_in_background(force, timeout, check.clone())
@@ -121,8 +129,9 @@ impl Credentials {
     }
 
     /// Reads the shared secrets or the cluster secrets. `for_peers` is whether peers use them.
-    fn read_checked(&self, path: &Path, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
-        let secrets = read(path)?;
+    fn read_checked(&self, source: &Source, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
+        let path = source.path();
+        let secrets = read(source)?;
         if for_peers {
             check_peer_secrets(&self.settings, &secrets)
                 .map_err(|problem| invalid(path, problem))?;
@@ -155,17 +164,17 @@ impl Credentials {
         Ok(secrets)
     }
 
-    fn read_users(&self, path: &Path) -> Result<Vec<User>, ServerError> {
+    fn read_users(&self, source: &Source) -> Result<Vec<User>, ServerError> {
         // `command > file` leaves the file empty for as long as the command runs, and a template
         // that renders nothing leaves a line break.
-        if read_text(path).is_ok_and(|text| text.trim().is_empty()) {
+        if source.read_text().is_ok_and(|text| text.trim().is_empty()) {
             return Err(ServerError::UsersFile {
-                path: path.to_owned(),
+                path: source.path().to_owned(),
                 line: None,
                 problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
             });
         }
-        users::read(path, || {
+        users::read(source, || {
             server_secrets(&self.secrets, &self.cluster_secrets)
         })
     }
@@ -200,6 +209,50 @@ impl Credentials {
     }
 }
 
+/// The files that the settings name. They are resolved once, so that no reload opens a pipe.
+#[derive(Debug)]
+struct Files {
+    secret: Option<Source>,
+    cluster_secret: Option<Source>,
+    tls: Option<TlsFiles>,
+    users: Option<Source>,
+    admin_secret: Option<Source>,
+}
+
+impl Files {
+    fn resolve(settings: &Settings) -> Result<Self, ServerError> {
+        let secret_file = |path: &Option<PathBuf>| {
+            path.as_deref()
+                .map(|path| Source::resolve(path).map_err(|error| invalid(path, error)))
+                .transpose()
+        };
+
+        Ok(Self {
+            secret: secret_file(&settings.secret_file)?,
+            cluster_secret: secret_file(&settings.cluster_secret_file)?,
+            tls: TlsFiles::resolve(settings)?,
+            users: settings
+                .users_file
+                .as_deref()
+                .map(users::resolve)
+                .transpose()?,
+            admin_secret: secret_file(&settings.admin_secret_file)?,
+        })
+    }
+}
+
+/// Loads the secrets of a pair of settings, such as `secret` and `secret_file`.
+fn load_secrets(
+    secret: &Option<Secret>,
+    file: &Option<Source>,
+) -> Result<Arc<Reloader<Vec<Secret>>>, ServerError> {
+    let loaded = Loaded::read(file, || match file {
+        Some(source) => read(source),
+        None => Ok(secret.iter().cloned().collect()),
+    })?;
+    Ok(Arc::new(Reloader::new(loaded)))
+}
+
 /// Refuses secrets that are easy to guess from the ALPN names, which TLS sends in the clear.
 fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), String> {
     let is_short = |secret: &Secret| secret.as_bytes().len() < MIN_PEER_SECRET_BYTES;
@@ -220,8 +273,10 @@ fn server_secrets(shared: &Reloader<Vec<Secret>>, peers: &Reloader<Vec<Secret>>)
         .collect()
 }
 
-fn read(path: &Path) -> Result<Vec<Secret>, ServerError> {
-    let secrets = read_secrets(path).map_err(|error| invalid(path, error))?;
+fn read(source: &Source) -> Result<Vec<Secret>, ServerError> {
+    let secrets = source
+        .read_secrets()
+        .map_err(|error| invalid(source.path(), error))?;
     Ok(secrets.into_iter().map(Secret::new).collect())
 }
 

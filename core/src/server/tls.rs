@@ -6,7 +6,7 @@ use super::settings::Settings;
 use crate::net::Address;
 use crate::net::tls::{
     Acceptor, Alpn, ClientFiles, ClientTls, ClientVerification, ConfigError, Connector,
-    ServerFiles, describe_server_error,
+    IdentityFiles, ServerFiles, describe_server_error, resolve_file,
 };
 use crate::reload::Reloader;
 use crate::sys::socket::{READ_TURN, Socket};
@@ -14,7 +14,6 @@ use fairlock_engine::cluster::auth::alpn_name;
 use fairlock_engine::log_rate_limited;
 use fairlock_engine::secret::Secret;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
@@ -66,61 +65,83 @@ impl Alpn for PeerAlpn {
     }
 }
 
-/// Loads the configuration for incoming connections, if TLS is enabled.
-pub(super) fn acceptor(settings: &Settings) -> Result<Option<Arc<Acceptor>>, ConfigError> {
-    let acceptor = server_files(settings).map(Acceptor::new).transpose()?;
-    Ok(acceptor.map(Arc::new))
+/// The PEM files of a node.
+#[derive(Debug)]
+pub(super) struct TlsFiles {
+    incoming: ServerFiles,
+    /// The files for dialing peers, which present this node's own certificate. A single node has
+    /// none, so that it does not need the system's roots, unless there is a `tls_ca` to validate.
+    outgoing: Option<ClientFiles>,
+    /// The address that peers dial, if there are any.
+    node: Option<String>,
 }
 
-fn server_files(settings: &Settings) -> Option<ServerFiles> {
-    let (certificate, key) = settings.tls_cert.clone().zip(settings.tls_key.clone())?;
-    let clients = settings
-        .tls_client_ca
-        .clone()
-        .filter(|_| settings.verifies_client_certificates())
-        .map(|root_certs| ClientVerification {
-            root_certs,
-            required: settings.requires_client_certificates(),
-        });
-    Some(ServerFiles {
-        certificate,
-        key,
-        clients,
-    })
-}
+impl TlsFiles {
+    /// Returns `None` if TLS is disabled.
+    pub(super) fn resolve(settings: &Settings) -> Result<Option<Self>, ConfigError> {
+        let (Some(certificate), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
+            return Ok(None);
+        };
 
-fn peer_roots(settings: &Settings) -> Option<&Path> {
-    settings
-        .tls_ca
-        .as_deref()
-        .or(settings.tls_client_ca.as_deref())
-}
+        let clients = match &settings.tls_client_ca {
+            Some(path) if settings.verifies_client_certificates() => Some(ClientVerification {
+                root_certs: resolve_file(path)?,
+                required: settings.requires_client_certificates(),
+            }),
+            _ => None,
+        };
+        let identity = IdentityFiles {
+            certificate: resolve_file(certificate)?,
+            key: resolve_file(key)?,
+        };
 
-/// Fails if this node has peers, and they would reject its certificate. Open connections would
-/// hide that mistake until the next failure.
-pub(super) fn check_own_certificate(settings: &Settings) -> Result<(), ConfigError> {
-    match (server_files(settings), &settings.peers, &settings.node) {
-        (Some(files), Some(_), Some(node)) => files.verify_as_peer(peer_roots(settings), node),
-        _ => Ok(()),
+        let has_peers = settings.peers.is_some();
+        let outgoing = if has_peers || settings.tls_ca.is_some() {
+            let peer_roots = settings.tls_ca.as_ref().or(settings.tls_client_ca.as_ref());
+            Some(ClientFiles {
+                root_certs: peer_roots.map(|path| resolve_file(path)).transpose()?,
+                identity: Some(identity.clone()),
+            })
+        } else {
+            None
+        };
+
+        Ok(Some(Self {
+            incoming: ServerFiles { identity, clients },
+            outgoing,
+            node: if has_peers {
+                settings.node.clone()
+            } else {
+                None
+            },
+        }))
     }
-}
 
-/// Loads the configuration for dialing peers, which presents this node's own certificate.
-pub(super) fn connector(
-    settings: &Settings,
-    alpn: Arc<PeerAlpn>,
-) -> Result<Option<Connector>, ConfigError> {
-    let identity = settings.tls_cert.clone().zip(settings.tls_key.clone());
-    // A single node must not need the system's roots, but an explicit `tls_ca` is validated.
-    if identity.is_none() || (settings.peers.is_none() && settings.tls_ca.is_none()) {
-        return Ok(None);
+    /// Loads the configuration for incoming connections.
+    pub(super) fn acceptor(&self) -> Result<Arc<Acceptor>, ConfigError> {
+        Acceptor::new(self.incoming.clone()).map(Arc::new)
     }
-    let files = ClientFiles {
-        root_certs: peer_roots(settings).map(Path::to_owned),
-        identity,
-    };
-    let connector = Connector::new(ClientTls::load(files, None)?);
-    Ok(Some(connector.with_alpn(alpn)))
+
+    /// Loads the configuration for dialing peers, if this node needs one.
+    pub(super) fn connector(&self, alpn: Arc<PeerAlpn>) -> Result<Option<Connector>, ConfigError> {
+        let Some(files) = &self.outgoing else {
+            return Ok(None);
+        };
+
+        let connector = Connector::new(ClientTls::load(files.clone(), None)?);
+        Ok(Some(connector.with_alpn(alpn)))
+    }
+
+    /// Fails if this node has peers, and they would reject its certificate. Open connections would
+    /// hide that mistake until the next failure.
+    pub(super) fn check_own_certificate(&self) -> Result<(), ConfigError> {
+        let (Some(outgoing), Some(node)) = (&self.outgoing, &self.node) else {
+            return Ok(());
+        };
+
+        self.incoming
+            .verify_as_peer(outgoing.root_certs.as_ref(), node)
+    }
 }
 
 /// Starts the handshake on an accepted socket, which leads to [`ConnectOutcome::ClientHello`].
@@ -282,11 +303,12 @@ mod tests {
         let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         let (from, to) = (alpn(None, from), alpn(Some(address.as_str()), to));
         let dialer = Dialer::new(Duration::from_secs(60));
-        let dialer = dialer.with_tls(connector(&settings, from).unwrap().unwrap());
+        let files = TlsFiles::resolve(&settings).unwrap().unwrap();
+        let dialer = dialer.with_tls(files.connector(from).unwrap().unwrap());
         let dial = tokio::spawn(async move { dialer.dial(&address, 0).await });
         let accepted = std::future::poll_fn(|cx| Socket::poll_accept(&listener, cx));
         let (socket, remote) = accepted.await.unwrap();
-        let acceptor = acceptor(&settings).unwrap().unwrap();
+        let acceptor = files.acceptor().unwrap();
         (dial, accept(acceptor, to, socket, remote).await)
     }
 
@@ -366,7 +388,8 @@ mod tests {
             tls_key: Some(dir.join("server.key")),
             ..Settings::default()
         };
-        let acceptor = acceptor(&settings).unwrap().unwrap();
+        let files = TlsFiles::resolve(&settings).unwrap().unwrap();
+        let acceptor = files.acceptor().unwrap();
         // A minimal ClientHello, which ends with an empty `key_share` and with `early_data`.
         let input = [
             &b"\x16\x03\x01\x00\x50\x01\x00\x00\x4c\x03\x03"[..],

@@ -3,7 +3,7 @@
 use super::error::ServerError;
 use super::password::{validate_hash, verify};
 use super::settings::{ByteSize, SettingValue};
-use crate::secret_file::read_text;
+use crate::secret_file::Source;
 use fairlock_engine::acl::{Credential, Permission, User};
 use fairlock_engine::secret::Secret;
 use fairlock_protocol::{Key, Millis, is_user_name, limits};
@@ -18,19 +18,30 @@ use toml::Spanned;
 /// The settings whose secrets grant full access, by name.
 pub(super) type ServerSecrets = Vec<(&'static str, Secret)>;
 
+/// Calls [`Source::resolve`] for a users file.
+pub(super) fn resolve(path: &Path) -> Result<Source, ServerError> {
+    Source::resolve(path).map_err(|error| ServerError::UsersFile {
+        path: path.to_owned(),
+        line: None,
+        problem: error.to_string(),
+    })
+}
+
 /// Reads the users. No user's login may be one of `secrets`. Blocks, and may verify hashes.
 ///
 /// `secrets` is called after the read, because they can change while a read hangs.
 pub(super) fn read(
-    path: &Path,
+    source: &Source,
     secrets: impl FnOnce() -> ServerSecrets,
 ) -> Result<Vec<User>, ServerError> {
     let invalid = |line, problem| ServerError::UsersFile {
-        path: path.to_owned(),
+        path: source.path().to_owned(),
         line,
         problem,
     };
-    let text = read_text(path).map_err(|error| invalid(None, error.to_string()))?;
+    let text = source
+        .read_text()
+        .map_err(|error| invalid(None, error.to_string()))?;
     parse(&text, &secrets()).map_err(|error| invalid(Some(error.line(&text)), error.message))
 }
 

@@ -14,7 +14,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
 pub(crate) struct FileFingerprints(Vec<Option<Fingerprint>>);
 
 impl FileFingerprints {
-    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+    pub(crate) fn of(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         let fingerprint = |path| fs::metadata(path).ok().map(Fingerprint::new);
         Self(paths.into_iter().map(fingerprint).collect())
     }

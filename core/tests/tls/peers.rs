@@ -138,6 +138,37 @@ fn refuses_to_reload_a_certificate_that_peers_would_reject() {
     assert!(fixture.peer(&node, "new-ca.pem").is_ok());
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn reloads_a_certificate_without_reopening_a_piped_ca() {
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
+    let fixture = Fixture::new();
+    let authority = Authority::new("new ca");
+    authority.write(&fixture.dir.join("new-ca.pem"));
+    let read = |name| fs::read_to_string(fixture.dir.join(name)).unwrap();
+    let bundle = read("ca.pem") + &read("new-ca.pem");
+    fixture.dir.write("ca.pem", &bundle);
+
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(bundle.as_bytes()).unwrap();
+    drop(writer);
+    let link = fixture.dir.join("piped-ca.pem");
+    std::os::unix::fs::symlink(format!("/dev/fd/{}", reader.as_raw_fd()), &link).unwrap();
+    let mut settings = Settings::default();
+    settings.tls_ca = Some(link.clone());
+    let node = node_with(settings, &fixture, &addresses(), 0, "server");
+    fs::remove_file(link).unwrap();
+
+    let [certificate, key] = fixture.identity("server");
+    authority.issue(CertOptions::default(), &certificate, &key);
+    node.reload();
+    eventually("the new certificate", || {
+        fixture.peer(&node, "new-ca.pem").is_ok()
+    });
+}
+
 #[test]
 fn refuses_a_short_peer_secret() {
     let (fixture, addresses) = (Fixture::new(), addresses());

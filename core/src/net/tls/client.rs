@@ -1,8 +1,9 @@
 //! TLS for outgoing connections.
 
-use super::pem::{self, CertUsage, ConfigError};
+use super::pem::{self, CertUsage, ConfigError, IdentityFiles};
 use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
+use crate::secret_file::Source;
 use crate::sys::socket::Socket;
 use fairlock_session::option_name::option;
 use rustls::ClientConfig;
@@ -12,7 +13,6 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use std::fmt::Debug;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
@@ -22,9 +22,9 @@ use tokio_rustls::client::TlsStream;
 #[derive(Clone, Debug)]
 pub(crate) struct ClientFiles {
     /// The trusted CAs. `None` selects the system's trust store.
-    pub(crate) root_certs: Option<PathBuf>,
+    pub(crate) root_certs: Option<Source>,
     /// The client certificate and its private key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(crate) identity: Option<IdentityFiles>,
 }
 
 impl ClientFiles {
@@ -32,7 +32,7 @@ impl ClientFiles {
         let builder = ClientConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
             .map_err(ConfigError::UnusableProvider)?;
-        let roots = Arc::new(pem::trusted_roots(self.root_certs.as_deref())?);
+        let roots = Arc::new(pem::trusted_roots(self.root_certs.as_ref())?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
             .expect("there is a root, and no revocation list");
@@ -40,8 +40,8 @@ impl ClientFiles {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Bounded(verifier)));
         let mut config = match &self.identity {
-            Some((certificate, key)) => {
-                let identity = pem::identity(certificate, key, CertUsage::Client)?;
+            Some(files) => {
+                let identity = pem::identity(files, CertUsage::Client)?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             None => builder.with_no_client_auth(),
@@ -65,7 +65,7 @@ impl ClientTls {
         files: ClientFiles,
         server_name: Option<ServerName<'static>>,
     ) -> Result<Self, ConfigError> {
-        let identity = files.identity.iter().flat_map(|(cert, key)| [cert, key]);
+        let identity = files.identity.iter().flat_map(IdentityFiles::sources);
         let config = Loaded::read(files.root_certs.iter().chain(identity), || files.load())?;
         Ok(Self {
             files,

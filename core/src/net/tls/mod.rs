@@ -12,10 +12,10 @@ mod verifier;
 
 pub(crate) use client::{ClientFiles, ClientTls, Connector};
 pub(crate) use diagnostics::describe_client_error;
+pub(crate) use pem::{ConfigError, IdentityFiles, resolve_file};
 #[cfg(feature = "server")]
 pub(crate) use {
     client::Alpn,
     diagnostics::describe_server_error,
-    pem::ConfigError,
     server::{Acceptor, ClientVerification, ServerFiles},
 };

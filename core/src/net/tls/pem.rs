@@ -2,6 +2,7 @@
 
 use super::diagnostics::describe_certificate_error;
 use super::verifier::check_intermediates;
+use crate::secret_file::Source;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
@@ -37,6 +38,19 @@ impl ConfigError {
     }
 }
 
+/// The PEM files of a certificate chain and of its private key.
+#[derive(Clone, Debug)]
+pub(crate) struct IdentityFiles {
+    pub(crate) certificate: Source,
+    pub(crate) key: Source,
+}
+
+impl IdentityFiles {
+    pub(super) fn sources(&self) -> [&Source; 2] {
+        [&self.certificate, &self.key]
+    }
+}
+
 /// The side of a connection that presents a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CertUsage {
@@ -54,19 +68,24 @@ pub(super) fn provider() -> Result<Arc<CryptoProvider>, ConfigError> {
     provider.ok_or(ConfigError::NoProvider)
 }
 
-pub(super) fn root_certs(path: &Path) -> Result<RootCertStore, ConfigError> {
+/// Calls [`Source::resolve`] for a PEM file.
+pub(crate) fn resolve_file(path: &Path) -> Result<Source, ConfigError> {
+    Source::resolve(path).map_err(|error| ConfigError::file(path, error))
+}
+
+pub(super) fn root_certs(source: &Source) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots
-            .add(certificate)
-            .map_err(|error| ConfigError::file(path, format!("invalid CA certificate: {error}")))?;
+    for certificate in certificates(source)? {
+        roots.add(certificate).map_err(|error| {
+            ConfigError::file(source.path(), format!("invalid CA certificate: {error}"))
+        })?;
     }
     Ok(roots)
 }
 
 /// Returns the CAs in the file or, without one, those of the system.
-pub(super) fn trusted_roots(path: Option<&Path>) -> Result<RootCertStore, ConfigError> {
-    path.map_or_else(system_root_certs, root_certs)
+pub(super) fn trusted_roots(source: Option<&Source>) -> Result<RootCertStore, ConfigError> {
+    source.map_or_else(system_root_certs, root_certs)
 }
 
 fn system_root_certs() -> Result<RootCertStore, ConfigError> {
@@ -84,11 +103,12 @@ fn system_root_certs() -> Result<RootCertStore, ConfigError> {
 
 /// Loads a certificate chain and its key. Rejects a certificate that no peer would accept.
 pub(super) fn identity(
-    certificate: &Path,
-    key: &Path,
+    files: &IdentityFiles,
     usage: CertUsage,
 ) -> Result<CertifiedKey, ConfigError> {
-    let chain = certificates(certificate)?;
+    let certificate = files.certificate.path();
+    let chain = certificates(&files.certificate)?;
+
     // A chain may include its root, which need not meet the requirements for a leaf.
     let (_, malformed) = RootCertStore::empty().add_parsable_certificates(chain.clone());
     if malformed > 0 {
@@ -98,7 +118,9 @@ pub(super) fn identity(
         ConfigError::file(certificate, format!("invalid certificate: {problem}"))
     })?;
     check_intermediates(&chain[1..]).map_err(|error| ConfigError::file(certificate, error))?;
-    CertifiedKey::from_der(chain, private_key(key)?, &*provider()?).map_err(|error| {
+
+    let key = private_key(&files.key)?;
+    CertifiedKey::from_der(chain, key, &*provider()?).map_err(|error| {
         let problem = match error {
             Error::InconsistentKeys(_) => format!(
                 "private key does not match the certificate in {}",
@@ -106,7 +128,7 @@ pub(super) fn identity(
             ),
             error => format!("invalid private key: {error}"),
         };
-        ConfigError::file(key, problem)
+        ConfigError::file(files.key.path(), problem)
     })
 }
 
@@ -143,8 +165,9 @@ fn verify_without_roots(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), 
 }
 
 /// Returns the certificates in a file; there is at least one.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let certificates = CertificateDer::pem_slice_iter(&read(path)?)
+pub(super) fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+    let path = source.path();
+    let certificates = CertificateDer::pem_slice_iter(&read(source)?)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| ConfigError::file(path, "malformed PEM file"))?;
     if certificates.is_empty() {
@@ -154,8 +177,8 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     Ok(certificates)
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
-    let bytes = read(path)?;
+fn private_key(source: &Source) -> Result<PrivateKeyDer<'static>, ConfigError> {
+    let bytes = read(source)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| {
         let problem = match error {
             _ if String::from_utf8_lossy(&bytes).contains("ENCRYPTED") => {
@@ -167,10 +190,12 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, ConfigError> {
             // The parser's message may quote key material.
             _ => "malformed PEM file",
         };
-        ConfigError::file(path, problem)
+        ConfigError::file(source.path(), problem)
     })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    crate::secret_file::read(path).map_err(|error| ConfigError::file(path, error))
+fn read(source: &Source) -> Result<Vec<u8>, ConfigError> {
+    source
+        .read()
+        .map_err(|error| ConfigError::file(source.path(), error))
 }

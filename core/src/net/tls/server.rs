@@ -2,9 +2,10 @@
 
 use super::client::server_name;
 use super::diagnostics::describe_certificate_error;
-use super::pem::{self, CertUsage, ConfigError};
+use super::pem::{self, CertUsage, ConfigError, IdentityFiles};
 use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
+use crate::secret_file::Source;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::UnixTime;
@@ -13,15 +14,13 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{Error, ServerConfig};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The PEM files of a TLS server.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ServerFiles {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
+    pub(crate) identity: IdentityFiles,
     pub(crate) clients: Option<ClientVerification>,
 }
 
@@ -31,7 +30,7 @@ impl ServerFiles {
             Some(clients) => clients.verifier()?,
             None => WebPkiClientVerifier::no_client_auth(),
         };
-        let identity = pem::identity(&self.certificate, &self.key, CertUsage::Server)?;
+        let identity = pem::identity(&self.identity, CertUsage::Server)?;
         let not_after = identity.cert.iter().filter_map(pem::not_after).min();
         let mut config = ServerConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
@@ -50,18 +49,18 @@ impl ServerFiles {
     /// and dials `address`, or one that this node dials.
     pub(crate) fn verify_as_peer(
         &self,
-        root_certs: Option<&Path>,
+        root_certs: Option<&Source>,
         address: &str,
     ) -> Result<(), ConfigError> {
         let rejected = |reason: String| {
             let problem = format!("peers would reject this certificate: {reason}");
-            ConfigError::file(&self.certificate, problem)
+            ConfigError::file(self.identity.certificate.path(), problem)
         };
         let describe = |error| match error {
             Error::InvalidCertificate(error) => rejected(describe_certificate_error(&error)),
             error => rejected(error.to_string()),
         };
-        let chain = pem::certificates(&self.certificate)?;
+        let chain = pem::certificates(&self.identity.certificate)?;
         let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
         let roots = Arc::new(pem::trusted_roots(root_certs)?);
@@ -81,9 +80,9 @@ impl ServerFiles {
 }
 
 /// How client certificates are verified.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ClientVerification {
-    pub(crate) root_certs: PathBuf,
+    pub(crate) root_certs: Source,
     /// Whether clients without a certificate are rejected.
     pub(crate) required: bool,
 }
@@ -97,7 +96,7 @@ impl ClientVerification {
         }
         match builder.build() {
             Ok(verifier) => Ok(Arc::new(Bounded(verifier))),
-            Err(error) => Err(ConfigError::file(&self.root_certs, error)),
+            Err(error) => Err(ConfigError::file(self.root_certs.path(), error)),
         }
     }
 }
@@ -118,8 +117,8 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     pub(crate) fn new(files: ServerFiles) -> Result<Self, ConfigError> {
         let root_certs = files.clients.iter().map(|clients| &clients.root_certs);
-        let paths = root_certs.chain([&files.certificate, &files.key]);
-        let tls = Arc::new(Reloader::new(Loaded::read(paths, || files.load())?));
+        let sources = root_certs.chain(files.identity.sources());
+        let tls = Arc::new(Reloader::new(Loaded::read(sources, || files.load())?));
         let files = Arc::new(files);
         Ok(Self { files, tls })
     }
