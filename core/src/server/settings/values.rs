@@ -1,5 +1,6 @@
 //! Parsing and formatting of setting values.
 
+use crate::sys::fs::absolute;
 use fairlock_engine::secret::Secret;
 use fairlock_protocol::Millis;
 use std::path::PathBuf;
@@ -33,6 +34,8 @@ pub(in crate::server) trait SettingValue: Sized {
     fn read(text: &str) -> Result<Self, &'static str>;
     /// Formats the value so that `read` accepts it.
     fn show(&self) -> Option<String>;
+    /// Makes a path absolute. Other values stay as they are.
+    fn make_absolute(&mut self) {}
 }
 
 impl SettingValue for String {
@@ -55,6 +58,9 @@ impl SettingValue for PathBuf {
     }
     fn show(&self) -> Option<String> {
         Some(self.display().to_string())
+    }
+    fn make_absolute(&mut self) {
+        *self = absolute(self);
     }
 }
 
@@ -222,5 +228,10 @@ impl<T: SettingValue> SettingValue for Option<T> {
     }
     fn show(&self) -> Option<String> {
         self.as_ref().and_then(T::show)
+    }
+    fn make_absolute(&mut self) {
+        if let Some(value) = self {
+            value.make_absolute();
+        }
     }
 }
