@@ -132,22 +132,21 @@ pub(super) fn identity(
     })
 }
 
-/// Returns a certificate's expiry time in seconds since the Unix epoch.
+/// Returns a certificate's expiry time in seconds since the Unix epoch, or `None` if it is malformed.
 #[cfg(feature = "server")]
 pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
-    // rustls exposes this field only in the error for an expired certificate.
-    let far_future = UnixTime::since_unix_epoch(std::time::Duration::MAX);
-    match verify_without_roots(certificate, far_future) {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(not_after.as_secs())
-        }
-        _ => None,
-    }
+    use x509_cert::certificate::{CertificateInner, Raw};
+    use x509_cert::der::Decode;
+
+    // Like rustls, and unlike the default profile, `Raw` accepts an overlong serial number.
+    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+    let not_after = certificate.tbs_certificate().validity().not_after;
+    Some(not_after.to_unix_duration().as_secs())
 }
 
 /// Checks everything except the issuer, which only the peer can verify.
 fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String> {
-    match verify_without_roots(leaf, UnixTime::now()) {
+    match verify_without_roots(leaf) {
         Ok(()) | Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Ok(()),
         // The verifier requires `serverAuth`, which a client certificate does not need.
         Err(Error::InvalidCertificate(
@@ -158,8 +157,10 @@ fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String>
     }
 }
 
-fn verify_without_roots(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+fn verify_without_roots(leaf: &CertificateDer<'_>) -> Result<(), Error> {
     let leaf = ParsedCertificate::try_from(leaf)?;
+    let now = UnixTime::now();
+
     // Without an issuer there is no signature to verify, so no algorithms are needed.
     verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], now, &[])
 }
