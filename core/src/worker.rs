@@ -63,7 +63,8 @@ pub(crate) fn take_dropped_logs() -> u64 {
 /// Runs `action` once the queued loss callbacks and log records are delivered, or after a timeout.
 pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
     if LOSSES.is_idle() && LOGS.is_idle() {
-        return action();
+        action();
+        return;
     }
     // The time spent behind other flushes counts, so that their timeouts do not add up.
     let deadline = Instant::now() + FLUSH_TIMEOUT;
@@ -119,7 +120,9 @@ impl Worker {
 
     pub(crate) fn push(&'static self, action: impl FnOnce() + Send + 'static) {
         // If the process is out of threads, a late renewal is better than an unreported loss.
-        self.try_push(Box::new(action)).unwrap_or_else(run);
+        if let Err(action) = self.try_push(Box::new(action)) {
+            run(action);
+        }
     }
 
     /// Gives `action` back if the thread cannot be started.
@@ -179,7 +182,8 @@ impl Worker {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let busy = |queue: &mut ActionQueue| queue.state == ThreadState::Busy;
         let woken = self.condvar().wait_timeout_while(queue, timeout, busy);
-        woken.unwrap_or_else(PoisonError::into_inner).0.flushing -= 1;
+        let (mut queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        queue.flushing -= 1;
     }
 
     fn try_join(&self) -> bool {
@@ -204,7 +208,8 @@ impl Worker {
     }
 
     fn condvar(&self) -> &Condvar {
-        &self.shared.get_or_init(Default::default).1
+        let (_, condvar) = self.shared.get_or_init(Default::default);
+        condvar
     }
 }
 

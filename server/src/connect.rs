@@ -53,24 +53,24 @@ impl ConnectionOptions {
             .connect_timeout(NODE_CONNECT_TIMEOUT)
             .retry_for(NODE_CONNECT_TIMEOUT)
             .follow_redirects(FollowRedirects::Listed);
-        if let Some(secret) = list.secret.filter(|_| self.secret_file.is_none()) {
+        if self.secret_file.is_none()
+            && let Some(secret) = list.secret
+        {
             builder = builder.secret(secret);
         }
         Ok(builder.build()?)
     }
 
     pub(crate) fn addresses(&self) -> Result<Vec<String>, Failure> {
-        Ok(self
-            .server_list()?
-            .addresses
-            .iter()
-            .map(ToString::to_string)
-            .collect())
+        let list = self.server_list()?;
+        Ok(list.addresses.iter().map(ToString::to_string).collect())
     }
 
     fn server_list(&self) -> Result<ServerList, Failure> {
-        let default = || limits::DEFAULT_ADDRESS.to_owned();
-        Ok(parse_servers(&[self.servers()?.unwrap_or_else(default)])?)
+        let servers = self
+            .servers()?
+            .unwrap_or_else(|| limits::DEFAULT_ADDRESS.to_owned());
+        Ok(parse_servers(&[servers])?)
     }
 
     /// Returns `--servers`, or else `FAIRLOCK_SERVERS`, which may contain a secret.
@@ -140,7 +140,11 @@ fn connection_reporter() -> impl Fn(&LogRecord) {
                 Some(messages) => messages.push(record.message.clone()),
                 None => report(&record.message),
             },
-            "connected" | "reconnected" => postponed.take().into_iter().flatten().for_each(report),
+            "connected" | "reconnected" => {
+                for message in postponed.take().unwrap_or_default() {
+                    report(message);
+                }
+            }
             _ => {}
         }
     }
@@ -151,12 +155,9 @@ pub(crate) fn enclosing_tokens() -> String {
     if std::env::var_os("FAIRLOCK_KEY").is_none() {
         return String::new();
     }
-    let lists = ["FAIRLOCK_OUTER_TOKENS", "FAIRLOCK_TOKENS"].map(std::env::var);
-    lists
-        .map(Result::unwrap_or_default)
-        .join(" ")
-        .trim()
-        .to_owned()
+    let outer = std::env::var("FAIRLOCK_OUTER_TOKENS").unwrap_or_default();
+    let inner = std::env::var("FAIRLOCK_TOKENS").unwrap_or_default();
+    format!("{outer} {inner}").trim().to_owned()
 }
 
 /// Returns whether enclosing `fairlock run` commands among `holders` block a request for `mode`.
@@ -224,13 +225,13 @@ impl LockOptions {
                 .value(value)
         };
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
-        match self.wait() {
+        let acquire = match self.wait() {
             // Unlike `try_acquire`, this yields an error that names the holder.
             Wait::No => acquire.deadline(Instant::now()),
             Wait::For(time) => acquire.wait(time.duration()),
             Wait::Forever => acquire,
-        }
-        .submit(done)
+        };
+        acquire.submit(done)
     }
 
     fn configure(
@@ -240,16 +241,15 @@ impl LockOptions {
         renewal: Renewal,
         release_after_disconnect: Option<Duration>,
     ) -> Acquire {
-        let acquire = acquire.lease(self.lease).min_hold(self.min_hold);
-        let acquire = match mode.limit {
-            Some(limit) => acquire.limit(limit).weight(mode.weight.unwrap_or(1)),
-            None if mode.shared => acquire.shared(),
-            None => acquire,
-        };
-        let acquire = match release_after_disconnect {
-            Some(delay) => acquire.release_after_disconnect(delay),
-            None => acquire,
-        };
+        let mut acquire = acquire.lease(self.lease).min_hold(self.min_hold);
+        if let Some(limit) = mode.limit {
+            acquire = acquire.limit(limit).weight(mode.weight.unwrap_or(1));
+        } else if mode.shared {
+            acquire = acquire.shared();
+        }
+        if let Some(delay) = release_after_disconnect {
+            acquire = acquire.release_after_disconnect(delay);
+        }
         match renewal {
             Renewal::Off => acquire,
             Renewal::Unlimited => acquire.keep_alive(),
@@ -282,11 +282,13 @@ pub(crate) fn any_of(keys: &[KeyArg]) -> String {
 /// Prints the awaited key and, if the user may inspect it, the position and the oldest holder.
 /// Blocks neither the caller nor the client.
 pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
-    let (client, keys) = (client.clone(), keys.to_vec());
+    let client = client.clone();
+    let keys = keys.to_vec();
     let print = move || {
+        let is_awaited = keys.len() == 1;
         let described = keys
             .iter()
-            .find_map(|key| describe_wait(&client, key.bytes(), keys.len() == 1));
+            .find_map(|key| describe_wait(&client, key.bytes(), is_awaited));
         let described = described.unwrap_or_else(|| any_of(&keys));
         report(format_args!("waiting for lock {described}"));
     };
@@ -307,7 +309,8 @@ fn describe_wait(client: &Client, key: &[u8], is_awaited: bool) -> Option<String
         // The queue is very long, or several commands have the same `--name`.
         _ => {}
     }
-    if let Some(holder) = client.holders(key, 1).block().ok()?.first.first() {
+    let holders = client.holders(key, 1).block().ok()?;
+    if let Some(holder) = holders.first.first() {
         text += &format!(", held by {}", holder.describe_holder());
     }
     Some(text)

@@ -104,7 +104,10 @@ impl Acquire<Lock> {
         body: impl AsyncFnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.await?;
-        lock.check().inspect_err(|_| lock.discard())?;
+        if let Err(error) = lock.check() {
+            lock.discard();
+            return Err(error.into());
+        }
         let result = body(&lock).await;
         let finished = lock.finish().await;
         let value = result?;

@@ -283,7 +283,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn release(&self, key: impl AsRef<[u8]>, token: Token) -> Call<bool> {
-        self.release_token(key, token, false)
+        let force = false;
+        self.release_token(key, token, force)
     }
 
     /// Like `release`. With `force`, it also ends the grant's `min_hold`.
@@ -556,18 +557,20 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn handoff(&self, address: &str) -> Call<()> {
-        let command = Command::Members(Some(MemberChange::Handoff(address.to_owned())));
-        let command = Address::parse(address).map(|_| command);
+        let change = MemberChange::Handoff(address.to_owned());
+        let command = Address::parse(address).map(|_| Command::Members(Some(change)));
         Call::new(self.handle(), command, |_, _| ())
     }
 
     fn change_members(&self, change: Option<MemberChange<&str>>) -> Call<Vec<Member>> {
-        let mut command = Ok(Command::Members(
-            change.map(|change| change.map(str::to_owned)),
-        ));
-        if let Some(MemberChange::Add(address) | MemberChange::Remove(address)) = change {
-            command = Address::parse(address).and(command);
-        }
+        let checked = match change {
+            Some(MemberChange::Add(address) | MemberChange::Remove(address)) => {
+                Address::parse(address).map(drop)
+            }
+            _ => Ok(()),
+        };
+        let change = change.map(|change| change.map(str::to_owned));
+        let command = checked.and(Ok(Command::Members(change)));
         Call::new(self.handle(), command, |outcome, _| match outcome {
             CallOutcome::Members(members) => members,
             other => unreachable!("members returned {other:?}"),
@@ -769,7 +772,8 @@ impl ClientBuilder {
     /// ```
     pub fn build(self) -> Result<Client, Error> {
         let group = self.group.clone();
-        let client = Client(Arc::new(ClientInner::new(self.load()?, group)));
+        let config = self.load()?;
+        let client = Client(Arc::new(ClientInner::new(config, group)));
         client.handle()?;
         Ok(client)
     }

@@ -119,7 +119,10 @@ impl Client {
         body: impl FnOnce(&Lock) -> Result<R, E>,
     ) -> Result<R, E> {
         let lock = self.acquire_with(key, options)?;
-        lock.check().inspect_err(|_| lock.0.discard())?;
+        if let Err(error) = lock.check() {
+            lock.0.discard();
+            return Err(error.into());
+        }
         let result = body(&lock);
         let finished = lock.finish();
         let value = result?;
@@ -477,7 +480,11 @@ impl Election {
     pub fn observe(&self) -> impl Iterator<Item = Result<Option<Leader>, Error>> + use<> {
         let mut observer = Some(self.0.observe());
         std::iter::from_fn(move || {
-            Some(block(observer.as_mut()?.recv()).inspect_err(|_| observer = None))
+            let result = block(observer.as_mut()?.recv());
+            if result.is_err() {
+                observer = None;
+            }
+            Some(result)
         })
     }
 }

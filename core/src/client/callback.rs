@@ -22,13 +22,16 @@ pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> Los
 pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> OnLog {
     let callback = Arc::new(DropGuard(Some(callback)));
     Arc::new(move |record| {
-        let (callback, record) = (callback.clone(), record.clone());
-        worker::log_within(record.queue_limit(worker::MAX_QUEUED_LOGS), move || {
+        let limit = record.queue_limit(worker::MAX_QUEUED_LOGS);
+        let callback = callback.clone();
+        let record = record.clone();
+        worker::log_within(limit, move || {
             let Some(callback) = &callback.0 else { return };
             callback(&record);
-            match worker::take_dropped_logs() {
-                0 => {}
-                count => callback(&LogRecord::dropped(count)),
+
+            let dropped = worker::take_dropped_logs();
+            if dropped > 0 {
+                callback(&LogRecord::dropped(dropped));
             }
         });
         Box::new(())

@@ -83,10 +83,12 @@ impl LoadedConfig {
 
     /// Returns the secret as it was when the client was built.
     pub(super) fn secret(&self) -> Option<Vec<u8>> {
-        match &self.client.secret {
-            Some(SecretSource::Fixed(secret)) => Some(secret.clone()),
-            _ => Some(self.secret_file.as_ref()?.1.value.clone()),
+        if let Some(SecretSource::Fixed(secret)) = &self.client.secret {
+            return Some(secret.clone());
         }
+
+        let (_, loaded) = self.secret_file.as_ref()?;
+        Some(loaded.value.clone())
     }
 
     /// Returns the client's name. The default differs in a forked child.

@@ -7,7 +7,7 @@ use fairlock_session::{Micros, Timestamp};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -49,7 +49,8 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
     poll_fn(|cx| {
         let deadline = shared.with(|state, now| {
             state.poll_input(cx, buffer, now);
-            if std::mem::take(&mut timeouts_due) {
+            if timeouts_due {
+                timeouts_due = false;
                 state.session.handle_timeout(now);
             }
             state.finish_iteration(armed, now)
@@ -68,7 +69,8 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
         if wake_at + TIMER_SLACK < timer.deadline() {
             timer.as_mut().reset(wake_at);
         }
-        timer.as_mut().poll(cx).map(|()| true)
+        ready!(timer.as_mut().poll(cx));
+        Poll::Ready(true)
     })
     .await
 }

@@ -1,7 +1,7 @@
 //! The clients that end with a process, or with a worker thread of Node.js.
 
 use super::runtime;
-use super::state::{ClientState, SharedClient};
+use super::state::SharedClient;
 use crate::sys::fork::PerProcess;
 use fairlock_session::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
@@ -22,11 +22,13 @@ impl ClientGroup {
         // The channel closes when the last busy session has ended.
         let (sender, receiver) = mpsc::channel::<()>();
         for shared in sessions.iter().filter_map(Weak::upgrade) {
-            let is_busy = |state: &mut ClientState, _| {
-                let session = &state.session;
-                (!state.finished).then(|| session.in_flight() > 0 || session.lock_count() > 0)
-            };
-            let Some(is_busy) = shared.with(is_busy).flatten() else {
+            let is_busy = shared.with(|state, _| {
+                if state.finished {
+                    return None;
+                }
+                Some(state.session.in_flight() > 0 || state.session.lock_count() > 0)
+            });
+            let Some(is_busy) = is_busy.flatten() else {
                 continue;
             };
             let sender = is_busy.then(|| sender.clone());

@@ -245,10 +245,8 @@ fn spawn_session(config: &LoadedConfig) -> io::Result<Arc<SharedClient>> {
     let session_config = config
         .client
         .session(ClientId(id), seed, config.name(), config.secret());
-    let shared = SharedClient::new(
-        Session::new(session_config, Timestamp(clock::now())),
-        config,
-    );
+    let session = Session::new(session_config, Timestamp(clock::now()));
+    let shared = SharedClient::new(session, config);
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)
 }

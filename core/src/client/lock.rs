@@ -101,10 +101,12 @@ impl Lock {
     #[doc(hidden)]
     pub fn handle_collected(&self) -> Option<&'static str> {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
-        Some(match self.0.handle.handle_collected(self.0.id)? {
-            true => "it stays held and is still being renewed",
-            false => "it is not being renewed, and stays held until its lease expires",
-        })
+        let renews = self.0.handle.handle_collected(self.0.id)?;
+        if renews {
+            Some("it stays held and is still being renewed")
+        } else {
+            Some("it is not being renewed, and stays held until its lease expires")
+        }
     }
 
     /// Returns the locked key, without the client's namespace. For a set, this is the first key.
@@ -339,14 +341,11 @@ impl Lock {
     pub fn wait_for_end<T: Send + 'static>(&self, convert: fn(Option<Error>) -> T) -> Call<T> {
         // Unlike other calls, this one must not keep the lock alive, or it would wait for itself.
         let command = Ok(Command::WaitLost { lock: self.0.id });
-        Call::new(
-            Ok(self.0.handle.clone()),
-            command,
-            move |outcome, _| match outcome {
-                CallOutcome::Ended(loss) => convert(loss),
-                other => unreachable!("wait_lost returned {other:?}"),
-            },
-        )
+        let handle = Ok(self.0.handle.clone());
+        Call::new(handle, command, move |outcome, _| match outcome {
+            CallOutcome::Ended(loss) => convert(loss),
+            other => unreachable!("wait_lost returned {other:?}"),
+        })
     }
 
     /// Calls `callback` once when the lock is lost, or immediately if it already is.

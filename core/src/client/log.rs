@@ -18,7 +18,8 @@ fn has_subscriber() -> bool {
 }
 
 pub(super) fn trace(record: &LogRecord) {
-    let (event, server, message) = (record.event, record.server.as_deref(), &record.message);
+    let event = record.event;
+    let message = &record.message;
     // The program would otherwise hang, or lose its locks in a failover, without a visible reason.
     let is_essential = matches!(
         event,
@@ -27,6 +28,7 @@ pub(super) fn trace(record: &LogRecord) {
     if is_essential && record.level == LogLevel::Warn && !has_subscriber() {
         let _ = writeln!(io::stderr(), "fairlock: {message}");
     }
+    let server = record.server.as_deref();
     let key = record.key.as_deref().map(String::from_utf8_lossy);
     let key = key.as_deref();
     // A string, because many JSON parsers round numbers above 2^53.

@@ -46,8 +46,9 @@ impl RuntimeSlot {
         // Waiting on a channel of `std` would allocate a thread handle that valgrind reports as lost.
         let (started_tx, started_rx) = oneshot::channel();
         self.thread = Some(thread::spawn("fairlock", move || run(started_tx))?);
-        let started = block(async { Ok(started_rx.await) }).map_err(io::Error::other)?;
-        let runtime = Arc::new(started.map_err(io::Error::other)??);
+        let received = block(async { Ok(started_rx.await) }).map_err(io::Error::other)?;
+        let started = received.map_err(io::Error::other)?;
+        let runtime = Arc::new(started?);
         self.runtime = Arc::downgrade(&runtime);
         Ok(runtime)
     }
@@ -60,7 +61,10 @@ fn run(started: oneshot::Sender<io::Result<Runtime>>) {
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return drop(started.send(Err(error))),
+        Err(error) => {
+            let _ = started.send(Err(error));
+            return;
+        }
     };
     let (stop_tx, stop_rx) = oneshot::channel();
     let _ = started.send(Ok(Runtime {

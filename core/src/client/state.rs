@@ -6,7 +6,7 @@
 use super::callback::{self, LostCallback};
 use super::config::{LoadedConfig, read_secret};
 use super::log::{self, OnLog};
-use crate::net::{ConnectionError, Dialer, Transport, connection_error};
+use crate::net::{Address, ConnectionError, Dialer, Transport, connection_error};
 use crate::reload::Reloader;
 use crate::secret_file::Source;
 use crate::sys::{clock, fork};
@@ -103,7 +103,8 @@ impl SharedClient {
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
-        let (logs, actions) = (mem::take(&mut state.logs), mem::take(&mut state.deferred));
+        let logs = mem::take(&mut state.logs);
+        let actions = mem::take(&mut state.deferred);
         let on_log = (!logs.is_empty()).then(|| state.on_log.clone());
         drop(state);
         // Records are queued first, because a caller may exit as soon as its call completes.
@@ -257,24 +258,36 @@ impl ClientState {
     pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
         self.driver.clone_from(cx.waker());
         self.drain_events();
-        let connected = self.transports.len();
+        self.poll_dials(cx, now);
+        self.poll_transports(cx, buffer, now);
+    }
+
+    fn poll_dials(&mut self, cx: &mut Context<'_>, now: Timestamp) {
+        let connected_before = self.transports.len();
         self.dials.retain(|&connection, dial| {
-            match poll_dial(dial, cx) {
-                Poll::Pending => return true,
-                Poll::Ready(Ok(transport)) => {
+            let Poll::Ready(result) = poll_dial(dial, cx) else {
+                return true;
+            };
+
+            match result {
+                Ok(transport) => {
                     self.transports.insert(connection, transport);
                     if let Some((_, secret)) = &self.secret_file {
                         self.session.set_secret(&secret.get());
                     }
                     self.session.handle_connected(connection, now);
                 }
-                Poll::Ready(Err(error)) => self.session.handle_disconnected(connection, error, now),
+                Err(error) => self.session.handle_disconnected(connection, error, now),
             }
             false
         });
-        if self.transports.len() > connected {
+
+        if self.transports.len() > connected_before {
             self.log_reload_errors();
         }
+    }
+
+    fn poll_transports(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
         for (&connection, transport) in &mut self.transports {
             // Tokio's cooperative budget bounds this loop.
             while let Poll::Ready(result) = poll_read(transport, buffer, cx) {
@@ -290,11 +303,11 @@ impl ClientState {
     }
 
     fn log_reload_errors(&mut self) {
-        let secret = self
+        let secret_error = self
             .secret_file
             .as_ref()
             .and_then(|(_, secret)| secret.status()?.error);
-        for error in secret.into_iter().chain(self.dialer.reload_error()) {
+        for error in secret_error.into_iter().chain(self.dialer.reload_error()) {
             let message = format!("{error}; using the previous contents");
             let record = LogRecord::new(LogLevel::Warn, "reload_failed", &message);
             self.handle_event(ClientEvent::Log(record));
@@ -350,18 +363,8 @@ impl ClientState {
                 address,
                 rotation,
             } => {
-                let (dialer, secret_file) = (self.dialer.clone(), self.secret_file.clone());
-                let timeout = self.reload_timeout;
-                let dial = async move {
-                    dialer.reload(timeout).await;
-                    let transport = dialer.dial(&address, rotation).await?;
-                    if let Some((source, secret)) = secret_file {
-                        let read = move || read_secret(&source);
-                        secret.reload_in_background(false, timeout, read).await;
-                    }
-                    Ok(transport)
-                };
-                self.dials.insert(connection, Box::pin(dial));
+                let dial = self.dial(address, rotation);
+                self.dials.insert(connection, dial);
                 self.wake_driver();
             }
             ClientEvent::Close { connection, reset } => {
@@ -391,6 +394,25 @@ impl ClientState {
                 self.wake_driver();
             }
         }
+    }
+
+    /// Returns a future that connects to `address`, and reloads the files that have changed.
+    fn dial(&self, address: Address, rotation: usize) -> PendingDial {
+        let dialer = self.dialer.clone();
+        let secret_file = self.secret_file.clone();
+        let timeout = self.reload_timeout;
+
+        Box::pin(async move {
+            dialer.reload(timeout).await;
+            let transport = dialer.dial(&address, rotation).await?;
+
+            if let Some((source, secret)) = secret_file {
+                let force = false;
+                let read = move || read_secret(&source);
+                secret.reload_in_background(force, timeout, read).await;
+            }
+            Ok(transport)
+        })
     }
 }
 

@@ -86,7 +86,8 @@ impl Dialer {
     pub(crate) async fn reload(&self, timeout: Duration) {
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
-            tls.reload_in_background(false, timeout, || Ok(())).await;
+            let force = false;
+            tls.reload_in_background(force, timeout, || Ok(())).await;
         }
     }
 
@@ -160,12 +161,13 @@ impl Dialer {
         deadline: Instant,
     ) -> Result<Box<dyn Transport>, ConnectionError> {
         rotate(&mut ips, rotation);
+        let time_per_ip = (deadline - Instant::now()) / ips.len().max(1) as u32;
+        let delay = ATTEMPT_DELAY.min(time_per_ip).min(self.fallback_delay());
+
         let connect = |ip| async move {
             let result = self.connect(address, ip, deadline).await;
             result.map_err(|error| error.map_message(|text| format!("{ip}: {text}")))
         };
-        let share = (deadline - Instant::now()) / ips.len().max(1) as u32;
-        let delay = ATTEMPT_DELAY.min(share).min(self.fallback_delay());
         let attempts = ips.into_iter().map(connect).collect();
         first_success(attempts, delay).await.map_err(|errors| {
             let error = errors.into_iter().reduce(ConnectionError::merge);
@@ -213,7 +215,8 @@ async fn first_success<T, E>(
     delay: Duration,
 ) -> Result<T, Vec<E>> {
     let mut waiting = attempts.into_iter();
-    let (mut running, mut errors) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut errors = Vec::new();
     loop {
         running.extend(waiting.next().map(Box::pin));
         if running.is_empty() {
@@ -233,7 +236,7 @@ async fn first_success<T, E>(
                 drop(running.remove(index));
                 errors.push(error);
             }
-            Err(_) => {}
+            Err(_elapsed) => {}
         }
     }
 }

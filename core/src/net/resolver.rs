@@ -64,7 +64,7 @@ impl Resolver {
             .get(address)
             .and_then(|entry| entry.pending_since);
         if let Some(since) = pending_since {
-            drop(timeout_at(since + fallback_delay, self.latest(address)).await);
+            let _ = timeout_at(since + fallback_delay, self.latest(address)).await;
         }
         let cache = cache
             .wait_for(|cache| is_finished(cache, address) || cache[address].is_resolved())
@@ -102,8 +102,13 @@ impl Resolver {
         if !due {
             return;
         }
-        let (lookup, cache, name) = (self.lookup, self.cache.clone(), address.clone());
-        let run = move || finish_lookup(&cache, &name, delay_forks(|| lookup(name.as_str())));
+        let lookup = self.lookup;
+        let cache = self.cache.clone();
+        let name = address.clone();
+        let run = move || {
+            let result = delay_forks(|| lookup(name.as_str()));
+            finish_lookup(&cache, &name, result);
+        };
         if let Err(error) = thread::spawn("fairlock-dns", run) {
             finish_lookup(&self.cache, address, Err(error));
         }

@@ -45,7 +45,11 @@ pub(super) fn is_wall_clock_plausible() -> bool {
 /// Maps the fraction of the current second to the lower half of the token counter, so that a node
 /// that reuses a term after losing its term file is unlikely to repeat tokens.
 pub(super) fn first_token_counter() -> u32 {
-    ((u64::from(unix_time().subsec_nanos()) << 27) / 1_000_000_000) as u32
+    const HALF_COUNTER_BITS: u32 = 27;
+    const NANOS_PER_SECOND: u64 = 1_000_000_000;
+
+    let nanos = u64::from(unix_time().subsec_nanos());
+    ((nanos << HALF_COUNTER_BITS) / NANOS_PER_SECOND) as u32
 }
 
 pub(super) fn unix_time() -> Duration {

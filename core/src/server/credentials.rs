@@ -91,7 +91,6 @@ impl Credentials {
     ///
     /// They are read in turn, because secrets and users are validated against each other.
     pub(super) async fn reload(self: &Arc<Self>, force: bool) {
-        let timeout = RELOAD_TIMEOUT;
         let has_peers = self.settings.peers.is_some();
         for (secrets, source) in [
             (&self.secrets, &self.files.secret),
@@ -101,18 +100,29 @@ impl Credentials {
                 let this = self.clone();
                 let for_peers = has_peers && Arc::ptr_eq(secrets, &self.peer_secrets);
                 let read = move || this.read_checked(&source, for_peers);
-                secrets.reload_in_background(force, timeout, read).await;
+                secrets
+                    .reload_in_background(force, RELOAD_TIMEOUT, read)
+                    .await;
             }
         }
         if let Some(source) = self.files.admin_secret.clone() {
-            let (secrets, read) = (&self.admin_secrets, move || read(&source));
-            secrets.reload_in_background(force, timeout, read).await;
+            let read = move || read(&source);
+            self.admin_secrets
+                .reload_in_background(force, RELOAD_TIMEOUT, read)
+                .await;
         }
         if let Some(source) = self.files.users.clone() {
             let this = self.clone();
             let read = move || this.read_users(&source).map(Some);
-            self.users.reload_in_background(force, timeout, read).await;
+            self.users
+                .reload_in_background(force, RELOAD_TIMEOUT, read)
+                .await;
         }
+        self.reload_tls(force).await;
+    }
+
+    /// Reloads the TLS files, unless peers would reject the new certificate.
+    async fn reload_tls(self: &Arc<Self>, force: bool) {
         let this = self.clone();
         let check = move || match &this.files.tls {
             Some(tls) => tls.check_own_certificate(),
@@ -120,11 +130,13 @@ impl Credentials {
         };
         if let Some(acceptor) = &self.acceptor {
             acceptor
-                .reload_in_background(force, timeout, check.clone())
+                .reload_in_background(force, RELOAD_TIMEOUT, check.clone())
                 .await;
         }
         if let Some(connector) = &self.connector {
-            connector.reload_in_background(force, timeout, check).await;
+            connector
+                .reload_in_background(force, RELOAD_TIMEOUT, check)
+                .await;
         }
     }
 
@@ -135,24 +147,8 @@ impl Credentials {
         if for_peers {
             check_peer_secrets(&self.settings, &secrets)
                 .map_err(|problem| invalid(path, problem))?;
-        }
-        let in_use = for_peers.then(|| self.peer_secrets());
-        // Peers presumably still have the current value. Unless each side accepts what the other
-        // presents, this node would be cut off, which in priority mode is a split brain. The rule
-        // is symmetric, so every change can be undone.
-        let problem = match in_use.as_deref() {
-            Some([presented, ..]) if !secrets.contains(presented) => {
-                Some("the secret that this node presents to its peers is missing")
-            }
-            Some(accepted) if !accepted.contains(&secrets[0]) => {
-                Some("peers may not accept the new first line")
-            }
-            _ => None,
-        };
-        if let Some(problem) = problem {
-            let steps = "add the new secret as the second line on every node, then move it to the \
-                         first, and only then remove the old one";
-            return Err(invalid(path, format!("{problem}; {steps}")));
+            check_rotation(&self.peer_secrets(), &secrets)
+                .map_err(|problem| invalid(path, problem))?;
         }
         for user in self.users.get().unwrap_or_default() {
             let is_login = |secret| users::is_login(secret, user.name(), user.credentials());
@@ -190,8 +186,9 @@ impl Credentials {
             ("tls_cert", self.acceptor.as_ref().and_then(|a| a.status())),
             ("tls_ca", self.connector.as_ref().and_then(|c| c.status())),
         ];
-        let reloadable = |(setting, status): (_, Option<_>)| Some((setting, status?));
-        all.into_iter().filter_map(reloadable).collect()
+        all.into_iter()
+            .filter_map(|(setting, status)| Some((setting, status?)))
+            .collect()
     }
 
     pub(super) fn check_permissions(&self) {
@@ -265,6 +262,28 @@ fn check_peer_secrets(settings: &Settings, secrets: &[Secret]) -> Result<(), Str
     Ok(())
 }
 
+/// Refuses to replace the peer secrets `in_use` with `new` if that could cut this node off.
+///
+/// Peers presumably still have the current value. Unless each side accepts what the other presents,
+/// this node would be cut off, which in priority mode is a split brain. The rule is symmetric, so
+/// every change can be undone.
+fn check_rotation(in_use: &[Secret], new: &[Secret]) -> Result<(), String> {
+    let problem = if in_use
+        .first()
+        .is_some_and(|presented| !new.contains(presented))
+    {
+        "the secret that this node presents to its peers is missing"
+    } else if !in_use.contains(&new[0]) {
+        "peers may not accept the new first line"
+    } else {
+        return Ok(());
+    };
+
+    let steps = "add the new secret as the second line on every node, then move it to the first, \
+                 and only then remove the old one";
+    Err(format!("{problem}; {steps}"))
+}
+
 fn server_secrets(shared: &Reloader<Vec<Secret>>, peers: &Reloader<Vec<Secret>>) -> ServerSecrets {
     let shared = shared.get().into_iter().map(|secret| ("secret", secret));
     let peers = peers.get().into_iter();
@@ -290,7 +309,8 @@ fn invalid(path: &Path, problem: impl ToString) -> ServerError {
 /// Logs a warning if all local users can access a file that contains credentials.
 pub fn warn_if_world_accessible(kind: &str, path: &Path) {
     if let Some(mode) = sys::server::mode_if_world_accessible(path) {
-        let (path, mode) = (path.display(), format!("{mode:o}"));
+        let path = path.display();
+        let mode = format!("{mode:o}");
         tracing::warn!(kind, %path, %mode, "credentials file is accessible to all local users");
     }
 }

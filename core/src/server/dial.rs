@@ -21,15 +21,19 @@ pub(super) async fn resolve_peers(
     dialer: &Arc<Dialer>,
     members: &Membership,
 ) -> Vec<(Address, Vec<SocketAddr>)> {
-    let mut lookups = JoinSet::new();
-    for address in members
+    let addresses = members
         .peers()
-        .filter_map(|peer| Address::parse(members.address(peer)?).ok())
-    {
+        .filter_map(|peer| Address::parse(members.address(peer)?).ok());
+
+    let mut lookups = JoinSet::new();
+    for address in addresses {
         let dialer = dialer.clone();
         lookups.spawn(async move {
-            let ips = tokio::time::timeout(STARTUP_LOOKUP_TIMEOUT, dialer.resolve(&address)).await;
-            Some((address, ips.ok()?.ok()?))
+            let lookup = tokio::time::timeout(STARTUP_LOOKUP_TIMEOUT, dialer.resolve(&address));
+            let Ok(Ok(ips)) = lookup.await else {
+                return None;
+            };
+            Some((address, ips))
         });
     }
     lookups.join_all().await.into_iter().flatten().collect()

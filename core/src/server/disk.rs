@@ -64,13 +64,14 @@ impl JournalDisk {
 
         for queue in DiskQueue::BACKGROUND {
             let (jobs, receiver) = mpsc::sync_channel(1);
-            let (mut executor, sender) = (Executor::new(dir.clone()), sender.clone());
-            disk.threads
-                .push(sys::thread::spawn("fairlock-disk", move || {
-                    for job in receiver {
-                        let _ = sender.blocking_send(executor.run(job));
-                    }
-                })?);
+            let mut executor = Executor::new(dir.clone());
+            let sender = sender.clone();
+            let thread = sys::thread::spawn("fairlock-disk", move || {
+                for job in receiver {
+                    let _ = sender.blocking_send(executor.run(job));
+                }
+            })?;
+            disk.threads.push(thread);
             disk.queues.insert(queue, jobs);
         }
         disk.inline = Some(Executor::new(dir));
@@ -83,7 +84,10 @@ impl JournalDisk {
         let Some(jobs) = self.queues.get(&queue) else {
             return self.inline.as_mut().map(|executor| executor.run(job));
         };
-        jobs.try_send(job).err().map(|error| DiskCompletion {
+        let Err(error) = jobs.try_send(job) else {
+            return None;
+        };
+        Some(DiskCompletion {
             queue,
             result: Err(format!("disk thread failed: {error}")),
         })
@@ -164,17 +168,12 @@ impl DataDir {
         let error = directory_error(&journal);
         let mut names = Vec::new();
         // A dangling symbolic link must not look like a first start.
-        if !matches!(
-            if_exists(self.file(FileId::Term).symlink_metadata()),
-            Ok(None)
-        ) {
+        let term_file = if_exists(self.file(FileId::Term).symlink_metadata());
+        if !matches!(term_file, Ok(None)) {
             names.push(FileId::Term);
         }
-        for entry in if_exists(fs::read_dir(&journal))
-            .map_err(&error)?
-            .into_iter()
-            .flatten()
-        {
+        let entries = if_exists(fs::read_dir(&journal)).map_err(&error)?;
+        for entry in entries.into_iter().flatten() {
             let name = entry.map_err(&error)?.file_name();
             names.extend(name.to_str().and_then(FileId::parse));
         }
@@ -286,7 +285,8 @@ impl Executor {
             Some((_, file)) => file,
             None => File::options().append(true).open(self.dir.file(id))?,
         };
-        Ok(&mut self.open.insert((id, file)).1)
+        let (_, file) = self.open.insert((id, file));
+        Ok(file)
     }
 
     fn path(&self, operation: &FileOperation) -> PathBuf {

@@ -11,11 +11,11 @@ use super::{listener, log};
 use crate::client::runtime::block;
 use crate::sys::fork;
 use fairlock_engine::secret::Secret;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{io, mem};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// A lock server running on a background thread of this process.
@@ -317,7 +317,9 @@ impl ServerBuilder {
     /// configured file cannot be used. See [`ServerError`].
     pub async fn start(self) -> Result<Server, ServerError> {
         let (sender, started) = oneshot::channel();
-        let thread = ServerThread::spawn(self, move |view| drop(sender.send(view)))?;
+        let thread = ServerThread::spawn(self, move |view| {
+            let _ = sender.send(view);
+        })?;
         thread.into_server(started.await.ok())
     }
 
@@ -328,8 +330,11 @@ impl ServerBuilder {
     /// The same as for [`start`](Self::start).
     pub fn start_blocking(self) -> Result<Server, ServerError> {
         let (sender, started) = oneshot::channel();
-        let thread = ServerThread::spawn(self, move |view| drop(sender.send(view)))?;
-        thread.into_server(block(async { Ok(started.await.ok()) }).unwrap_or_default())
+        let thread = ServerThread::spawn(self, move |view| {
+            let _ = sender.send(view);
+        })?;
+        let view = block(async { Ok(started.await.ok()) }).unwrap_or_default();
+        thread.into_server(view)
     }
 }
 
@@ -363,7 +368,11 @@ impl ServerThread {
             commands,
             reloads,
         };
-        let log = (!builder.log_directly).then(log::deferred).flatten();
+        let log = if builder.log_directly {
+            None
+        } else {
+            log::deferred()
+        };
         let handle = crate::sys::thread::spawn("fairlock-node", move || {
             // Dropped last, so that joining after `stopped()` returns does not block.
             let _exit = exit;
@@ -394,12 +403,10 @@ impl ServerThread {
 
     fn request_stop(&mut self, command: DriverCommand) -> Result<(), ServerError> {
         if self.is_inherited() {
-            // These belong to the parent process.
-            std::mem::forget((
-                self.commands.take(),
-                self.handle.take(),
-                self.reload.clone(),
-            ));
+            // These belong to the parent process. The leaked clone keeps the channel open.
+            mem::forget(self.commands.take());
+            mem::forget(self.handle.take());
+            mem::forget(self.reload.clone());
             return Err(ServerError::Forked);
         }
         if let Some(commands) = self.commands.take() {

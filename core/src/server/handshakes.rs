@@ -67,8 +67,10 @@ impl Handshakes {
 
     /// Returns the oldest unanswered handshake, if there are at least `limit`.
     pub(super) fn oldest_at_limit(&self, limit: usize) -> Option<SocketId> {
-        let oldest = self.unanswered.first().copied();
-        oldest.filter(|_| self.unanswered.len() >= limit)
+        if self.unanswered.len() < limit {
+            return None;
+        }
+        self.unanswered.first().copied()
     }
 
     /// Queues a handshake whose ClientHello has arrived.
@@ -77,9 +79,10 @@ impl Handshakes {
     }
 
     fn queue(&mut self, is_peer: bool) -> &mut Queue {
-        match is_peer {
-            true => &mut self.peers,
-            false => &mut self.clients,
+        if is_peer {
+            &mut self.peers
+        } else {
+            &mut self.clients
         }
     }
 
@@ -116,7 +119,11 @@ impl Handshakes {
     /// Records whether a round has left work. Returns whether the node is overloaded, which lasts
     /// until the clients that gave up have had time to dial again.
     pub(super) fn end_round(&mut self, now: Time) -> bool {
-        self.backlog_since = self.has_work().then(|| self.backlog_since.unwrap_or(now));
+        if self.has_work() {
+            self.backlog_since.get_or_insert(now);
+        } else {
+            self.backlog_since = None;
+        }
         if let Some(since) = self.backlog_since
             && now >= since.after(BACKLOG_LIMIT)
         {

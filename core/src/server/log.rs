@@ -36,12 +36,14 @@ impl Subscriber for Deferred {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let (subscriber, metadata) = (self.0.clone(), event.metadata());
+        let subscriber = self.0.clone();
+        let metadata = event.metadata();
         let mut fields = OwnedFields::default();
         event.record(&mut fields);
         worker::log(move || {
             dispatcher::with_default(&subscriber, || {
-                if let count @ 1.. = worker::take_dropped_logs() {
+                let count = worker::take_dropped_logs();
+                if count > 0 {
                     tracing::error!(count, "log lines were dropped");
                 }
                 fields.emit(metadata, &subscriber);

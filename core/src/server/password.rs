@@ -65,22 +65,25 @@ impl PasswordWorkers {
         Self { permits, results }
     }
 
-    pub(super) fn submit(
-        &self,
-        PasswordCheck {
+    /// Starts a check. Its result reaches the node as [`Input::PasswordChecked`].
+    pub(super) fn submit(&self, check: PasswordCheck) {
+        let PasswordCheck {
             id,
             password,
             hashes,
-        }: PasswordCheck,
-    ) {
-        let (permits, results) = (self.permits.clone(), self.results.clone());
+        } = check;
+        let permits = self.permits.clone();
+        let results = self.results.clone();
         tokio::spawn(async move {
             let _permit = permits.acquire().await;
-            let check = move || {
-                let mut hashes = hashes.iter();
-                hashes.position(|hash| verify(password.as_bytes(), hash.as_bytes()))
+            let find_match = move || {
+                hashes
+                    .iter()
+                    .position(|hash| verify(password.as_bytes(), hash.as_bytes()))
             };
-            let matched = tokio::task::spawn_blocking(check).await.unwrap_or(None);
+            let matched = tokio::task::spawn_blocking(find_match)
+                .await
+                .unwrap_or(None);
             let _ = results.send(DriverCommand::Input(Input::PasswordChecked { id, matched }));
         });
     }

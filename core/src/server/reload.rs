@@ -61,7 +61,8 @@ impl ExpiryReminder {
 
 /// Replaces `last`, and returns the new value if it differs.
 fn changed<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
-    (mem::replace(last, current) != *last).then(|| last.clone())
+    let previous = mem::replace(last, current);
+    (previous != *last).then(|| last.clone())
 }
 
 /// The node must have been given the current `credentials`.
@@ -72,7 +73,8 @@ pub(super) async fn watch(
 ) {
     let mut reminder = ExpiryReminder::default();
     let mut logged = credentials.status();
-    let (mut secrets, mut peer_secrets) = (credentials.secrets.get(), credentials.peer_secrets());
+    let mut secrets = credentials.secrets.get();
+    let mut peer_secrets = credentials.peer_secrets();
     let mut users = credentials.users.get();
     let mut permission_check: Option<JoinHandle<()>> = None;
     loop {
@@ -98,13 +100,19 @@ pub(super) async fn watch(
         for input in inputs.into_iter().flatten() {
             let _ = commands.send(DriverCommand::Input(input));
         }
-        if (forced || status != logged) && permission_check.iter().all(JoinHandle::is_finished) {
+        // The check can hang on a file system, so only one runs at a time.
+        let is_checking = permission_check
+            .as_ref()
+            .is_some_and(|check| !check.is_finished());
+        if (forced || status != logged) && !is_checking {
             let credentials = credentials.clone();
             permission_check = Some(spawn_blocking(move || credentials.check_permissions()));
         }
         for ((setting, new), (_, old)) in status.iter().zip(&logged) {
+            if !forced && new == old {
+                continue;
+            }
             match &new.error {
-                _ if !forced && new == old => {}
                 None => tracing::info!(%setting, "reloaded file"),
                 Some(error) => {
                     tracing::error!(%setting, %error, "reload failed, keeping the previous contents");

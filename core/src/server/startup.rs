@@ -28,6 +28,8 @@ use tokio::sync::{mpsc, watch};
 const MAX_EVENTS_PER_POLL: usize = 1 << 17;
 /// How long to wait for the blocking pool, where a check of file permissions may hang.
 const BLOCKING_POOL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The default of `max_memory` if the available memory is unknown.
+const FALLBACK_MAX_MEMORY: u64 = 256 << 20;
 
 /// The server thread's ends of the channels to its handle.
 pub(super) struct ServerChannels {
@@ -47,13 +49,14 @@ pub(super) fn run(
         .max_io_events_per_tick(MAX_EVENTS_PER_POLL)
         .thread_keep_alive(Duration::MAX)
         .build()?;
-    let result = runtime.block_on(runtime.spawn(async {
+    let server = runtime.spawn(async {
         // If the process is out of threads, `spawn_blocking` panics unless the pool already has
         // one. That would end the reloads, or leave a login unanswered, so start one and keep it.
         tokio::task::spawn_blocking(|| ());
         let (driver, view) = open(settings, channels).await?;
         driver.run(|| on_started(view)).await
-    }));
+    });
+    let result = runtime.block_on(server);
     runtime.shutdown_timeout(BLOCKING_POOL_TIMEOUT);
     // The text includes the panic message.
     result.map_err(|panic| ServerError::Internal(panic.to_string()))?
@@ -136,10 +139,10 @@ fn open_disk(
     settings: &Settings,
     path: Option<&Path>,
 ) -> Result<(JournalDisk, Recovered), ServerError> {
-    let durability = match settings.journal_sync {
-        _ if path.is_none() => Durability::Ephemeral,
-        JournalSync::None => Durability::Write,
-        JournalSync::Batch => Durability::Fsync,
+    let durability = match (path, settings.journal_sync) {
+        (None, _) => Durability::Ephemeral,
+        (Some(_), JournalSync::None) => Durability::Write,
+        (Some(_), JournalSync::Batch) => Durability::Fsync,
     };
     let config = JournalConfig {
         durability,
@@ -172,10 +175,9 @@ fn log_warnings(settings: &Settings, address: SocketAddr) {
 }
 
 fn missing_protection(settings: &Settings) -> Option<&'static str> {
-    match (
-        settings.tls_cert.is_some(),
-        settings.authenticates_clients(),
-    ) {
+    let encrypts = settings.tls_cert.is_some();
+    let authenticates = settings.authenticates_clients();
+    match (encrypts, authenticates) {
         (true, true) => None,
         (true, false) => Some("authentication, anyone who can connect has full access"),
         (false, true) => Some("TLS, secrets and requests are not encrypted"),
@@ -185,7 +187,7 @@ fn missing_protection(settings: &Settings) -> Option<&'static str> {
 
 /// Returns a quarter of the available memory. The rest is for Raft compaction and for connections.
 fn default_max_memory() -> u64 {
-    let quarter = crate::sys::memory::available().map_or(256 << 20, |bytes| bytes / 4);
+    let quarter = crate::sys::memory::available().map_or(FALLBACK_MAX_MEMORY, |bytes| bytes / 4);
     quarter.clamp(*MAX_MEMORY_RANGE.start(), *MAX_MEMORY_RANGE.end())
 }
 
@@ -197,6 +199,12 @@ fn node_config(
     let mut cluster = settings.cluster_config()?;
     cluster.first_counter = clock::first_token_counter();
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
+    let advertise = settings
+        .advertise
+        .clone()
+        .or(settings.node.clone())
+        .or(bound);
+
     let max_memory = settings
         .max_memory
         .map_or_else(default_max_memory, |size| size.0);
@@ -207,11 +215,7 @@ fn node_config(
             reconnect_grace: Millis::at_least(settings.reconnect_grace),
             ..EngineConfig::default()
         },
-        advertise: settings
-            .advertise
-            .clone()
-            .or(settings.node.clone())
-            .or(bound),
+        advertise,
         secrets: credentials.secrets.get(),
         cluster_secrets: credentials.peer_secrets(),
         users: credentials.users.get(),

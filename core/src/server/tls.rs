@@ -232,11 +232,11 @@ async fn answer(
 fn rejected(address: SocketAddr, error: &io::Error, socket: Option<Socket>) -> ConnectOutcome {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     let reason = cause.map_or_else(|| error.to_string(), describe_server_error);
-    failed(
-        address,
-        &reason,
-        socket.map_or_else(close, |socket| linger(socket, b"")),
-    )
+    let closing = match socket {
+        Some(socket) => linger(socket, b""),
+        None => close(),
+    };
+    failed(address, &reason, closing)
 }
 
 fn close() -> PendingConnection {

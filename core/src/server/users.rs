@@ -50,14 +50,14 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
     if file.user.is_empty() {
         tracing::warn!("the users file has no [[user]] entries, so no user can log in");
     }
-    let (mut users, mut names, mut passwords) = (Vec::new(), HashSet::new(), HashMap::new());
+    let mut users = Vec::new();
+    let mut names = HashSet::new();
+    let mut passwords = HashMap::new();
     for entry in &file.user {
         let name = entry.name()?;
         if !names.insert(name) {
-            return Err(UsersError::at(
-                &entry.name,
-                format!("duplicate user {name}"),
-            ));
+            let message = format!("duplicate user {name}");
+            return Err(UsersError::at(&entry.name, message));
         }
         let (secret, credentials) = entry.credentials()?;
         for (setting, value) in secrets {
@@ -72,7 +72,8 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
                 return Err(entry.error(secret, format!("same secret as user {other}")));
             }
         }
-        let (prefixes, permissions) = (entry.key_prefixes()?, entry.permissions()?);
+        let prefixes = entry.key_prefixes()?;
+        let permissions = entry.permissions()?;
         let max_memory = entry.limit::<ByteSize>("max_memory", entry.max_memory.as_ref())?;
         let max_lease = entry.limit::<Duration>("max_lease", entry.max_lease.as_ref())?;
         let user = User::new(name.to_owned(), credentials, &permissions, prefixes);
@@ -83,15 +84,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
     }
     // Warnings come last, because an invalid file is parsed again every few seconds.
     for entry in &file.user {
-        let prefixes = entry.key_prefixes.iter().flatten().map(Spanned::get_ref);
-        for prefix in prefixes.filter(|prefix| prefix.contains('*')) {
-            let user = entry.name.get_ref();
-            tracing::warn!(
-                user,
-                prefix,
-                "`*` in key_prefixes is literal, not a wildcard"
-            );
-        }
+        entry.warn_about_wildcards();
     }
     Ok(users)
 }
@@ -180,23 +173,32 @@ impl UserEntry {
         if !(1..=MAX_SECRETS).contains(&values.len()) {
             return Err(self.error(field, format!("expected 1 to {MAX_SECRETS} values")));
         }
+        let credentials = values
+            .iter()
+            .map(|value| self.credential(field, value))
+            .collect::<Result<_, _>>()?;
+        Ok((field, credentials))
+    }
+
+    /// Validates one of the values in `field`.
+    fn credential(
+        &self,
+        field: &Spanned<Passwords>,
+        value: &str,
+    ) -> Result<Credential, UsersError> {
+        if self.secret_hash.is_some() {
+            validate_hash(value)
+                .map_err(|problem| self.error(field, format!("secret_hash {problem}")))?;
+            return Ok(Credential::Hash(Secret::new(value)));
+        }
+
+        // The limit applies to the whole of `name:password`.
         let max = limits::SECRET_BYTES - self.name.get_ref().len() - 1;
-        let credential = |value: &String| {
-            if self.secret_hash.is_some() {
-                validate_hash(value)
-                    .map_err(|problem| self.error(field, format!("secret_hash {problem}")))?;
-                Ok(Credential::Hash(Secret::new(value.as_str())))
-            } else if (1..=max).contains(&value.len()) {
-                Ok(Credential::Password(Secret::new(value.as_str())))
-            } else {
-                Err(self.error(
-                    field,
-                    format!("secret must be a string of 1 to {max} bytes"),
-                ))
-            }
-        };
-        let credentials: Result<_, _> = values.iter().map(credential).collect();
-        Ok((field, credentials?))
+        if !(1..=max).contains(&value.len()) {
+            let message = format!("secret must be a string of 1 to {max} bytes");
+            return Err(self.error(field, message));
+        }
+        Ok(Credential::Password(Secret::new(value)))
     }
 
     /// Returns `None` if the user has access to all keys.
@@ -213,6 +215,18 @@ impl UserEntry {
         Ok((prefixes.len() == fields.len()).then_some(prefixes))
     }
 
+    fn warn_about_wildcards(&self) {
+        let user = self.name.get_ref();
+        let prefixes = self.key_prefixes.iter().flatten().map(Spanned::get_ref);
+        for prefix in prefixes.filter(|prefix| prefix.contains('*')) {
+            tracing::warn!(
+                user,
+                prefix,
+                "`*` in key_prefixes is literal, not a wildcard"
+            );
+        }
+    }
+
     fn permissions(&self) -> Result<Vec<Permission>, UsersError> {
         let Some(fields) = &self.permissions else {
             return Ok(vec![Permission::Lock]);
@@ -222,10 +236,8 @@ impl UserEntry {
             let known = Permission::ALL.into_iter().find(|p| p.as_str() == name);
             known.ok_or_else(|| {
                 let all = Permission::ALL.map(Permission::as_str).join(", ");
-                self.error(
-                    field,
-                    format!("unknown permission `{name}`, expected {all}"),
-                )
+                let message = format!("unknown permission `{name}`, expected {all}");
+                self.error(field, message)
             })
         };
         fields.iter().map(parse).collect()

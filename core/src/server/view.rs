@@ -81,6 +81,30 @@ pub struct TopKeys {
     pub complete: bool,
 }
 
+impl TopKeys {
+    /// Looks up the current state of the keys that `scan` has found.
+    fn new(scan: &TopKeysScan, node: &Node) -> Self {
+        let engine = node.engine();
+        let table = engine.table();
+        let now = clock::time();
+
+        let (queued, lengths): (Vec<_>, Vec<_>) =
+            scan.longest_queues(table, TOP_KEYS).into_iter().unzip();
+        let oldest = scan.oldest_grants(table, now, TOP_KEYS);
+
+        Self {
+            contended: engine.contended_keys(now, TOP_KEYS, &queued),
+            longest_queue: lengths.first().copied().unwrap_or(0),
+            oldest: oldest
+                .iter()
+                .map(|row| LockView::new(engine, row))
+                .collect(),
+            oldest_wait: scan.oldest_wait(table, now).duration(),
+            complete: scan.rounds() > 0,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct TopKeysCache {
     scan: TopKeysScan,
@@ -168,18 +192,20 @@ impl ServerView {
         let prefix = Prefix::from_encoded(&encoded);
         let after = after.and_then(|after| Key::encode(after).ok());
         let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
-        let (page, _) = self.scan(
-            (LocksView::default(), cursor),
-            move |(page, cursor), node| {
-                let (table, locks) = (node.engine().table(), &mut page.locks);
-                let rows = ROWS_PER_STEP.min(limit - locks.len());
-                let more = cursor.next_rows(table, clock::time(), rows, |row| {
-                    locks.push(LockView::new(node.engine(), &row));
-                });
-                page.next = locks.last().filter(|_| more).map(|lock| lock.key.clone());
-                more && locks.len() < limit
-            },
-        )?;
+        let state = (LocksView::default(), cursor);
+        let (page, _) = self.scan(state, move |(page, cursor), node| {
+            let table = node.engine().table();
+            let count = ROWS_PER_STEP.min(limit - page.locks.len());
+            let more = cursor.next_rows(table, clock::time(), count, |row| {
+                page.locks.push(LockView::new(node.engine(), &row));
+            });
+
+            page.next = match page.locks.last() {
+                Some(last) if more => Some(last.key.clone()),
+                _ => None,
+            };
+            more && page.locks.len() < limit
+        })?;
         Some(page)
     }
 
@@ -189,13 +215,18 @@ impl ServerView {
             return Some(HoldersView::default());
         };
         let (page, _) = self.scan((HoldersView::default(), key), move |(page, key), node| {
-            let (table, holders) = (node.engine().table(), &mut page.holders);
+            let table = node.engine().table();
+            let holders = &mut page.holders;
             page.count = table.holder_count(Key::as_ref(key));
             let mut rows = table.holders(clock::time(), Key::as_ref(key), page.next.or(after));
             let count = ROWS_PER_STEP.min(limit - holders.len());
             let view = |row| LockView::new(node.engine(), &row);
             holders.extend(rows.by_ref().take(count).map(view));
-            page.next = rows.next().and(holders.last()).map(|holder| holder.token);
+            let more = rows.next().is_some();
+            page.next = match holders.last() {
+                Some(last) if more => Some(last.token),
+                _ => None,
+            };
             page.next.is_some() && holders.len() < limit
         })?;
         Some(page)
@@ -224,7 +255,8 @@ impl ServerView {
     /// Returns up to `limit` of this node's incidents, latest first.
     pub fn incidents(&self, filter: IncidentFilter, limit: usize) -> Option<Vec<IncidentView>> {
         self.query(move |node| {
-            let (now, latest) = (clock::time(), node.incidents().latest(&filter, limit));
+            let now = clock::time();
+            let latest = node.incidents().latest(&filter, limit);
             let views = latest.into_iter().map(|(id, incident)| IncidentView {
                 id,
                 age: now.since(incident.time).duration(),
@@ -266,19 +298,7 @@ impl ServerView {
             scan.rounds() == rounds && *spent < TOP_KEYS_BUDGET
         })?;
         let (scan, top) = view.query(|node| {
-            let table = node.engine().table();
-            let now = clock::time();
-            let (queued, lengths): (Vec<_>, Vec<_>) =
-                scan.longest_queues(table, TOP_KEYS).into_iter().unzip();
-            let oldest = scan.oldest_grants(table, now, TOP_KEYS);
-            let view = |row| LockView::new(node.engine(), row);
-            let top = TopKeys {
-                contended: node.engine().contended_keys(now, TOP_KEYS, &queued),
-                longest_queue: lengths.first().copied().unwrap_or(0),
-                oldest: oldest.iter().map(view).collect(),
-                oldest_wait: scan.oldest_wait(table, now).duration(),
-                complete: scan.rounds() > 0,
-            };
+            let top = TopKeys::new(&scan, node);
             (scan, top)
         })?;
         cache.scan = scan;
@@ -293,11 +313,15 @@ impl ServerView {
         step: impl Fn(&mut S, &Node) -> bool + Copy + Send + 'static,
     ) -> Option<S> {
         loop {
-            let more;
-            (more, state) = self.query(move |node| (step(&mut state, node), state))?;
+            let (more, next) = self.query(move |node| {
+                let more = step(&mut state, node);
+                (more, state)
+            })?;
             if !more {
-                return Some(state);
+                return Some(next);
             }
+
+            state = next;
             thread::sleep(STEP_PAUSE);
         }
     }
@@ -306,11 +330,15 @@ impl ServerView {
         &self,
         query: impl FnOnce(&Node) -> T + Send + 'static,
     ) -> Option<T> {
-        if let Some(requester) = &self.requester {
-            requester.upgrade()?;
+        if let Some(requester) = &self.requester
+            && requester.strong_count() == 0
+        {
+            return None;
         }
         let (sender, answer) = mpsc::sync_channel(1);
-        let command = DriverCommand::Inspect(Box::new(move |node| drop(sender.send(query(node)))));
+        let command = DriverCommand::Inspect(Box::new(move |node| {
+            let _ = sender.send(query(node));
+        }));
         self.commands.send(command).ok()?;
         loop {
             // A command that is sent while the channel closes may be neither run nor dropped.

@@ -170,7 +170,9 @@ mod imp {
     }
 
     extern "C" fn in_parent() {
-        drop(FORK_GUARD.take().map(ManuallyDrop::into_inner));
+        if let Some(guard) = FORK_GUARD.take() {
+            drop(ManuallyDrop::into_inner(guard));
+        }
     }
 
     extern "C" fn in_child() {

@@ -21,7 +21,12 @@ impl FileFingerprints {
 
     /// Returns the time since the latest modification, or zero if that is in the future.
     pub(crate) fn age(&self) -> Duration {
-        let latest = self.0.iter().flatten().filter_map(|f| f.modified).max();
+        let latest = self
+            .0
+            .iter()
+            .flatten()
+            .filter_map(|file| file.modified)
+            .max();
         latest.map_or(Duration::MAX, |time| time.elapsed().unwrap_or_default())
     }
 }

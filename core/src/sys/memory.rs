@@ -13,19 +13,27 @@ pub(crate) fn available() -> Option<u64> {
 /// Returns the lowest limit of the listed groups and their ancestors. A container may see only its
 /// own group, mounted at `root`, so missing directories are skipped.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
-    let limit_of = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, file) = match controllers {
-            "" => ("", "memory.max"),
-            "memory" => ("memory", "memory.limit_in_bytes"),
-            _ => return None,
-        };
-        let read = |group| fs::read_to_string(root.join(mount).join(group).join(file)).ok();
-        // A group without a limit has `max`, or in version 1 a huge number.
-        let limits = Path::new(group).ancestors().filter_map(read);
-        limits.filter_map(|text| text.trim().parse().ok()).min()
+    groups
+        .lines()
+        .filter_map(|line| group_limit(line, root))
+        .min()
+}
+
+/// Returns the lowest limit for one line of `/proc/self/cgroup`, which is `id:controllers:/group`.
+fn group_limit(line: &str, root: &Path) -> Option<u64> {
+    let (_id, rest) = line.split_once(':')?;
+    let (controllers, group) = rest.split_once(":/")?;
+    let (mount, file) = match controllers {
+        // Version 2 lists no controllers.
+        "" => ("", "memory.max"),
+        "memory" => ("memory", "memory.limit_in_bytes"),
+        _ => return None,
     };
-    groups.lines().filter_map(limit_of).min()
+
+    let read = |group| fs::read_to_string(root.join(mount).join(group).join(file)).ok();
+    // A group without a limit has `max`, or in version 1 a huge number.
+    let limits = Path::new(group).ancestors().filter_map(read);
+    limits.filter_map(|text| text.trim().parse().ok()).min()
 }
 
 #[cfg(unix)]
@@ -43,7 +51,8 @@ fn physical() -> Option<u64> {
         ..MEMORYSTATUSEX::default()
     };
     // SAFETY: `status` is writable, and `dwLength` is its size.
-    (unsafe { GlobalMemoryStatusEx(&mut status) } != 0).then_some(status.ullTotalPhys)
+    let succeeded = unsafe { GlobalMemoryStatusEx(&mut status) } != 0;
+    succeeded.then_some(status.ullTotalPhys)
 }
 
 #[cfg(test)]

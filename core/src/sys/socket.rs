@@ -27,29 +27,31 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
-        // `TcpStream::connect` exposes the descriptor only once it is connected, which is too
-        // late to register it.
-        let (stream, _close_on_fork) = CloseOnFork::open(|| start_connect(address))?;
-        let socket = Self {
-            _close_on_fork,
+    fn new(stream: TcpStream, close_on_fork: CloseOnFork) -> Self {
+        Self {
+            _close_on_fork: close_on_fork,
             stream,
             read_limit: None,
             deferred: 0,
-        };
-        socket.stream.writable().await?;
-        match socket.stream.take_error()? {
-            Some(error) => Err(error),
-            // A socket can connect to itself if nothing listens on a local ephemeral port.
-            None if socket
-                .stream
-                .local_addr()
-                .is_ok_and(|local| local == address) =>
-            {
-                Err(io::ErrorKind::ConnectionRefused.into())
-            }
-            None => Ok(socket),
         }
+    }
+
+    pub(crate) async fn connect(address: SocketAddr) -> io::Result<Self> {
+        // `TcpStream::connect` exposes the descriptor only once it is connected, which is too
+        // late to register it.
+        let (stream, close_on_fork) = CloseOnFork::open(|| start_connect(address))?;
+        let socket = Self::new(stream, close_on_fork);
+        socket.stream.writable().await?;
+        if let Some(error) = socket.stream.take_error()? {
+            return Err(error);
+        }
+
+        // A socket can connect to itself if nothing listens on a local ephemeral port.
+        let local = socket.stream.local_addr();
+        if local.is_ok_and(|local| local == address) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        Ok(socket)
     }
 
     #[cfg(feature = "server")]
@@ -59,22 +61,18 @@ impl Socket {
     ) -> Poll<io::Result<(Self, SocketAddr)>> {
         let mut remote = None;
         let accepted = CloseOnFork::open(|| match listener.poll_accept(cx) {
-            Poll::Ready(result) => result.map(|(stream, address)| {
+            Poll::Ready(Ok((stream, address))) => {
                 remote = Some(address);
-                stream
-            }),
+                Ok(stream)
+            }
+            Poll::Ready(Err(error)) => Err(error),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
         });
-        let (stream, _close_on_fork) = match accepted {
+        let (stream, close_on_fork) = match accepted {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
             result => result?,
         };
-        let socket = Self {
-            _close_on_fork,
-            stream,
-            read_limit: None,
-            deferred: 0,
-        };
+        let socket = Self::new(stream, close_on_fork);
         Poll::Ready(Ok((socket, remote.expect("set with the stream"))))
     }
 

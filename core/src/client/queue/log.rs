@@ -44,9 +44,14 @@ impl LogBuffer {
 
     /// Removes the oldest record. After the last one, reports the number that were dropped.
     pub fn pop(&mut self) -> Option<LogRecord> {
-        self.records.pop_front().or_else(|| {
-            (self.dropped > 0).then(|| LogRecord::dropped(mem::take(&mut self.dropped)))
-        })
+        if let Some(record) = self.records.pop_front() {
+            return Some(record);
+        }
+
+        match mem::take(&mut self.dropped) {
+            0 => None,
+            count => Some(LogRecord::dropped(count)),
+        }
     }
 
     /// Returns whether [`Self::pop`] would return nothing.

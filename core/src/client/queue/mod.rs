@@ -129,15 +129,18 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let Some(mut state) = self.state() else {
             return Vec::new();
         };
-        let completed = mem::take(&mut state.completed).into_iter();
-        let select = |(id, result)| match state.pending.remove(&id) {
-            Some(_) => (id, Some(result)),
-            None => {
-                unwanted.push(result);
-                (id, None)
-            }
-        };
-        completed.map(select).collect()
+        let completed = mem::take(&mut state.completed);
+        completed
+            .into_iter()
+            .map(|(id, result)| {
+                if state.pending.remove(&id).is_some() {
+                    (id, Some(result))
+                } else {
+                    unwanted.push(result);
+                    (id, None)
+                }
+            })
+            .collect()
     }
 
     /// Adds a log record, or drops and counts it if too many are waiting. The consumer is woken once
@@ -179,7 +182,10 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Frees the number of a lock whose release was confirmed, and returns its lease. Nothing else
     /// about such a lock can be asked or can change.
     pub fn free_if_released(&self, number: LockNumber) -> Option<Duration> {
-        let status = Some(self.get_lock(number)?.status()).filter(|status| status.released)?;
+        let status = self.get_lock(number)?.status();
+        if !status.released {
+            return None;
+        }
         self.take_lock(number).map(|_| status.lease)
     }
 
@@ -276,11 +282,9 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
 impl<T> Drop for CompletionQueue<T> {
     fn drop(&mut self) {
         let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
-        state
-            .pending
-            .values()
-            .flatten()
-            .for_each(CancelHandle::cancel);
+        for call in state.pending.values().flatten() {
+            call.cancel();
+        }
     }
 }
 

@@ -113,7 +113,11 @@ impl Connector {
         check: impl Fn() -> Result<(), ConfigError> + Send + 'static,
     ) {
         let files = self.files.clone();
-        let read = move || files.load().and_then(|loaded| check().map(|()| loaded));
+        let read = move || -> Result<_, ConfigError> {
+            let loaded = files.load()?;
+            check()?;
+            Ok(loaded)
+        };
         self.config.reload_in_background(force, timeout, read).await;
     }
 

@@ -93,10 +93,11 @@ fn system_root_certs() -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        return Err(ConfigError::SystemRoots(match found.errors.first() {
+        let reason = match found.errors.first() {
             Some(error) => error.to_string(),
             None => "none found".to_owned(),
-        }));
+        };
+        return Err(ConfigError::SystemRoots(reason));
     }
     Ok(roots)
 }

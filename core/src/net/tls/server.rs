@@ -61,7 +61,8 @@ impl ServerFiles {
             error => rejected(error.to_string()),
         };
         let chain = pem::certificates(&self.identity.certificate)?;
-        let (leaf, intermediates, now) = (&chain[0], &chain[1..], UnixTime::now());
+        let (leaf, intermediates) = (&chain[0], &chain[1..]);
+        let now = UnixTime::now();
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
         let roots = Arc::new(pem::trusted_roots(root_certs)?);
         WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
@@ -118,9 +119,12 @@ impl Acceptor {
     pub(crate) fn new(files: ServerFiles) -> Result<Self, ConfigError> {
         let root_certs = files.clients.iter().map(|clients| &clients.root_certs);
         let sources = root_certs.chain(files.identity.sources());
-        let tls = Arc::new(Reloader::new(Loaded::read(sources, || files.load())?));
-        let files = Arc::new(files);
-        Ok(Self { files, tls })
+        let loaded = Loaded::read(sources, || files.load())?;
+
+        Ok(Self {
+            files: Arc::new(files),
+            tls: Arc::new(Reloader::new(loaded)),
+        })
     }
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
@@ -135,7 +139,11 @@ impl Acceptor {
         check: impl Fn() -> Result<(), ConfigError> + Send + 'static,
     ) {
         let files = self.files.clone();
-        let read = move || files.load().and_then(|loaded| check().map(|()| loaded));
+        let read = move || -> Result<_, ConfigError> {
+            let loaded = files.load()?;
+            check()?;
+            Ok(loaded)
+        };
         self.tls.reload_in_background(force, timeout, read).await;
     }
 

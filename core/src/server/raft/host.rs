@@ -59,7 +59,8 @@ impl LockHost {
         let revocations = self.secret.subscribe();
         let secret = revocations.borrow().clone();
         let (mut handshake, greeting) = OutboundHandshake::start(secret, nonce, &request);
-        let (mut step, mut buffer) = (HandshakeStep::Send(greeting), [0; 256]);
+        let mut step = HandshakeStep::Send(greeting);
+        let mut buffer = [0; 256];
         loop {
             match step {
                 HandshakeStep::Receive => {}
@@ -72,10 +73,9 @@ impl LockHost {
                 }
             }
             step = match stream.read(&mut buffer).await? {
-                0 => Err(DialError::Aborted),
-                len => handshake.receive(&buffer[..len]),
-            }
-            .map_err(io_error)?;
+                0 => return Err(io_error(DialError::Aborted)),
+                len => handshake.receive(&buffer[..len]).map_err(io_error)?,
+            };
         }
     }
 }
@@ -92,11 +92,14 @@ fn io_error(error: DialError) -> io::Error {
 
 impl Host for LockHost {
     fn connect(&self, address: &str) -> Connecting {
-        let (host, peer) = (self.clone(), address.to_owned());
+        let host = self.clone();
+        let peer = address.to_owned();
         Box::pin(async move {
             host.dial(&peer).await.inspect_err(|error| {
+                let now = clock::time();
+                let reason = error.to_string();
+
                 // Each message has its own rate limit, so an outage cannot hide a misconfiguration.
-                let (now, reason) = (clock::time(), error.to_string());
                 if error.kind() == io::ErrorKind::InvalidData {
                     log_rate_limited!(now, error, peer, reason, "peer rejected this node");
                 } else {
@@ -107,7 +110,8 @@ impl Host for LockHost {
     }
 
     fn is_serving(&self, address: &str) -> Pin<Box<dyn Future<Output = bool> + Send>> {
-        let (host, peer) = (self.clone(), address.to_owned());
+        let host = self.clone();
+        let peer = address.to_owned();
         Box::pin(async move {
             let answer = host.handshake(&peer).await;
             answer.is_ok_and(|(verdict, _)| verdict.is_serving())
@@ -115,12 +119,14 @@ impl Host for LockHost {
     }
 
     fn compact(&self, history: &History) -> io::Result<Vec<Bytes>> {
-        Ok(snapshot(&restore(history).map_err(io::Error::other)?))
+        let table = restore(history).map_err(io::Error::other)?;
+        Ok(snapshot(&table))
     }
 }
 
 pub(super) fn snapshot(table: &LockTable) -> Vec<Bytes> {
-    let (now, mut cursor) = (clock::time(), SnapshotCursor::default());
+    let now = clock::time();
+    let mut cursor = SnapshotCursor::default();
     std::iter::from_fn(|| cursor.next_chunk(table, now, CHUNK_BYTES)).collect()
 }
 

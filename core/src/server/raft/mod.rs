@@ -6,7 +6,7 @@ pub(crate) mod recover;
 mod revocable;
 
 use super::connection::ServerStream;
-use super::disk::{DataDir, RAFT_DIRECTORY, create_directory};
+use super::disk::{DataDir, RAFT_DIRECTORY, create_directory, directory_error};
 use super::error::ServerError;
 use super::settings::Settings;
 use crate::net::Dialer;
@@ -74,20 +74,21 @@ impl RaftThread {
         let lock = DataDir::lock(&root)?;
         let directory = root.join(RAFT_DIRECTORY);
         let config = config(settings);
-        let storage = directory
-            .exists()
-            .then(|| open(&directory, &config.address));
-        let storage = storage.transpose().map_err(|source| ServerError::DataDir {
-            path: directory.clone(),
-            source,
-        })?;
+        let storage = if directory.exists() {
+            Some(open(&directory, &config.address).map_err(directory_error(&directory))?)
+        } else {
+            None
+        };
         let secret = PeerSecret::new(secret);
         let host = Arc::new(LockHost::new(dialer, settings, secret.clone()));
 
         let (request_sender, requests) = mpsc::unbounded_channel();
         let (inbound_sender, inbound) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         let (to_node, event_receiver) = mpsc::channel(MAX_PENDING_EVENTS);
-        let (path, node) = (directory.clone(), to_node.clone());
+        // The thread stops when this channel closes, which dropping the handle causes.
+        let node = to_node.clone();
+
+        let path = directory.clone();
         let run = async move {
             let storage = match storage {
                 Some(storage) => storage,
@@ -97,25 +98,27 @@ impl RaftThread {
                 }
             };
             let (events, mut from_log) = mpsc::channel(MAX_PENDING_EVENTS);
-            let replica = fairlock_raft::spawn(
-                config,
-                storage,
-                host,
-                ReplicaChannels {
-                    requests,
-                    events,
-                    inbound,
-                },
-            );
+            let channels = ReplicaChannels {
+                requests,
+                events,
+                inbound,
+            };
+            let replica = fairlock_raft::spawn(config, storage, host, channels);
             while let Some(update) = from_log.recv().await {
-                let _ = to_node.send(decode(update).await?).await;
+                let message = decode(update).await?;
+                let _ = to_node.send(message).await;
             }
             replica.await?
         };
         let log = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
             // An embedded server logs through a dispatcher of its own.
-            let _log = (!log.is::<NoSubscriber>()).then(|| tracing::dispatcher::set_default(&log));
+            let _log = if log.is::<NoSubscriber>() {
+                None
+            } else {
+                Some(tracing::dispatcher::set_default(&log))
+            };
+
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
@@ -172,7 +175,8 @@ impl RaftThread {
                 event => return Poll::Ready(Ok(event)),
             }
         }
-        let (mut payloads, mut bytes) = (Vec::new(), 0);
+        let mut payloads = Vec::new();
+        let mut bytes = 0;
         while bytes < APPLY_BYTES
             && let Some((time, payload)) = self.unapplied.pop_front()
         {
@@ -183,35 +187,39 @@ impl RaftThread {
     }
 
     fn poll_channel(&mut self, cx: &mut Context<'_>) -> Poll<Result<RaftEvent, ServerError>> {
-        let event = loop {
+        loop {
             match ready!(self.events.poll_recv(cx)) {
-                Some(Message::Event(event)) => break Some(event),
+                Some(Message::Event(event)) => return Poll::Ready(Ok(event)),
                 Some(Message::Barrier(barrier)) => drop(barrier),
-                None => break None,
+                None => return Poll::Ready(Err(self.exit_error())),
             }
-        };
-        Poll::Ready(
-            event.ok_or_else(|| match self.thread.take().map(JoinHandle::join) {
-                Some(Ok(Err(source))) => ServerError::DataDir {
-                    path: self.directory.clone(),
-                    source,
-                },
-                _ => ServerError::Internal("the Raft thread has stopped".to_owned()),
-            }),
-        )
+        }
+    }
+
+    /// Joins the thread, which is stopping, and returns the reason.
+    fn exit_error(&mut self) -> ServerError {
+        match self.thread.take().map(JoinHandle::join) {
+            Some(Ok(Err(source))) => ServerError::DataDir {
+                path: self.directory.clone(),
+                source,
+            },
+            _ => ServerError::Internal("the Raft thread has stopped".to_owned()),
+        }
     }
 }
 
 impl Drop for RaftThread {
     fn drop(&mut self) {
         self.events.close();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 
 /// Builds the table of a reset on another thread, because that takes time linear in its size.
 async fn decode(update: Update) -> io::Result<Message> {
-    Ok(Message::Event(match update {
+    let event = match update {
         Update::Reset(history) => {
             let table = tokio::task::spawn_blocking(move || restore(&history)).await?;
             RaftEvent::Reset(Box::new(table.map_err(io::Error::other)?))
@@ -222,7 +230,8 @@ async fn decode(update: Update) -> io::Result<Message> {
         }
         Update::Event(event) => event,
         Update::Barrier(barrier) => return Ok(Message::Barrier(barrier)),
-    }))
+    };
+    Ok(Message::Event(event))
 }
 
 fn config(settings: &Settings) -> ReplicaConfig {
@@ -232,14 +241,15 @@ fn config(settings: &Settings) -> ReplicaConfig {
         .peers
         .iter()
         .flat_map(|list| list.split(','))
-        .map(str::trim);
+        .map(str::trim)
+        .filter(|peer| *peer != "-")
+        .map(str::to_owned)
+        .collect();
+
     ReplicaConfig {
         advertise: settings.advertise.clone().unwrap_or(address.clone()),
         address,
-        peers: peers
-            .filter(|peer| *peer != "-")
-            .map(str::to_owned)
-            .collect(),
+        peers,
         heartbeat_interval: timing.heartbeat_interval.duration(),
         failure_timeout: settings.failure_timeout,
         preempt_delay: timing.preempt.then_some(timing.preempt_delay.duration()),

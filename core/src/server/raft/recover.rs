@@ -61,7 +61,8 @@ pub fn inspect_data_dir(root: &Path) -> Result<Findings, ServerError> {
     check_not_empty(root)?;
     let directory = DataDir::lock_for_reading(root)?;
     reject_interrupted_recovery(root)?;
-    Ok(read(root, &directory)?.0)
+    let (findings, _) = read(root, &directory)?;
+    Ok(findings)
 }
 
 /// Replaces the state in `root` with a cluster whose only voter is `node`. The old files are moved
@@ -77,44 +78,43 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     undo_interrupted_run(root).map_err(&error)?;
     let (findings, mut table) = read(root, &directory)?;
     let last = findings.term;
-    let resumed = table.resume(clock::time(), last);
-    resumed.map_err(|_| ServerError::TermsExhausted { last })?;
-    super::open(&root.join(STAGING_DIRECTORY), node)
-        .and_then(|storage| storage.create_cluster(findings.cluster_id.0, last, snapshot(&table)))
-        .and_then(|()| install(root))
+    if table.resume(clock::time(), last).is_err() {
+        return Err(ServerError::TermsExhausted { last });
+    }
+    let storage = super::open(&root.join(STAGING_DIRECTORY), node).map_err(&error)?;
+    storage
+        .create_cluster(findings.cluster_id.0, last, snapshot(&table))
         .map_err(&error)?;
+    install(root).map_err(&error)?;
     Ok(findings)
+}
+
+/// The contents of a data directory, in either cluster mode. See [`Findings`] for the fields.
+struct StoredState {
+    table: LockTable,
+    node: Option<String>,
+    cluster_id: Option<ClusterId>,
+    last_entry: (u64, u64),
+    raft: Option<(Vec<String>, Duration)>,
+    /// The term that is stored outside the table, or zero.
+    term: u32,
 }
 
 fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), ServerError> {
     let path = root.join(RAFT_DIRECTORY);
-    let (table, node, cluster_id, last_entry, raft, stored_term);
-    if path.exists() {
-        let error = directory_error(&path);
-        let survivor = Survivor::read(&path).map_err(&error)?;
-        let history = &survivor.history;
-        table = restore(history).map_err(|source| error(io::Error::other(source)))?;
-        let written = history
-            .payloads
-            .last()
-            .map_or(history.snapshot_time, |last| last.time);
-        raft = Some((survivor.voters, written.elapsed()));
-        // A member that has received no locks yet already knows the ID.
-        cluster_id = table.cluster_id().and(survivor.cluster_id.map(ClusterId));
-        (node, last_entry, stored_term) = (Some(survivor.address), survivor.last_entry, 0);
+    let stored = if path.exists() {
+        read_raft(&path)?
     } else {
-        let recovered;
-        (node, recovered) = read_journal(directory)?;
-        table = recovered.table;
-        last_entry = (recovered.position.term.into(), recovered.position.index);
-        (cluster_id, raft, stored_term) = (table.cluster_id(), None, recovered.term.unwrap_or(0));
-    }
-    let term = table.highest_term().max(stored_term).max(clock::now().wall);
+        read_journal(directory)?
+    };
+
+    let table = stored.table;
+    let term = table.highest_term().max(stored.term).max(clock::now().wall);
     let findings = Findings {
-        node,
-        cluster_id: cluster_id.ok_or_else(|| no_state(root))?,
-        last_entry,
-        raft,
+        node: stored.node,
+        cluster_id: stored.cluster_id.ok_or_else(|| no_state(root))?,
+        last_entry: stored.last_entry,
+        raft: stored.raft,
         held: table.held(),
         waiting: table.waiting(),
         highest_token: table.highest_token(),
@@ -123,9 +123,34 @@ fn read(root: &Path, directory: &DataDir) -> Result<(Findings, LockTable), Serve
     Ok((findings, table))
 }
 
-/// Reads the journal of any node, and returns that node's name.
-fn read_journal(directory: &DataDir) -> Result<(Option<String>, journal::Recovered), ServerError> {
-    let (files, mut config) = (directory.read()?, JournalConfig::default());
+fn read_raft(path: &Path) -> Result<StoredState, ServerError> {
+    let error = directory_error(path);
+    let survivor = Survivor::read(path).map_err(&error)?;
+
+    let history = &survivor.history;
+    let table = restore(history).map_err(|source| error(io::Error::other(source)))?;
+    let written = history
+        .payloads
+        .last()
+        .map_or(history.snapshot_time, |last| last.time);
+
+    Ok(StoredState {
+        node: Some(survivor.address),
+        // A member that has received no locks yet already knows the ID.
+        cluster_id: table.cluster_id().and(survivor.cluster_id.map(ClusterId)),
+        last_entry: survivor.last_entry,
+        raft: Some((survivor.voters, written.elapsed())),
+        term: 0,
+        table,
+    })
+}
+
+/// Reads the journal of any node.
+fn read_journal(directory: &DataDir) -> Result<StoredState, ServerError> {
+    let files = directory.read()?;
+
+    // If the journal belongs to a named node, the first attempt fails and reveals the name.
+    let mut config = JournalConfig::default();
     let mut result = journal::recover(config.clone(), clock::now(), &files);
     if let Err(RecoveryError {
         problem: FormatError::OtherNode(owner, _),
@@ -136,17 +161,25 @@ fn read_journal(directory: &DataDir) -> Result<(Option<String>, journal::Recover
         result = journal::recover(config.clone(), clock::now(), &files);
     }
     let recovered = result.map_err(|error| directory.recovery_error(error))?;
-    Ok((config.node, recovered))
+
+    Ok(StoredState {
+        node: config.node,
+        cluster_id: recovered.table.cluster_id(),
+        last_entry: (recovered.position.term.into(), recovered.position.index),
+        raft: None,
+        term: recovered.term.unwrap_or(0),
+        table: recovered.table,
+    })
 }
 
 fn check_not_empty(root: &Path) -> Result<(), ServerError> {
     // A missing or unreadable directory gets its own error.
     fs::read_dir(root).map_err(directory_error(root))?;
     let mut names = STATE_ENTRIES.into_iter().chain([RECOVERY_BACKUP]);
-    match names.any(|name| root.join(name).exists()) {
-        true => Ok(()),
-        false => Err(no_state(root)),
+    if !names.any(|name| root.join(name).exists()) {
+        return Err(no_state(root));
     }
+    Ok(())
 }
 
 fn no_state(root: &Path) -> ServerError {
@@ -155,7 +188,8 @@ fn no_state(root: &Path) -> ServerError {
 }
 
 fn install(root: &Path) -> io::Result<()> {
-    let (staging, backup) = (root.join(STAGING_DIRECTORY), root.join(RECOVERY_BACKUP));
+    let staging = root.join(STAGING_DIRECTORY);
+    let backup = root.join(RECOVERY_BACKUP);
     create_directory(&backup)?;
     sync_directory(&staging)?;
     sync_directory(root)?;

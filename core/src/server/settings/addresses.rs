@@ -8,6 +8,7 @@ use super::{SettingError, Settings};
 use crate::server::error::ServerError;
 use fairlock_protocol::limits;
 use fairlock_session::option_name::option;
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 impl Settings {
@@ -65,8 +66,8 @@ impl Settings {
                 self.invalid_listen("must be `host:port`, such as 127.0.0.1:7420 or [::1]:7420")
             );
         }
-        let clients = literal(listen);
-        self.check_listen(clients.as_slice())?;
+        let listen_ip = literal(listen);
+        self.check_listen(listen_ip.as_slice())?;
         let Some(admin) = &self.admin else {
             return Ok(());
         };
@@ -76,10 +77,10 @@ impl Settings {
                 "must be `host:port`, such as 127.0.0.1:7429 or [::1]:7429",
             ));
         }
-        let page = literal(admin);
-        self.check_admin(page.as_slice())?;
-        let clash = match (page, clients) {
-            (Some(page), Some(clients)) => ports_conflict(&page, &clients),
+        let admin_ip = literal(admin);
+        self.check_admin(admin_ip.as_slice())?;
+        let clash = match (admin_ip, listen_ip) {
+            (Some(admin_ip), Some(listen_ip)) => ports_conflict(&admin_ip, &listen_ip),
             _ => admin == listen,
         };
         if clash {
@@ -121,7 +122,9 @@ impl Settings {
     fn check_listen(&self, addresses: &[SocketAddr]) -> Result<(), SettingError> {
         let protected = self.authenticates_clients() || self.insecure;
         if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
-            let [file, users, ca] = ["secret_file", "users_file", "tls_client_ca"].map(option);
+            let file = option("secret_file");
+            let users = option("users_file");
+            let ca = option("tls_client_ca");
             return Err(self.invalid_listen(format!(
                 "a non-loopback address requires authentication: set `{file}`, `secret`, \
                  `{users}` or `{ca}`, or set `insecure` to give everyone full access",
@@ -134,7 +137,8 @@ impl Settings {
         let protected =
             self.admin_secret.is_some() || self.admin_secret_file.is_some() || self.insecure;
         if !protected && addresses.iter().any(|address| !address.ip().is_loopback()) {
-            let [file, secret] = ["admin_secret_file", "admin_secret"].map(option);
+            let file = option("admin_secret_file");
+            let secret = option("admin_secret");
             let expected = format!(
                 "a non-loopback address requires authentication: set `{file}` or `{secret}`, or \
                  set `insecure` to let everyone see all keys and clients",
@@ -161,18 +165,19 @@ fn literal(address: &str) -> Option<SocketAddr> {
 }
 
 fn resolve(setting: &'static str, address: &str) -> Result<Vec<SocketAddr>, ServerError> {
-    let found = address.to_socket_addrs().and_then(|found| {
-        let found: Vec<SocketAddr> = found.collect();
-        match found.is_empty() {
-            true => Err(std::io::Error::other("host name resolved to no addresses")),
-            false => Ok(found),
-        }
-    });
-    found.map_err(|source| ServerError::Resolve {
+    let error = |source| ServerError::Resolve {
         setting,
         address: address.to_owned(),
         source,
-    })
+    };
+
+    let found: Vec<SocketAddr> = address.to_socket_addrs().map_err(error)?.collect();
+    if found.is_empty() {
+        return Err(error(io::Error::other(
+            "host name resolved to no addresses",
+        )));
+    }
+    Ok(found)
 }
 
 /// Whether binding both addresses would fail.

@@ -99,38 +99,31 @@ impl SettingValue for Duration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
+/// The suffixes of a [`ByteSize`], largest first.
+const BYTE_UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+
 impl SettingValue for ByteSize {
     const KIND: SettingKind = SettingKind::Bytes;
     fn read(text: &str) -> Result<Self, &'static str> {
-        let units = [
-            ("KiB", 1 << 10),
-            ("MiB", 1 << 20),
-            ("GiB", 1 << 30),
-            ("", 1),
-        ];
-        let (digits, unit) = units
+        let (digits, size) = BYTE_UNITS
             .iter()
-            .find_map(|(unit, size)| {
-                text.strip_suffix(unit)
-                    .map(|digits| (digits.trim_end(), *size))
-            })
-            .expect("the empty suffix always matches");
+            .find_map(|&(unit, size)| Some((text.strip_suffix(unit)?, size)))
+            .unwrap_or((text, 1));
         digits
+            .trim_end()
             .parse::<u64>()
             .ok()
-            .and_then(|count| count.checked_mul(unit))
+            .and_then(|count| count.checked_mul(size))
             .map(ByteSize)
             .ok_or("must be a number of bytes, such as 8388608 or 8MiB")
     }
     fn show(&self) -> Option<String> {
-        let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-        let unit = units
-            .iter()
-            .find(|(_, size)| self.0 >= *size && self.0.is_multiple_of(*size));
-        Some(unit.map_or_else(
-            || self.0.to_string(),
-            |(unit, size)| format!("{}{unit}", self.0 / size),
-        ))
+        for (unit, size) in BYTE_UNITS {
+            if self.0 >= size && self.0.is_multiple_of(size) {
+                return Some(format!("{}{unit}", self.0 / size));
+            }
+        }
+        Some(self.0.to_string())
     }
 }
 
@@ -146,7 +139,11 @@ impl SettingValue for Secret {
 
 /// Defines an enum whose variants are parsed from keywords.
 macro_rules! choice {
-    ($(#[doc = $doc:literal])+ $name:ident: $expected:literal, $($(#[doc = $meaning:literal])+ $variant:ident = $word:literal,)+) => {
+    (
+        $(#[doc = $doc:literal])+
+        $name:ident: $expected:literal,
+        $($(#[doc = $meaning:literal])+ $variant:ident = $word:literal,)+
+    ) => {
         $(#[doc = $doc])+
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $name {
