@@ -16,7 +16,9 @@ use std::time::{Duration, Instant};
 
 /// Runs completion callbacks, and destructors that would otherwise run on the I/O thread.
 pub(crate) static COMPLETIONS: Worker = Worker::new("fairlock-call");
+/// Runs loss callbacks.
 pub(crate) static LOSSES: Worker = Worker::new("fairlock-lost");
+/// Delivers log records.
 static LOGS: Worker = Worker::new("fairlock-log");
 /// Waits for other workers. It runs no application code, so a callback can wait for it.
 static FLUSHES: Worker = Worker::new("fairlock-flush");
@@ -45,10 +47,12 @@ pub(crate) fn log_within(limit: usize, emit: impl FnOnce() + Send + 'static) {
     extern "C" fn flush_at_exit() {
         LOGS.wait_until_idle(Instant::now() + FLUSH_TIMEOUT);
     }
+
     static REGISTERED: AtomicBool = AtomicBool::new(false);
     if !REGISTERED.swap(true, Ordering::Relaxed) {
         thread::at_exit(flush_at_exit);
     }
+
     let is_full = LOGS.lock().actions.len() >= limit;
     if is_full || LOGS.try_push(Box::new(emit)).is_err() {
         LOGS.lock().dropped += 1;
@@ -66,6 +70,7 @@ pub(crate) fn after_flush(action: impl FnOnce() + Send + 'static) {
         action();
         return;
     }
+
     // The time spent behind other flushes counts, so that their timeouts do not add up.
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     FLUSHES.push(move || {
@@ -93,6 +98,7 @@ struct ActionQueue {
     actions: VecDeque<Action>,
     state: ThreadState,
     thread: Option<JoinHandle<()>>,
+    /// The number of log records that were dropped and have not been reported.
     dropped: u64,
     /// The number of threads in `wait_until_idle`. They share the condition variable.
     flushing: usize,
@@ -118,6 +124,7 @@ impl Worker {
         }
     }
 
+    /// Queues `action`, or runs it on this thread if the worker's thread cannot be started.
     pub(crate) fn push(&'static self, action: impl FnOnce() + Send + 'static) {
         // If the process is out of threads, a late renewal is better than an unreported loss.
         if let Err(action) = self.try_push(Box::new(action)) {
@@ -136,6 +143,7 @@ impl Worker {
                 Err(_) => return Err(action),
             },
         }
+
         queue.state = ThreadState::Busy;
         queue.actions.push_back(action);
         Ok(())
@@ -164,6 +172,7 @@ impl Worker {
             let woken = self.condvar().wait_timeout_while(queue, IDLE_TIMEOUT, idle);
             (queue, _) = woken.unwrap_or_else(PoisonError::into_inner);
         }
+
         let action = queue.actions.pop_front();
         if action.is_none() {
             queue.state = ThreadState::Stopped;
@@ -179,6 +188,7 @@ impl Worker {
     fn wait_until_idle(&self, deadline: Instant) {
         let mut queue = self.lock();
         queue.flushing += 1;
+
         let timeout = deadline.saturating_duration_since(Instant::now());
         let busy = |queue: &mut ActionQueue| queue.state == ThreadState::Busy;
         let woken = self.condvar().wait_timeout_while(queue, timeout, busy);
@@ -186,16 +196,19 @@ impl Worker {
         queue.flushing -= 1;
     }
 
+    /// Stops the thread if it is idle, and joins it if it has finished. Returns whether it is gone.
     fn try_join(&self) -> bool {
         let mut queue = self.lock();
         if queue.state == ThreadState::Idle {
             queue.state = ThreadState::Stopping;
             self.condvar().notify_all();
         }
+
         let finished = queue.thread.take_if(|thread| thread.is_finished());
         let joined = queue.thread.is_none();
         // Joining runs the application's thread-local destructors, which may push an action.
         drop(queue);
+
         if let Some(thread) = finished {
             let _ = thread.join();
         }

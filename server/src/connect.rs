@@ -45,6 +45,7 @@ impl ConnectionOptions {
             Some(false) => "fairlock://",
             None => "",
         };
+
         let mut builder = self
             .builder()?
             .servers(format!("{scheme}{server}"))
@@ -58,9 +59,11 @@ impl ConnectionOptions {
         {
             builder = builder.secret(secret);
         }
+
         Ok(builder.build()?)
     }
 
+    /// Returns the configured addresses, as `host:port`.
     pub(crate) fn addresses(&self) -> Result<Vec<String>, Failure> {
         let list = self.server_list()?;
         Ok(list.addresses.iter().map(ToString::to_string).collect())
@@ -82,6 +85,8 @@ impl ConnectionOptions {
                 .map_err(|_| Failure::usage("FAIRLOCK_SERVERS is not valid UTF-8"))?,
             (None, _) => return Ok(None),
         };
+
+        // The error quotes the list, so a list that may contain a secret is not checked here.
         let may_contain_secret = list.contains(['@', '/', '?', '=']);
         let has_whitespace = |address: &str| address.trim().contains(char::is_whitespace);
         if !may_contain_secret && list.split(',').any(has_whitespace) {
@@ -92,10 +97,12 @@ impl ConnectionOptions {
         Ok(Some(list))
     }
 
+    /// Returns a builder with all connection options applied.
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
         let mut builder = Client::builder()
             .group(&exit::CLIENTS)
             .on_log(connection_reporter());
+
         if let Some(servers) = self.servers()? {
             builder = builder.servers(servers);
         }
@@ -123,6 +130,7 @@ impl ConnectionOptions {
         if self.tls {
             builder = builder.tls(true);
         }
+
         Ok(builder)
     }
 }
@@ -155,6 +163,7 @@ pub(crate) fn enclosing_tokens() -> String {
     if std::env::var_os("FAIRLOCK_KEY").is_none() {
         return String::new();
     }
+
     let outer = std::env::var("FAIRLOCK_OUTER_TOKENS").unwrap_or_default();
     let inner = std::env::var("FAIRLOCK_TOKENS").unwrap_or_default();
     format!("{outer} {inner}").trim().to_owned()
@@ -168,6 +177,7 @@ fn is_self_deadlock(mut holders: Vec<HeldLock>, mode: &ModeOptions) -> bool {
         let mut tokens = tokens.split(' ');
         tokens.any(|text| values::token(text) == Ok(holder.token))
     });
+
     let weights = holders.iter().map(|holder| holder.mode.weight());
     let needed: u64 = weights
         .chain([mode.weight.unwrap_or(1)])
@@ -193,6 +203,7 @@ impl LockOptions {
         if self.wait() == Wait::No || enclosing_tokens().is_empty() {
             return;
         }
+
         let query = client.holders(key, limits::ROWS_MAX);
         let key = text::key(key);
         let mode = mode.clone();
@@ -224,6 +235,7 @@ impl LockOptions {
                 .acquire_all(keys.iter().map(KeyArg::bytes))
                 .value(value)
         };
+
         let acquire = self.configure(acquire, mode, renewal, release_after_disconnect);
         let acquire = match self.wait() {
             // Unlike `try_acquire`, this yields an error that names the holder.
@@ -234,6 +246,7 @@ impl LockOptions {
         acquire.submit(done)
     }
 
+    /// Applies all options except the value and the wait.
     fn configure(
         &self,
         acquire: Acquire,
@@ -250,6 +263,7 @@ impl LockOptions {
         if let Some(delay) = release_after_disconnect {
             acquire = acquire.release_after_disconnect(delay);
         }
+
         match renewal {
             Renewal::Off => acquire,
             Renewal::Unlimited => acquire.keep_alive(),
@@ -292,16 +306,18 @@ pub(crate) fn report_wait(client: &Client, keys: &[KeyArg]) {
         let described = described.unwrap_or_else(|| any_of(&keys));
         report(format_args!("waiting for lock {described}"));
     };
+
     // The notice is optional.
     let _ = thread::Builder::new().spawn(print);
 }
 
-/// Describes this client's wait for `key`. Unless it is known to wait for it, it must be found in
-/// the queue, because the keys of a set are acquired one at a time.
+/// Describes this client's wait for `key`. The keys of a set are acquired one at a time, so unless
+/// `is_awaited` is set, this returns `None` if the client is not found in the key's queue.
 fn describe_wait(client: &Client, key: &[u8], is_awaited: bool) -> Option<String> {
     let queue = client.waiters(key, DEFAULT_ROWS).block().ok()?.first;
     let name = Some(client.name());
     let own: Vec<_> = queue.iter().filter(|waiter| waiter.name == name).collect();
+
     let mut text = text::key(key);
     match own[..] {
         [] if !is_awaited => return None,
@@ -309,6 +325,7 @@ fn describe_wait(client: &Client, key: &[u8], is_awaited: bool) -> Option<String
         // The queue is very long, or several commands have the same `--name`.
         _ => {}
     }
+
     let holders = client.holders(key, 1).block().ok()?;
     if let Some(holder) = holders.first.first() {
         text += &format!(", held by {}", holder.describe_holder());

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 pub struct Acquire<T = Lock> {
     handle: Result<Arc<Handle>, Error>,
     target: Result<Target, Error>,
+    /// The options as the caller set them. They are validated when the call is created.
     options: AcquireOptions,
     /// Becomes the remaining time in `options` when the call is created.
     deadline: Option<Instant>,
@@ -41,6 +42,7 @@ impl TryAcquire {
         let convert: Convert<_> = Box::new(|outcome, handle| Ok(to_lock(outcome, handle).ok()));
         let discard = |lock: Option<Lock>| lock.iter().for_each(Lock::discard);
         let token = |lock: &Option<Lock>| lock.as_ref().map(Lock::token);
+
         let mut acquire = Self::new(handle, target, convert, discard, token);
         acquire.options.is_try = true;
         acquire
@@ -108,8 +110,11 @@ impl Acquire<Lock> {
             lock.discard();
             return Err(error.into());
         }
+
         let result = body(&lock).await;
         let finished = lock.finish().await;
+
+        // The body's error takes precedence over a loss.
         let value = result?;
         finished?;
         Ok(value)
@@ -292,15 +297,18 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
             discard,
             token,
         } = acquire;
+
         if let Some(deadline) = deadline {
             options.deadline = Some(deadline.saturating_duration_since(Instant::now()));
         }
+
         let span = match (&handle, &target) {
             (Ok(handle), Ok(target)) => {
                 AcquireSpan::start(target, handle.namespace_len(), &options, token)
             }
             _ => None,
         };
+
         let command = target.and_then(|target| options.command(target));
         let convert: Convert<T> = match on_lost {
             None => convert,
@@ -311,6 +319,7 @@ impl<T: Send + 'static> From<Acquire<T>> for Call<T> {
                 convert(outcome, handle)
             }),
         };
+
         Call::fallible(handle, command, convert)
             .with_discard(discard)
             .with_span(span)

@@ -562,6 +562,7 @@ impl Client {
         Call::new(self.handle(), command, |_, _| ())
     }
 
+    /// Applies `change`, if any, and returns the members.
     fn change_members(&self, change: Option<MemberChange<&str>>) -> Call<Vec<Member>> {
         let checked = match change {
             Some(MemberChange::Add(address) | MemberChange::Remove(address)) => {
@@ -571,6 +572,7 @@ impl Client {
         };
         let change = change.map(|change| change.map(str::to_owned));
         let command = checked.and(Ok(Command::Members(change)));
+
         Call::new(self.handle(), command, |outcome, _| match outcome {
             CallOutcome::Members(members) => members,
             other => unreachable!("members returned {other:?}"),
@@ -774,6 +776,8 @@ impl ClientBuilder {
         let group = self.group.clone();
         let config = self.load()?;
         let client = Client(Arc::new(ClientInner::new(config, group)));
+
+        // Starts the session, which begins to connect.
         client.handle()?;
         Ok(client)
     }
@@ -806,11 +810,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Combines the options with the environment, and reads the files that they name.
     fn load(self) -> Result<LoadedConfig, Error> {
         let variable = |name: &str| match &self.environment {
             Some(variables) => variables.get(name).map(Into::into),
             None => std::env::var_os(name),
         };
+
         let client = self
             .options
             .resolve(Env(&variable), cfg!(feature = "tls"))?;

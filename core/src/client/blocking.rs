@@ -123,8 +123,11 @@ impl Client {
             lock.0.discard();
             return Err(error.into());
         }
+
         let result = body(&lock);
         let finished = lock.finish();
+
+        // The body's error takes precedence over a loss.
         let value = result?;
         finished?;
         Ok(value)
@@ -409,6 +412,7 @@ impl Lock {
     /// ```
     pub fn wait_lost(&self, timeout: Duration) -> Result<Option<LockEnd>, Error> {
         let end = block_timeout(self.0.wait_lost().into_future(), timeout)?;
+
         // The lock may have ended while this thread was waking up.
         match end {
             None if !self.is_held() => self.0.wait_lost().block().map(Some),

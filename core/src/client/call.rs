@@ -29,7 +29,8 @@ pub struct Call<T> {
     span: Option<Box<AcquireSpan<T>>>,
 }
 
-/// A closure that captures nothing needs no allocation.
+/// Turns the session's outcome into a call's result. Boxing a closure that captures nothing needs
+/// no allocation.
 pub(super) type Convert<T> = Box<dyn FnOnce(CallOutcome, &Arc<Handle>) -> Result<T, Error> + Send>;
 
 impl<T: Send + 'static> Call<T> {
@@ -42,6 +43,7 @@ impl<T: Send + 'static> Call<T> {
         Self::fallible(handle, command, convert)
     }
 
+    /// Like `new`, for a conversion that can fail.
     pub(super) fn fallible(
         handle: Result<Arc<Handle>, Error>,
         command: Result<Command, Error>,
@@ -93,6 +95,7 @@ impl<T: Send + 'static> Call<T> {
             }
             callback(result);
         };
+
         self.submit_inline(|result| COMPLETIONS.push(|| complete(result)))
     }
 
@@ -115,10 +118,12 @@ impl<T: Send + 'static> Call<T> {
                     let key = self.lock.as_ref().map(|lock| &lock.key);
                     result.map_err(|error| error.or_key(key))
                 };
+
                 let call = handle.submit(command, Box::new(|result| complete(convert(result))));
                 return CancelHandle(call.map(|call| (Arc::downgrade(&handle), call)));
             }
         }
+
         CancelHandle(None)
     }
 }
@@ -171,11 +176,13 @@ type ResultSender<T> = oneshot::Sender<Result<T, Error>>;
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
 pub struct CallFuture<T> {
+    /// Taken when the operation starts.
     unstarted: Option<(Call<T>, ResultSender<T>)>,
     receiver: oneshot::Receiver<Result<T, Error>>,
     cancel: CancelHandle,
     discard: fn(T),
     span: Option<Box<AcquireSpan<T>>>,
+    /// Differs from the current value in a forked child, where the result never arrives.
     fork_generation: u32,
 }
 
@@ -191,6 +198,7 @@ impl<T: Send + 'static> CallFuture<T> {
         if let Some((call, sender)) = self.unstarted.take() {
             let discard = self.discard;
             self.cancel = call.submit_inline(move |result| {
+                // The send fails if the future has been dropped.
                 if let Err(Ok(unwanted)) = sender.send(result) {
                     discard(unwanted);
                 }
@@ -207,8 +215,10 @@ impl<T: Send + 'static> Future for CallFuture<T> {
         if self.fork_generation != fork::generation() {
             return Poll::Ready(Err(Error::forked()));
         }
+
         let result = ready!(Pin::new(&mut self.receiver).poll(cx));
         self.cancel = CancelHandle(None);
+
         let result = result.unwrap_or_else(|_| Err(Error::closed()));
         if let Some(span) = &mut self.span {
             span.end(&result);
@@ -220,6 +230,8 @@ impl<T: Send + 'static> Future for CallFuture<T> {
 impl<T> Drop for CallFuture<T> {
     fn drop(&mut self) {
         self.cancel.cancel();
+
+        // The result may have arrived before the cancellation.
         self.receiver.close();
         if let Ok(Some(Ok(unwanted))) = self.receiver.try_recv() {
             (self.discard)(unwanted);

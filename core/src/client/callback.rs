@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 pub(super) type LostCallback = Box<dyn FnOnce(LostReason) + Send>;
 
+/// Returns a wrapper that runs `callback` on the thread for loss callbacks.
 pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> LostCallback {
     let mut callback = DropGuard(Some(callback));
     Box::new(move |reason| {
@@ -19,6 +20,7 @@ pub(super) fn on_lost(callback: impl FnOnce(LostReason) + Send + 'static) -> Los
     })
 }
 
+/// Returns a wrapper that runs `callback` on the log thread, and reports dropped records to it.
 pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> OnLog {
     let callback = Arc::new(DropGuard(Some(callback)));
     Arc::new(move |record| {
@@ -34,6 +36,7 @@ pub(super) fn on_log(callback: impl Fn(&LogRecord) + Send + Sync + 'static) -> O
                 callback(&LogRecord::dropped(dropped));
             }
         });
+
         Box::new(())
     })
 }

@@ -24,6 +24,8 @@ pub trait IntoServers {
     fn into_servers(self) -> Vec<String>;
 }
 
+/// Implements [`IntoServers`] for the single addresses before the `;`, and the lists after it. The
+/// brackets before a list hold its additional generic parameters.
 macro_rules! impl_into_servers {
     ($($single:ty),*; $([$($generics:tt)*] $list:ty),*) => {
         $(impl IntoServers for $single {
@@ -71,11 +73,13 @@ impl LoadedConfig {
             }
             _ => None,
         };
+
         Ok(Self {
             #[cfg(feature = "tls")]
             tls: client.tls.as_ref().map(load_tls).transpose()?,
             client,
             secret_file,
+            // With a callback, the default is false rather than the level of `tracing`.
             log_locks: log_locks.or(on_log.as_ref().map(|_| false)),
             on_log,
         })

@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 const MAX_DELAY: Micros = 2_000;
 
 thread_local! {
+    /// When this thread's cork expires. It is in the past if the thread is not corked.
     static CORKED_UNTIL: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
     /// The clients to flush when this thread is uncorked.
     static CLIENTS: RefCell<Vec<Weak<SharedClient>>> = const { RefCell::new(Vec::new()) };
@@ -26,6 +27,7 @@ pub fn cork() {
 /// Writes the requests that were buffered since [`cork`].
 pub fn uncork() {
     CORKED_UNTIL.set(Timestamp::ZERO);
+
     // In an `atexit` handler the list is gone, and the driver writes once the cork expires.
     let clients = CLIENTS.try_with(RefCell::take).unwrap_or_default();
     for shared in clients.iter().filter_map(Weak::upgrade) {
@@ -39,6 +41,7 @@ pub(super) fn register(shared: &Arc<SharedClient>, now: Timestamp) -> Option<Tim
     if now >= deadline {
         return None;
     }
+
     let shared = Arc::downgrade(shared);
     let registered = CLIENTS.try_with(|clients| {
         let mut clients = clients.borrow_mut();
@@ -46,5 +49,6 @@ pub(super) fn register(shared: &Arc<SharedClient>, now: Timestamp) -> Option<Tim
             clients.push(shared);
         }
     });
+
     registered.is_ok().then_some(deadline)
 }

@@ -46,6 +46,7 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
     let mut timer = pin!(sleep(Duration::from_micros(MAX_SLEEP)));
     let mut armed = Timestamp(clock::now()) + MAX_SLEEP;
     let mut timeouts_due = true;
+
     poll_fn(|cx| {
         let deadline = shared.with(|state, now| {
             state.poll_input(cx, buffer, now);
@@ -59,16 +60,19 @@ async fn drive_until_timeout(shared: &SharedClient, buffer: &mut [u8]) -> bool {
             return Poll::Ready(false);
         };
         armed = deadline;
+
         // Tokio's clock stops during a system suspend, so the timer can be late even if the
         // deadline is unchanged.
         let remaining = Duration::from_micros(deadline - Timestamp(clock::now()));
         if remaining.is_zero() {
             return Poll::Ready(true);
         }
+
         let wake_at = Instant::now() + remaining;
         if wake_at + TIMER_SLACK < timer.deadline() {
             timer.as_mut().reset(wake_at);
         }
+
         ready!(timer.as_mut().poll(cx));
         Poll::Ready(true)
     })

@@ -19,6 +19,7 @@ impl ClientGroup {
     /// "Clients" in `docs/semantics.md`.
     pub fn exit(&self) {
         let sessions = std::mem::take(&mut *self.sessions());
+
         // The channel closes when the last busy session has ended.
         let (sender, receiver) = mpsc::channel::<()>();
         for shared in sessions.iter().filter_map(Weak::upgrade) {
@@ -31,6 +32,7 @@ impl ClientGroup {
             let Some(is_busy) = is_busy.flatten() else {
                 continue;
             };
+
             let sender = is_busy.then(|| sender.clone());
             // The driver's thread may be about to discard a grant, which needs the session to
             // remember it. Running on that thread puts the exit after the discard.
@@ -41,6 +43,7 @@ impl ClientGroup {
                 });
             });
         }
+
         drop(sender);
         let _ = receiver.recv_timeout(EXIT_TIMEOUT);
     }

@@ -59,6 +59,7 @@ impl fmt::Debug for ClientInner {
 /// In a forked child, the methods of an inherited handle have no effect.
 pub(super) struct Handle {
     shared: Arc<SharedClient>,
+    /// `None` follows the level of `tracing`.
     log_locks: Option<bool>,
     namespace_len: usize,
 }
@@ -70,9 +71,11 @@ impl Handle {
             let message = format!("cannot start the client: {error}");
             Error::new(ErrorKind::ConnectionFailed, message).with_source(error)
         })?;
+
         if let Some(group) = group {
             group.add(&shared);
         }
+
         Ok(Arc::new(Self {
             shared,
             log_locks: config.log_locks,
@@ -97,6 +100,7 @@ impl Handle {
     pub(super) fn submit(&self, command: Command, completion: Completion) -> Option<CallId> {
         self.shared.with(|state, now| {
             let call = state.submit(command, completion, now);
+
             if let Some(deadline) = cork::register(&self.shared, now) {
                 state.cork(deadline);
             } else if state.session.in_flight() <= MAX_IN_FLIGHT_FOR_DIRECT_WRITE {
@@ -104,6 +108,7 @@ impl Handle {
             } else {
                 state.wake_driver();
             }
+
             call
         })
     }
@@ -124,6 +129,8 @@ impl Handle {
         status.unwrap_or_default()
     }
 
+    /// Registers a loss listener. It runs at once if the lock is already lost, and is dropped if
+    /// the lock has ended otherwise.
     pub(super) fn on_lost(&self, lock: LockId, on_lost: LostCallback) {
         self.shared.with(|state, now| {
             if let Some(reason) = state.session.lock_status(lock, now).lost {
@@ -136,6 +143,7 @@ impl Handle {
         });
     }
 
+    /// Returns the error that describes the lock's loss, if it was lost.
     pub(super) fn loss(&self, lock: LockId) -> Option<Error> {
         self.shared.with(|state, _| state.session.loss(lock))?
     }
@@ -178,9 +186,11 @@ impl Handle {
         self.shared.with(|state, now| {
             let status = state.session.lock_status(lock, now);
             let in_flight = state.session.in_flight();
+
             state.forget_listeners(lock);
             state.session.drop_lock(lock, now);
             state.drain_events();
+
             // Write a release immediately, because the process may be about to exit.
             if status.held || state.session.in_flight() != in_flight {
                 state.flush(now);
@@ -188,6 +198,7 @@ impl Handle {
         });
     }
 
+    /// Undoes a grant under which no work started.
     pub(super) fn discard_lock(&self, lock: LockId) {
         self.shared.with(|state, now| {
             state.forget_listeners(lock);
@@ -202,6 +213,7 @@ impl Handle {
             state.session.detach_lock(lock, now);
             state.drain_events();
             state.forget_listeners(lock);
+
             // Turn `release_after_disconnect` off immediately: the process may be about to exit.
             if was_held {
                 state.flush(now);
@@ -227,6 +239,7 @@ pub(super) struct LockHandle {
     pub(super) token: Token,
     /// The remaining keys of a set.
     pub(super) others: Vec<(Key, Token)>,
+    /// Cleared once a garbage collector has taken the application's handle.
     pub(super) release_on_drop: AtomicBool,
 }
 
@@ -238,15 +251,18 @@ impl Drop for LockHandle {
     }
 }
 
+/// Creates a session with a random client ID, and starts its driver.
 fn spawn_session(config: &LoadedConfig) -> io::Result<Arc<SharedClient>> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)?;
     let seed = getrandom::u64()?;
+
     let session_config = config
         .client
         .session(ClientId(id), seed, config.name(), config.secret());
     let session = Session::new(session_config, Timestamp(clock::now()));
     let shared = SharedClient::new(session, config);
+
     runtime::spawn(driver::run(shared.clone()))?;
     Ok(shared)
 }

@@ -101,6 +101,7 @@ impl Lock {
     #[doc(hidden)]
     pub fn handle_collected(&self) -> Option<&'static str> {
         self.0.release_on_drop.store(false, Ordering::Relaxed);
+
         let renews = self.0.handle.handle_collected(self.0.id)?;
         if renews {
             Some("it stays held and is still being renewed")
@@ -194,6 +195,7 @@ impl Lock {
         if self.is_held() {
             return Ok(());
         }
+
         let error = match self.0.handle.loss(self.0.id) {
             Some(loss) => return Err(loss),
             None if self.0.handle.is_inherited() => Error::forked(),
@@ -401,6 +403,7 @@ impl Lock {
         self.0.handle.lock_status(self.0.id)
     }
 
+    /// Creates a call that keeps the lock alive until it completes.
     fn call<T: Send + 'static>(
         &self,
         command: Result<Command, Error>,

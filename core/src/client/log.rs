@@ -17,9 +17,11 @@ fn has_subscriber() -> bool {
     tracing::dispatcher::get_default(|dispatch| !dispatch.is::<NoSubscriber>())
 }
 
+/// Emits `record` as a `tracing` event. Without a subscriber, essential warnings go to stderr.
 pub(super) fn trace(record: &LogRecord) {
     let event = record.event;
     let message = &record.message;
+
     // The program would otherwise hang, or lose its locks in a failover, without a visible reason.
     let is_essential = matches!(
         event,
@@ -28,11 +30,13 @@ pub(super) fn trace(record: &LogRecord) {
     if is_essential && record.level == LogLevel::Warn && !has_subscriber() {
         let _ = writeln!(io::stderr(), "fairlock: {message}");
     }
+
     let server = record.server.as_deref();
     let key = record.key.as_deref().map(String::from_utf8_lossy);
     let key = key.as_deref();
     // A string, because many JSON parsers round numbers above 2^53.
     let token = record.token.map(tracing::field::display);
+
     match record.level {
         LogLevel::Debug => {
             let outcome = record.outcome;

@@ -43,19 +43,23 @@ impl RuntimeSlot {
         if let Some(runtime) = self.runtime.upgrade() {
             return Ok(runtime);
         }
+
         // Waiting on a channel of `std` would allocate a thread handle that valgrind reports as lost.
         let (started_tx, started_rx) = oneshot::channel();
         self.thread = Some(thread::spawn("fairlock", move || run(started_tx))?);
         let received = block(async { Ok(started_rx.await) }).map_err(io::Error::other)?;
         let started = received.map_err(io::Error::other)?;
         let runtime = Arc::new(started?);
+
         self.runtime = Arc::downgrade(&runtime);
         Ok(runtime)
     }
 }
 
+/// The body of the background thread. It runs until the [`Runtime`] that it sends is dropped.
 fn run(started: oneshot::Sender<io::Result<Runtime>>) {
     STARTED_IN.set(Some(fork::generation()));
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -66,6 +70,7 @@ fn run(started: oneshot::Sender<io::Result<Runtime>>) {
             return;
         }
     };
+
     let (stop_tx, stop_rx) = oneshot::channel();
     let _ = started.send(Ok(Runtime {
         handle: runtime.handle().clone(),
@@ -79,6 +84,7 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> io::Resu
     let runtime = RuntimeSlot::lock().get_or_start()?;
     runtime.handle.clone().spawn(async move {
         task.await;
+        // The task owns a reference, so the thread runs for as long as it has tasks.
         drop(runtime);
     });
     Ok(())
@@ -101,10 +107,12 @@ pub fn join_background_thread(mut keep_waiting: impl FnMut() -> bool) {
         }
         let stopped = slot.thread.is_none();
         drop(slot);
+
         // The runtime stops first, because it can start workers.
         if (stopped && worker::try_join_all()) || !keep_waiting() {
             return;
         }
+
         std::thread::sleep(Duration::from_micros(100));
     }
 }
@@ -126,6 +134,7 @@ pub(super) fn block_timeout<T>(
     let result = block_on(future, |parker| {
         parker.park_timeout(timeout.saturating_sub(started.elapsed()))
     });
+
     match result {
         Err(error) if *error.kind() == ErrorKind::Cancelled => Ok(None),
         result => result.map(Some),
@@ -141,10 +150,12 @@ pub(super) fn block_on<T>(
     let (parker, unparker) = parking::pair();
     let waker = Waker::from(unparker);
     let mut future = std::pin::pin!(future);
+
     loop {
         if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return result;
         }
+
         if on_runtime_thread() {
             return Err(Error::invalid_argument(
                 "a blocking call on the client's I/O thread would deadlock",

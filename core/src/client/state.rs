@@ -97,24 +97,30 @@ impl SharedClient {
         if self.is_inherited() {
             return None;
         }
+
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Timestamp(clock::now());
         let result = f(&mut state, now);
+
         if state.next_deadline(now) < state.driver_deadline {
             state.wake_driver();
         }
+
         let logs = mem::take(&mut state.logs);
         let actions = mem::take(&mut state.deferred);
         let on_log = (!logs.is_empty()).then(|| state.on_log.clone());
         drop(state);
+
         // Records are queued first, because a caller may exit as soon as its call completes.
         let holds = on_log.map(|on_log| Vec::from_iter(logs.iter().map(|record| on_log(record))));
         actions.into_iter().for_each(Deferred::run);
         drop(holds);
+
         Some(result)
     }
 }
 
+/// A session, with the sockets and the callbacks that it refers to by ID.
 pub(super) struct ClientState {
     pub(super) session: Session,
     dialer: Arc<Dialer>,
@@ -136,6 +142,7 @@ pub(super) struct ClientState {
     driver_deadline: Timestamp,
     /// The driver does not write before this time. See the `cork` module.
     corked_until: Option<Timestamp>,
+    /// Whether the session is over, so that the driver stops.
     pub(super) finished: bool,
 }
 
@@ -175,11 +182,14 @@ impl ClientState {
             Command::ReleaseLock { lock } | Command::FinishLock { lock } => Some(lock),
             _ => None,
         };
+
+        // A close completes through a barrier, which delays it until both references are dropped.
         let barrier = matches!(command, Command::Close).then(Arc::<CloseBarrier>::default);
         let completion: Completion = match barrier.clone() {
             Some(barrier) => Box::new(move |result| barrier.set(|| completion(result))),
             None => completion,
         };
+
         // The process may have been restored from a snapshot since its last call (Clients 13).
         if self.completions.is_empty()
             && command.lock().is_none()
@@ -187,9 +197,11 @@ impl ClientState {
         {
             self.session.reseed_tags(entropy);
         }
+
         let call = self.session.submit(command, now);
         self.completions.insert(call, completion);
         self.drain_events();
+
         if let Some(lock) = released {
             self.forget_listeners(lock);
         }
@@ -197,6 +209,7 @@ impl ClientState {
             // The driver may finish the close before this thread has queued the losses.
             self.defer(move || drop(barrier));
         }
+
         call
     }
 
@@ -233,6 +246,7 @@ impl ClientState {
     pub(super) fn flush(&mut self, now: Timestamp) {
         self.corked_until = None;
         self.drain_events();
+
         // After a failure, the session resends the requests on other connections.
         while let Err((connection, error)) = self.write() {
             self.transports.remove(&connection);
@@ -242,6 +256,7 @@ impl ClientState {
         }
     }
 
+    /// Writes to each connection until its socket is full. Stops at the first failure.
     fn write(&mut self) -> Result<(), (PoolConnectionId, io::Error)> {
         let mut cx = Context::from_waker(&self.driver);
         for (&connection, transport) in &mut self.transports {
@@ -258,6 +273,7 @@ impl ClientState {
     pub(super) fn poll_input(&mut self, cx: &mut Context<'_>, buffer: &mut [u8], now: Timestamp) {
         self.driver.clone_from(cx.waker());
         self.drain_events();
+
         self.poll_dials(cx, now);
         self.poll_transports(cx, buffer, now);
     }
@@ -327,15 +343,18 @@ impl ClientState {
             Some(deadline) if now < deadline => self.drain_events(),
             _ => self.flush(now),
         }
+
         if self.finished {
             // The waker would keep the runtime's descriptors open.
             self.driver = Waker::noop().clone();
             return None;
         }
+
         self.driver_deadline = self.next_deadline(now).min(armed);
         Some(self.driver_deadline)
     }
 
+    /// Returns when the driver must run next, even without input.
     fn next_deadline(&self, now: Timestamp) -> Timestamp {
         let suspend_check = (!self.loss_listeners.is_empty()).then_some(now + MAX_SLEEP_WITH_LOCKS);
         let deadlines = [
@@ -350,6 +369,7 @@ impl ClientState {
             .unwrap_or(Timestamp::NEVER)
     }
 
+    /// Executes the session's pending events.
     pub(super) fn drain_events(&mut self) {
         while let Some(event) = self.session.poll_event() {
             self.handle_event(event);
@@ -425,6 +445,7 @@ fn poll_dial(dial: &mut PendingDial, cx: &mut Context<'_>) -> Poll<DialResult> {
     })
 }
 
+/// Reads into `buffer`. The end of the stream is an error.
 fn poll_read(
     transport: &mut Box<dyn Transport>,
     buffer: &mut [u8],
@@ -452,6 +473,7 @@ fn poll_write_all(
     Pin::new(transport).poll_flush(cx)
 }
 
+/// Closes a connection without blocking. With `reset`, unsent data is discarded.
 fn close(mut transport: Box<dyn Transport>, reset: bool) {
     if reset {
         transport.socket().reset_on_drop();

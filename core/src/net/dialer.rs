@@ -46,6 +46,7 @@ impl Transport for tokio_rustls::client::TlsStream<Socket> {
 #[derive(Debug)]
 pub struct Dialer {
     timeout: Duration,
+    /// See `with_redial`.
     redial: Option<Duration>,
     resolver: Resolver,
     #[cfg(feature = "tls")]
@@ -117,6 +118,7 @@ impl Dialer {
         }
     }
 
+    /// Returns how long to wait for a lookup or an IP address before trying an alternative.
     fn fallback_delay(&self) -> Duration {
         match self.redial {
             Some(interval) => interval / 2,
@@ -137,9 +139,11 @@ impl Dialer {
         if let Ok(ip) = address.as_str().parse() {
             return self.connect(address, ip, deadline).await;
         }
+
         let ips = until(deadline, self.resolve(address))
             .await
             .map_err(ConnectionError::unresolved)?;
+
         // A slow lookup may yet show that the host has moved.
         let moved = async {
             let mut latest = self.resolver.latest(address).await;
@@ -153,6 +157,7 @@ impl Dialer {
         }
     }
 
+    /// Races connections to `ips`, whose starts are staggered so that all fit before `deadline`.
     async fn connect_any(
         &self,
         address: &Address,
@@ -161,6 +166,7 @@ impl Dialer {
         deadline: Instant,
     ) -> Result<Box<dyn Transport>, ConnectionError> {
         rotate(&mut ips, rotation);
+
         let time_per_ip = (deadline - Instant::now()) / ips.len().max(1) as u32;
         let delay = ATTEMPT_DELAY.min(time_per_ip).min(self.fallback_delay());
 
@@ -169,6 +175,7 @@ impl Dialer {
             result.map_err(|error| error.map_message(|text| format!("{ip}: {text}")))
         };
         let attempts = ips.into_iter().map(connect).collect();
+
         first_success(attempts, delay).await.map_err(|errors| {
             let error = errors.into_iter().reduce(ConnectionError::merge);
             error.unwrap_or_else(|| connection_error(io::Error::other("host has no IP addresses")))
@@ -185,6 +192,7 @@ impl Dialer {
         let socket = until(deadline, self.connect_tcp(ip))
             .await
             .map_err(connection_error)?;
+
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
             return match until(deadline, tls.connect(address.as_str(), socket)).await {
@@ -192,6 +200,7 @@ impl Dialer {
                 Err(error) => Err(self.annotate(handshake_error(error))),
             };
         }
+
         Ok(Box::new(socket))
     }
 
@@ -199,6 +208,7 @@ impl Dialer {
         let Some(interval) = self.redial else {
             return Socket::connect(ip).await;
         };
+
         let mut attempts = JoinSet::new();
         loop {
             attempts.spawn(Socket::connect(ip));
@@ -217,11 +227,13 @@ async fn first_success<T, E>(
     let mut waiting = attempts.into_iter();
     let mut running = Vec::new();
     let mut errors = Vec::new();
+
     loop {
         running.extend(waiting.next().map(Box::pin));
         if running.is_empty() {
             return Err(errors);
         }
+
         let finished = poll_fn(|cx| {
             for (index, attempt) in running.iter_mut().enumerate() {
                 if let Poll::Ready(result) = attempt.as_mut().poll(cx) {

@@ -59,6 +59,7 @@ impl Resolver {
     ) -> io::Result<Vec<SocketAddr>> {
         self.start_lookup(address);
         let mut cache = self.cache.subscribe();
+
         let pending_since = cache
             .borrow()
             .get(address)
@@ -66,12 +67,14 @@ impl Resolver {
         if let Some(since) = pending_since {
             let _ = timeout_at(since + fallback_delay, self.latest(address)).await;
         }
+
         let cache = cache
             .wait_for(|cache| is_finished(cache, address) || cache[address].is_resolved())
             .await
             .expect("the resolver owns a sender");
         match cache.get(address).and_then(|entry| entry.result.clone()) {
             Some(result) => result.map_err(|error| io::Error::new(error.kind(), error)),
+            // The cache was cleared during the lookup.
             None => Err(io::Error::other("too many host names")),
         }
     }
@@ -81,17 +84,20 @@ impl Resolver {
         let mut cache = self.cache.subscribe();
         let finished = cache.wait_for(|cache| is_finished(cache, address));
         let cache = finished.await.expect("the resolver owns a sender");
+
         let ips = cache
             .get(address)
             .and_then(|entry| entry.result.clone()?.ok());
         ips.unwrap_or_default()
     }
 
+    /// Starts a lookup on a new thread, unless one has been running for less than `LOOKUP_RETRY`.
     fn start_lookup(&self, address: &Address) {
         let due = self.cache.send_if_modified(|cache| {
             if cache.len() >= MAX_CACHED_NAMES && !cache.contains_key(address) {
                 cache.clear();
             }
+
             let since = &mut cache.entry(address.clone()).or_default().pending_since;
             let due = since.is_none_or(|since| since.elapsed() >= LOOKUP_RETRY);
             if due {
@@ -102,6 +108,7 @@ impl Resolver {
         if !due {
             return;
         }
+
         let lookup = self.lookup;
         let cache = self.cache.clone();
         let name = address.clone();
@@ -121,6 +128,7 @@ fn is_finished(cache: &HashMap<Address, CachedLookup>, name: &Address) -> bool {
         .is_none_or(|entry| entry.pending_since.is_none())
 }
 
+/// Stores the result of a lookup. An error never replaces a successful result.
 fn finish_lookup(cache: &Cache, name: &Address, result: io::Result<Vec<SocketAddr>>) {
     cache.send_modify(|cache| {
         if let Some(entry) = cache.get_mut(name) {

@@ -12,6 +12,7 @@ const YEAR_2090: u64 = 3_786_912_000;
 /// Lets recovery represent the start of a minimum hold time from before the machine booted.
 const ORIGIN_MICROS: u64 = TIME_MAX_MS * 1000;
 
+/// Reads the monotonic clock.
 pub(super) fn time() -> Time {
     Time(ORIGIN_MICROS + sys::clock::now())
 }
@@ -21,6 +22,7 @@ pub(super) fn to_system(time: Time) -> u64 {
     time.0.saturating_sub(ORIGIN_MICROS)
 }
 
+/// Reads the monotonic clock and the wall clock. An implausible wall clock reads as zero.
 pub(super) fn now() -> Now {
     Now {
         wall: wall_seconds(unix_time()).unwrap_or(0),
@@ -58,6 +60,7 @@ pub(super) fn unix_time() -> Duration {
         .unwrap_or_default()
 }
 
+/// Returns the seconds since [`TERM_EPOCH`], or `None` if the time is implausibly late.
 fn wall_seconds(unix_time: Duration) -> Option<u32> {
     let seconds = unix_time.as_secs();
     (seconds < YEAR_2090).then(|| seconds.saturating_sub(TERM_EPOCH) as u32)

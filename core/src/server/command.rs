@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 pub(super) type CommandSender = mpsc::UnboundedSender<DriverCommand>;
 
 pub(super) enum DriverCommand {
+    /// Runs a query on the node's thread.
     Inspect(Box<dyn FnOnce(&Node) + Send>),
     /// The result of a password check or a reload.
     Input(Input<'static>),

@@ -80,6 +80,7 @@ pub(super) enum ReadStatus {
 pub(super) struct OpenConnection {
     stream: Pin<Box<dyn ServerStream>>,
     registration: ReadyHandle,
+    /// Whether this node opened the connection.
     dialed: bool,
     eof: bool,
     output: VecDeque<Bytes>,
@@ -121,6 +122,7 @@ impl OpenConnection {
     pub(super) fn read(&mut self, buffer: &mut ReadBuf<'_>) -> ReadStatus {
         let cx = &mut self.registration.context();
         self.stream.as_mut().limit_reads(Some(buffer.remaining()));
+
         // After a short read, tokio registers the waker without another system call.
         while !self.eof && buffer.remaining() > 0 {
             let before = buffer.remaining();
@@ -128,6 +130,7 @@ impl OpenConnection {
                 Poll::Pending if self.stream.is_at_read_limit() => return ReadStatus::BufferFull,
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if buffer.remaining() == 0 => {
+                    // The socket may have more input, and has not registered the waker.
                     self.registration.wake();
                     return ReadStatus::BufferFull;
                 }
@@ -142,6 +145,7 @@ impl OpenConnection {
                 }
             }
         }
+
         ReadStatus::WouldBlock
     }
 
@@ -176,6 +180,7 @@ impl OpenConnection {
                 ready!(self.stream.as_mut().poll_flush(cx))?;
                 self.sent += mem::take(&mut self.unflushed);
             }
+
             let Some(data) = self.output.front_mut() else {
                 break;
             };
@@ -184,11 +189,13 @@ impl OpenConnection {
             if self.unflushed == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             data.advance(self.unflushed);
             if data.is_empty() {
                 self.output.pop_front();
             }
         }
+
         if self.shutdown_pending {
             ready!(self.stream.as_mut().poll_shutdown(cx))?;
             self.shutdown_pending = false;

@@ -105,12 +105,14 @@ impl Credentials {
                     .await;
             }
         }
+
         if let Some(source) = self.files.admin_secret.clone() {
             let read = move || read(&source);
             self.admin_secrets
                 .reload_in_background(force, RELOAD_TIMEOUT, read)
                 .await;
         }
+
         if let Some(source) = self.files.users.clone() {
             let this = self.clone();
             let read = move || this.read_users(&source).map(Some);
@@ -118,6 +120,7 @@ impl Credentials {
                 .reload_in_background(force, RELOAD_TIMEOUT, read)
                 .await;
         }
+
         self.reload_tls(force).await;
     }
 
@@ -128,6 +131,7 @@ impl Credentials {
             Some(tls) => tls.check_own_certificate(),
             None => Ok(()),
         };
+
         if let Some(acceptor) = &self.acceptor {
             acceptor
                 .reload_in_background(force, RELOAD_TIMEOUT, check.clone())
@@ -144,12 +148,14 @@ impl Credentials {
     fn read_checked(&self, source: &Source, for_peers: bool) -> Result<Vec<Secret>, ServerError> {
         let path = source.path();
         let secrets = read(source)?;
+
         if for_peers {
             check_peer_secrets(&self.settings, &secrets)
                 .map_err(|problem| invalid(path, problem))?;
             check_rotation(&self.peer_secrets(), &secrets)
                 .map_err(|problem| invalid(path, problem))?;
         }
+
         for user in self.users.get().unwrap_or_default() {
             let is_login = |secret| users::is_login(secret, user.name(), user.credentials());
             if secrets.iter().any(is_login) {
@@ -157,6 +163,7 @@ impl Credentials {
                 return Err(invalid(path, problem));
             }
         }
+
         Ok(secrets)
     }
 
@@ -170,6 +177,7 @@ impl Credentials {
                 problem: "file is empty; to remove all users, leave a comment in it".to_owned(),
             });
         }
+
         users::read(source, || {
             server_secrets(&self.secrets, &self.cluster_secrets)
         })
@@ -191,6 +199,7 @@ impl Credentials {
             .collect()
     }
 
+    /// Warns about each file with credentials that all local users can access.
     pub(super) fn check_permissions(&self) {
         for (kind, path) in [
             ("secret file", &self.settings.secret_file),

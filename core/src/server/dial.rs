@@ -36,6 +36,7 @@ pub(super) async fn resolve_peers(
             Some((address, ips))
         });
     }
+
     lookups.join_all().await.into_iter().flatten().collect()
 }
 
@@ -46,14 +47,17 @@ pub(super) async fn is_running(dialer: &Dialer, address: &str, timeout: Duration
         let mut transport = dialer.dial(&Address::parse(address).ok()?, 0).await.ok()?;
         transport.write_all(b"P\n").await.ok()?;
         transport.flush().await.ok()?;
+
         let mut reader = BufReader::new(transport.take(limits::LINE_BYTES as u64));
         let mut line = Vec::new();
         reader.read_until(b'\n', &mut line).await.ok()?;
         Some(Reply::parse(line.trim_ascii_end()).is_some())
     };
+
     tokio::time::timeout(timeout, ping).await == Ok(Some(true))
 }
 
+/// Connects to a peer. `rotation` selects the IP address to try first.
 pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> PendingConnection {
     Box::pin(async move {
         let address = match Address::parse(&address) {
@@ -62,6 +66,7 @@ pub(super) fn dial(dialer: Arc<Dialer>, address: String, rotation: usize) -> Pen
                 return ConnectOutcome::DialFailed(DialError::Unresolved(error.to_string()));
             }
         };
+
         match dialer.dial(&address, rotation).await {
             Ok(transport) => {
                 sys::server::configure_socket(transport.socket().stream());

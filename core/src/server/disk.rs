@@ -56,6 +56,7 @@ impl JournalDisk {
                 recover(config, now, &FileContents::new()).expect("there are no files to reject");
             return Ok((disk, recovered));
         };
+
         let dir = Arc::new(DataDir::lock(path)?);
         let journal = dir.directory(DiskDirectory::Journal);
         create_directory(&journal).map_err(directory_error(&journal))?;
@@ -84,6 +85,7 @@ impl JournalDisk {
         let Some(jobs) = self.queues.get(&queue) else {
             return self.inline.as_mut().map(|executor| executor.run(job));
         };
+
         let Err(error) = jobs.try_send(job) else {
             return None;
         };
@@ -105,7 +107,9 @@ impl JournalDisk {
 impl Drop for JournalDisk {
     /// Waits for the threads, because each keeps the directory locked until its job ends.
     fn drop(&mut self) {
+        // Closing its queue ends each thread.
         self.queues.clear();
+
         let start = Instant::now();
         while !self.threads.iter().all(JoinHandle::is_finished) && start.elapsed() < STOP_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
@@ -121,17 +125,22 @@ pub(super) struct DataDir {
 }
 
 impl DataDir {
+    /// Creates the directory if necessary, and locks it exclusively.
     pub(super) fn lock(path: &Path) -> Result<Self, ServerError> {
         let error = directory_error(path);
         create_directory(path).map_err(&error)?;
+
         let mut options = File::options();
         options.read(true).write(true).truncate(false).create(true);
         let lock_path = path.join("lock");
         let lock = CloseOnFork::open(|| options.open(&lock_path));
         let (mut lock, guard) = lock.map_err(directory_error(&lock_path))?;
         FileExt::try_lock(&lock).map_err(|error| lock_error(path, &lock, error))?;
+
+        // The process ID is for the error message of a server that finds the directory locked.
         lock.set_len(0).map_err(&error)?;
         writeln!(lock, "{}", std::process::id()).map_err(&error)?;
+
         Ok(Self {
             path: path.to_owned(),
             _lock: Some((guard, lock)),
@@ -143,6 +152,7 @@ impl DataDir {
     pub(super) fn lock_for_reading(path: &Path) -> Result<Self, ServerError> {
         let lock = if_exists(CloseOnFork::open(|| File::open(path.join("lock"))));
         let lock = lock.map_err(directory_error(path))?;
+
         if let Some((file, _)) = &lock {
             FileExt::try_lock_shared(file).map_err(|error| lock_error(path, file, error))?;
         }
@@ -163,20 +173,24 @@ impl DataDir {
         self.directory(file.directory()).join(file.to_string())
     }
 
+    /// Reads the term file and all files of the journal.
     pub(super) fn read(&self) -> Result<FileContents, ServerError> {
         let journal = self.directory(DiskDirectory::Journal);
         let error = directory_error(&journal);
         let mut names = Vec::new();
+
         // A dangling symbolic link must not look like a first start.
         let term_file = if_exists(self.file(FileId::Term).symlink_metadata());
         if !matches!(term_file, Ok(None)) {
             names.push(FileId::Term);
         }
+
         let entries = if_exists(fs::read_dir(&journal)).map_err(&error)?;
         for entry in entries.into_iter().flatten() {
             let name = entry.map_err(&error)?.file_name();
             names.extend(name.to_str().and_then(FileId::parse));
         }
+
         let read = |file| match fs::read(self.file(file)) {
             Ok(bytes) => Ok((file, bytes)),
             // The file is intact, so the error must not advise removing it.
@@ -188,6 +202,7 @@ impl DataDir {
         names.into_iter().map(read).collect()
     }
 
+    /// Converts an error of the journal's recovery, and adds advice for the operator.
     pub(super) fn recovery_error(&self, error: RecoveryError) -> ServerError {
         match &error.problem {
             // The advice for a damaged file would lose its locks.
@@ -228,6 +243,7 @@ fn lock_error(path: &Path, lock: &File, error: TryLockError) -> ServerError {
     if !matches!(error, TryLockError::WouldBlock) {
         return directory_error(path)(error.into());
     }
+
     // Windows does not allow reading a locked file.
     let text = io::read_to_string(lock.take(32)).unwrap_or_default();
     ServerError::DataDirInUse {
@@ -280,6 +296,7 @@ impl Executor {
         }
     }
 
+    /// Returns the file for appending, and closes the one that was open if it is another.
     fn open(&mut self, id: FileId) -> io::Result<&mut File> {
         let file = match self.open.take().filter(|(open, _)| *open == id) {
             Some((_, file)) => file,
@@ -289,6 +306,7 @@ impl Executor {
         Ok(file)
     }
 
+    /// Returns the path that an operation applies to. For a rename, this is the old one.
     fn path(&self, operation: &FileOperation) -> PathBuf {
         match operation {
             FileOperation::Create(file)
@@ -308,6 +326,7 @@ pub(super) fn check_mode(
     node: Option<&str>,
 ) -> Result<(), ServerError> {
     reject_interrupted_recovery(root)?;
+
     let text = match mode {
         ClusterMode::Priority if root.join(RAFT_DIRECTORY).exists() => {
             "was used with `cluster_mode = raft`, or converted to it by `fairlock recover`; use \
@@ -340,12 +359,13 @@ fn has_priority_state(root: &Path, node: Option<&str>) -> Result<bool, ServerErr
     if !root.join("journal").exists() {
         return Ok(root.join("term").exists());
     }
+
     let files = DataDir::lock(root)?.read()?;
     Ok(!holds_no_state(node, &files))
 }
 
-/// An existing directory keeps its mode. The lock table is always in a subdirectory, so it is
-/// private even if the operator has created the data directory.
+/// Creates a private directory. An existing one keeps its mode. The lock table is always in a
+/// subdirectory, so it is private even if the operator has created the data directory.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
         sys::server::create_private_directory(path)?;
@@ -355,6 +375,7 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Turns a `NotFound` error into `None`.
 pub(super) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -320,6 +320,7 @@ impl ServerBuilder {
         let thread = ServerThread::spawn(self, move |view| {
             let _ = sender.send(view);
         })?;
+
         thread.into_server(started.await.ok())
     }
 
@@ -333,6 +334,7 @@ impl ServerBuilder {
         let thread = ServerThread::spawn(self, move |view| {
             let _ = sender.send(view);
         })?;
+
         let view = block(async { Ok(started.await.ok()) }).unwrap_or_default();
         thread.into_server(view)
     }
@@ -360,6 +362,7 @@ impl ServerThread {
             builder = builder.listen("127.0.0.1:0");
         }
         builder.settings.make_paths_absolute();
+
         let (sender, commands) = mpsc::unbounded_channel();
         let (reload, reloads) = watch::channel(());
         let (exit, exited) = oneshot::channel();
@@ -368,6 +371,7 @@ impl ServerThread {
             commands,
             reloads,
         };
+
         let log = if builder.log_directly {
             None
         } else {
@@ -379,6 +383,7 @@ impl ServerThread {
             let _log = log.as_ref().map(tracing::dispatcher::set_default);
             startup::run(builder.settings, channels, on_started)
         })?;
+
         Ok(Self {
             commands: Some(sender),
             reload,
@@ -409,6 +414,7 @@ impl ServerThread {
             mem::forget(self.reload.clone());
             return Err(ServerError::Forked);
         }
+
         if let Some(commands) = self.commands.take() {
             // Fails only if the server has already stopped.
             let _ = commands.send(command);
@@ -416,6 +422,7 @@ impl ServerThread {
         Ok(())
     }
 
+    /// Waits for the thread and returns its result. Later calls succeed at once.
     fn join(&mut self) -> Result<(), ServerError> {
         match self.handle.take().map(JoinHandle::join) {
             None => Ok(()),

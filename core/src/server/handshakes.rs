@@ -49,6 +49,7 @@ pub(super) struct Handshakes {
     clients: Queue,
     peers: Queue,
     is_peers_turn: bool,
+    /// Since when every round has ended with work left.
     backlog_since: Option<Time>,
     overloaded_until: Time,
 }
@@ -107,9 +108,12 @@ impl Handshakes {
         self.is_peers_turn = !self.is_peers_turn;
         let is_peer = self.peers.has_work() && (self.is_peers_turn || !self.clients.has_work());
         let queue = self.queue(is_peer);
+
         if let Some(socket) = queue.ready.pop_front() {
             return Some(socket);
         }
+
+        // Dropping the turn lets the handshake answer.
         let (socket, _turn) = queue.waiting.pop_last()?;
         self.unanswered.remove(&socket);
         self.answered.insert(socket, is_peer);
@@ -124,6 +128,7 @@ impl Handshakes {
         } else {
             self.backlog_since = None;
         }
+
         if let Some(since) = self.backlog_since
             && now >= since.after(BACKLOG_LIMIT)
         {

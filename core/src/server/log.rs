@@ -19,6 +19,7 @@ pub(super) fn deferred() -> Option<Dispatch> {
     (!subscriber.is::<NoSubscriber>()).then(|| Dispatch::new(Deferred(subscriber)))
 }
 
+/// Forwards events to the wrapped subscriber on the log thread. Spans are disabled.
 struct Deferred(Dispatch);
 
 impl Subscriber for Deferred {
@@ -40,6 +41,7 @@ impl Subscriber for Deferred {
         let metadata = event.metadata();
         let mut fields = OwnedFields::default();
         event.record(&mut fields);
+
         worker::log(move || {
             dispatcher::with_default(&subscriber, || {
                 let count = worker::take_dropped_logs();
@@ -64,6 +66,7 @@ impl Subscriber for Deferred {
     fn exit(&self, _: &Id) {}
 }
 
+/// A copy of an event's fields that can be sent to another thread.
 #[derive(Default)]
 struct OwnedFields(Vec<(Field, Box<dyn Value + Send>)>);
 
@@ -72,15 +75,18 @@ impl OwnedFields {
         self.0.push((field.clone(), Box::new(value)));
     }
 
+    /// Rebuilds the event and passes it to `subscriber`.
     fn emit(&self, metadata: &'static Metadata<'static>, subscriber: &Dispatch) {
         let Some((first, _)) = self.0.first() else {
             return;
         };
+
         // A value set can be built only from an array, whose unused entries have no value.
         let mut values = [(first, None::<&dyn Value>); MAX_FIELDS];
         for (entry, (field, value)) in values.iter_mut().zip(&self.0) {
             *entry = (field, Some(&**value));
         }
+
         // Per-layer filters pass their verdict from `enabled` to `event` in a thread-local.
         if subscriber.enabled(metadata) {
             subscriber.event(&Event::new(metadata, &metadata.fields().value_set(&values)));

@@ -23,6 +23,7 @@ const MAX_COST: u64 = 1 << 20;
 pub fn hash_secret(secret: &[u8]) -> io::Result<String> {
     let mut salt = [0; 16];
     getrandom::fill(&mut salt)?;
+
     match Argon2::default().hash_password_with_salt(secret, &salt) {
         Ok(hash) => Ok(hash.to_string()),
         Err(error) => Err(io::Error::other(error.to_string())),
@@ -37,6 +38,7 @@ pub(super) fn validate_hash(text: &str) -> Result<(), String> {
         .filter(|hash| Algorithm::try_from(hash.algorithm.as_str()).is_ok())
         .and_then(|hash| Params::try_from(&hash).ok())
         .ok_or("must be an Argon2 hash from `fairlock hash-secret`")?;
+
     let cost = u64::from(params.m_cost()) * u64::from(params.t_cost());
     if params.m_cost() > MAX_MEMORY_KIB || cost > MAX_COST {
         return Err(format!(
@@ -47,6 +49,7 @@ pub(super) fn validate_hash(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns whether `password` matches a hash in PHC format. A malformed hash matches nothing.
 pub(super) fn verify(password: &[u8], hash: &[u8]) -> bool {
     PasswordHash::new(&String::from_utf8_lossy(hash))
         .is_ok_and(|hash| Argon2::default().verify_password(password, &hash).is_ok())
@@ -74,6 +77,7 @@ impl PasswordWorkers {
         } = check;
         let permits = self.permits.clone();
         let results = self.results.clone();
+
         tokio::spawn(async move {
             let _permit = permits.acquire().await;
             let find_match = move || {

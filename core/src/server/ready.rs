@@ -21,6 +21,7 @@ pub(super) struct ReadyQueue(Arc<Mutex<ReadyList>>);
 #[derive(Default)]
 struct ReadyList {
     sources: Vec<ReadySource>,
+    /// The task that is waiting for a source.
     task: Option<Waker>,
 }
 
@@ -33,6 +34,7 @@ impl ReadyQueue {
             queue: self.clone(),
         });
         entry.wake_by_ref();
+
         ReadyHandle {
             waker: entry.clone().into(),
             entry,
@@ -89,6 +91,7 @@ impl ReadyHandle {
 
 struct SourceWaker {
     source: ReadySource,
+    /// Whether the source has been queued since it was last rearmed.
     queued: AtomicBool,
     queue: ReadyQueue,
 }
@@ -102,10 +105,12 @@ impl Wake for SourceWaker {
         if self.queued.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let mut state = self.queue.lock();
         state.sources.push(self.source);
         let task = state.task.take();
         drop(state);
+
         if let Some(task) = task {
             task.wake();
         }

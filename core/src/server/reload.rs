@@ -36,6 +36,7 @@ impl ExpiryReminder {
         if now < due {
             return None;
         }
+
         let mut next = now + EXPIRY_REMINDER_INTERVAL;
         if now < not_after {
             next = next.min(not_after);
@@ -65,7 +66,7 @@ fn changed<T: Clone + PartialEq>(last: &mut T, current: T) -> Option<T> {
     (previous != *last).then(|| last.clone())
 }
 
-/// The node must have been given the current `credentials`.
+/// Reloads `credentials` until the task is dropped. The node must have their current values.
 pub(super) async fn watch(
     credentials: Arc<Credentials>,
     mut requests: watch::Receiver<()>,
@@ -77,15 +78,18 @@ pub(super) async fn watch(
     let mut peer_secrets = credentials.peer_secrets();
     let mut users = credentials.users.get();
     let mut permission_check: Option<JoinHandle<()>> = None;
+
     loop {
         if let Some(acceptor) = &credentials.acceptor {
             reminder.check(acceptor);
         }
+
         let forced = tokio::select! {
             Ok(()) = requests.changed() => true,
             () = sleep(CHECK_INTERVAL) => false,
         };
         credentials.reload(forced).await;
+
         // The status is read first, so that nothing is logged as reloaded before the node gets it.
         let status = credentials.status();
         // Values are compared, because a reload that timed out can complete between two rounds.
@@ -100,6 +104,7 @@ pub(super) async fn watch(
         for input in inputs.into_iter().flatten() {
             let _ = commands.send(DriverCommand::Input(input));
         }
+
         // The check can hang on a file system, so only one runs at a time.
         let is_checking = permission_check
             .as_ref()
@@ -108,6 +113,7 @@ pub(super) async fn watch(
             let credentials = credentials.clone();
             permission_check = Some(spawn_blocking(move || credentials.check_permissions()));
         }
+
         for ((setting, new), (_, old)) in status.iter().zip(&logged) {
             if !forced && new == old {
                 continue;

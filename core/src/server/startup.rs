@@ -49,34 +49,41 @@ pub(super) fn run(
         .max_io_events_per_tick(MAX_EVENTS_PER_POLL)
         .thread_keep_alive(Duration::MAX)
         .build()?;
+
     let server = runtime.spawn(async {
         // If the process is out of threads, `spawn_blocking` panics unless the pool already has
         // one. That would end the reloads, or leave a login unanswered, so start one and keep it.
         tokio::task::spawn_blocking(|| ());
+
         let (driver, view) = open(settings, channels).await?;
         driver.run(|| on_started(view)).await
     });
     let result = runtime.block_on(server);
+
     runtime.shutdown_timeout(BLOCKING_POOL_TIMEOUT);
     // The text includes the panic message.
     result.map_err(|panic| ServerError::Internal(panic.to_string()))?
 }
 
-/// Opens the data directory last, so that a misconfigured server leaves it untouched.
+/// Opens all resources and creates the node. The data directory comes last, so that a misconfigured
+/// server leaves it untouched.
 async fn open(
     settings: Settings,
     channels: ServerChannels,
 ) -> Result<(Driver, ServerView), ServerError> {
     settings.check()?;
     let credentials = Arc::new(Credentials::load(&settings)?);
+
     let mut dialer = Dialer::new(settings.failure_timeout * 2)
         .with_redial(settings.timing().heartbeat_interval.duration());
     if let Some(connector) = credentials.connector.clone() {
         dialer = dialer.with_tls(connector);
     }
     let dialer = Arc::new(dialer);
+
     let listener = listen(&settings, &dialer).await?;
     let address = listener.address()?;
+
     if let Some(path) = &settings.data_dir {
         disk::check_mode(path, settings.cluster_mode, settings.node.as_deref())?;
     }
@@ -89,6 +96,7 @@ async fn open(
         }
     };
     let (disk, recovered) = open_disk(&settings, journal_dir)?;
+
     tracing::info!(version = %env!("CARGO_PKG_VERSION"), %address, "starting fairlock");
     log_warnings(&settings, address);
 
@@ -102,10 +110,12 @@ async fn open(
         passwords: PasswordWorkers::new(channels.sender.clone()),
         commands: channels.commands,
     };
+
     let mut entropy = [0; 32];
     getrandom::fill(&mut entropy).map_err(io::Error::from)?;
     let config = node_config(&settings, address, &credentials)?;
     let node = Node::new(config, clock::now(), recovered, entropy);
+
     tokio::spawn(reload::watch(
         credentials,
         channels.reloads,
@@ -120,6 +130,7 @@ async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, S
     let members = settings.cluster_config()?.membership;
     let node = members.own_address();
     let peers = dial::resolve_peers(dialer, &members).await;
+
     // Until this process listens, only another one can answer.
     let taken = members.peers().next().is_some()
         && dial::is_running(dialer, node, settings.failure_timeout).await;
@@ -129,6 +140,7 @@ async fn listen(settings: &Settings, dialer: &Arc<Dialer>) -> Result<Listener, S
             "another server is running at this address; use this host's entry in `peers`";
         return Err(SettingError::new("node", node, expected).into());
     }
+
     for (peer, ips) in &peers {
         settings.check_reachable(listener.address()?, peer.as_str(), ips)?;
     }
@@ -150,6 +162,7 @@ fn open_disk(
         ..JournalConfig::default()
     };
     let (disk, recovered) = JournalDisk::open(path, config, clock::now())?;
+
     let last = recovered
         .table
         .highest_term()
@@ -198,6 +211,7 @@ fn node_config(
 ) -> Result<Config, ServerError> {
     let mut cluster = settings.cluster_config()?;
     cluster.first_counter = clock::first_token_counter();
+
     let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
     let advertise = settings
         .advertise
@@ -209,6 +223,7 @@ fn node_config(
         .max_memory
         .map_or_else(default_max_memory, |size| size.0);
     let total_output = (max_memory / 4).clamp(settings.max_output_buffer.0, MAX_OUTPUT_BUFFER);
+
     Ok(Config {
         engine: EngineConfig {
             max_memory,

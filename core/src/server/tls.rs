@@ -23,8 +23,11 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// The time for each of the client's two steps. The wait for the server's answer does not count.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The limits on how long and how much a rejected connection is read before it is closed.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 1 << 20;
+
 /// The first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 const PLAINTEXT_REPLY: &[u8] = b"E ? - syntax this port requires TLS\n";
@@ -48,10 +51,12 @@ impl PeerAlpn {
         Self { node, secrets }
     }
 
+    /// Returns whether a peer could have offered `name` when dialing this node.
     fn accepts(&self, name: &[u8]) -> bool {
         let Some(node) = &self.node else {
             return false;
         };
+
         let matches = |secret| Secret::new(alpn_name(secret, node.as_str())).matches(name);
         let secrets = self.secrets.get();
         // A cluster without a secret also has a name.
@@ -155,6 +160,7 @@ pub(super) fn accept(
     Box::pin(with_timeout(address, hello))
 }
 
+/// Fails the handshake if `step` takes longer than [`STEP_TIMEOUT`].
 async fn with_timeout(
     address: SocketAddr,
     step: impl Future<Output = ConnectOutcome>,
@@ -165,6 +171,7 @@ async fn with_timeout(
     })
 }
 
+/// Reads the ClientHello, and returns the rest of the handshake for the driver to schedule.
 async fn read_hello(
     acceptor: Arc<Acceptor>,
     alpn: Arc<PeerAlpn>,
@@ -180,17 +187,20 @@ async fn read_hello(
         let reason = "plaintext connection to a TLS port";
         return failed(address, reason, linger(socket, PLAINTEXT_REPLY));
     }
+
     let mut reader = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket);
     let hello = match (&mut reader).await {
         Ok(hello) => hello,
         Err(error) => return rejected(address, &error, reader.take_io()),
     };
+
     // A peer offers one name. A stranger could offer thousands.
     let name = hello
         .client_hello()
         .alpn()
         .and_then(|mut names| names.next());
     let is_peer = name.is_some_and(|name| alpn.accepts(name));
+
     let (turn, started) = oneshot::channel();
     let rest = Box::pin(async move {
         tokio::select! {
@@ -203,6 +213,7 @@ async fn read_hello(
         }
         with_timeout(address, answer(&acceptor, hello, address)).await
     });
+
     ConnectOutcome::ClientHello {
         is_peer,
         turn,
@@ -217,6 +228,7 @@ async fn closed(socket: &Socket) {
     }
 }
 
+/// Answers a ClientHello and completes the handshake.
 async fn answer(
     acceptor: &Acceptor,
     mut hello: StartHandshake<Socket>,
@@ -243,6 +255,7 @@ fn close() -> PendingConnection {
     Box::pin(async { ConnectOutcome::Closed })
 }
 
+/// Logs a failed handshake. The driver then runs `close`.
 fn failed(address: SocketAddr, reason: &str, close: PendingConnection) -> ConnectOutcome {
     log_rate_limited!(clock::time(), warn, %address, reason, "TLS handshake failed");
     ConnectOutcome::TlsFailed(close)

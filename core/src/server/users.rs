@@ -39,6 +39,7 @@ pub(super) fn read(
         line,
         problem,
     };
+
     let text = source
         .read_text()
         .map_err(|error| invalid(None, error.to_string()))?;
@@ -50,6 +51,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
     if file.user.is_empty() {
         tracing::warn!("the users file has no [[user]] entries, so no user can log in");
     }
+
     let mut users = Vec::new();
     let mut names = HashSet::new();
     let mut passwords = HashMap::new();
@@ -59,6 +61,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
             let message = format!("duplicate user {name}");
             return Err(UsersError::at(&entry.name, message));
         }
+
         let (secret, credentials) = entry.credentials()?;
         for (setting, value) in secrets {
             if is_login(value, name, &credentials) {
@@ -72,6 +75,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
                 return Err(entry.error(secret, format!("same secret as user {other}")));
             }
         }
+
         let prefixes = entry.key_prefixes()?;
         let permissions = entry.permissions()?;
         let max_memory = entry.limit::<ByteSize>("max_memory", entry.max_memory.as_ref())?;
@@ -82,6 +86,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
             max_lease.map(Millis::at_least),
         ));
     }
+
     // Warnings come last, because an invalid file is parsed again every few seconds.
     for entry in &file.user {
         entry.warn_about_wildcards();
@@ -92,6 +97,7 @@ fn parse(text: &str, secrets: &ServerSecrets) -> Result<Vec<User>, UsersError> {
 /// Returns whether `secret` is the `name:password` of a user. May verify hashes.
 pub(super) fn is_login(secret: &Secret, name: &str, credentials: &[Credential]) -> bool {
     let prefix = format!("{name}:");
+
     let Some(password) = secret.as_bytes().strip_prefix(prefix.as_bytes()) else {
         return false;
     };
@@ -110,6 +116,7 @@ struct UsersFile {
     user: Vec<UserEntry>,
 }
 
+/// One `[[user]]` table. The spans give errors their line numbers.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a [[user]] table")]
 struct UserEntry {
@@ -158,6 +165,7 @@ impl UserEntry {
         Ok(name)
     }
 
+    /// Returns the field that is set, `secret` or `secret_hash`, and the credentials in it.
     fn credentials(&self) -> Result<(&Spanned<Passwords>, Vec<Credential>), UsersError> {
         let field = match (&self.secret, &self.secret_hash) {
             (Some(field), None) | (None, Some(field)) => field,
@@ -169,10 +177,12 @@ impl UserEntry {
                 return Err(self.error(&self.name, message));
             }
         };
+
         let values = field.get_ref().values();
         if !(1..=MAX_SECRETS).contains(&values.len()) {
             return Err(self.error(field, format!("expected 1 to {MAX_SECRETS} values")));
         }
+
         let credentials = values
             .iter()
             .map(|value| self.credential(field, value))
@@ -207,11 +217,14 @@ impl UserEntry {
             let message = r#"missing key_prefixes, such as ["order:"], or [""] for all keys"#;
             return Err(self.error(&self.name, message));
         };
+
         let mut prefixes = Vec::new();
         for field in fields.iter().filter(|field| !field.get_ref().is_empty()) {
             let key = Key::encode(field.get_ref().as_bytes());
             prefixes.push(key.map_err(|_| self.error(field, "key prefix exceeds 512 bytes"))?);
         }
+
+        // An empty prefix, which the loop skips, matches all keys.
         Ok((prefixes.len() == fields.len()).then_some(prefixes))
     }
 
@@ -231,6 +244,7 @@ impl UserEntry {
         let Some(fields) = &self.permissions else {
             return Ok(vec![Permission::Lock]);
         };
+
         let parse = |field: &Text| {
             let name = field.get_ref();
             let known = Permission::ALL.into_iter().find(|p| p.as_str() == name);
@@ -243,6 +257,7 @@ impl UserEntry {
         fields.iter().map(parse).collect()
     }
 
+    /// Parses an optional limit like the setting of the same type, and rejects zero.
     fn limit<T: SettingValue + PartialEq>(
         &self,
         name: &str,
@@ -251,10 +266,12 @@ impl UserEntry {
         let Some(field) = field else {
             return Ok(None);
         };
+
         let value = match field.get_ref() {
             Quantity::Number(number) => T::read(&number.to_string()),
             Quantity::WithUnit(text) => T::read(text),
         };
+
         match value {
             Err(expected) => Err(self.error(field, format!("{name} {expected}"))),
             // Elsewhere, zero often means no limit.
@@ -272,6 +289,7 @@ impl UserEntry {
 
 #[derive(Debug)]
 struct UsersError {
+    /// The position in the file, in bytes.
     offset: usize,
     message: String,
 }
@@ -301,6 +319,7 @@ impl From<toml::de::Error> for UsersError {
             },
             _ => error.message().to_owned(),
         };
+
         let offset = error.span().map_or(0, |span| span.start);
         Self { offset, message }
     }

@@ -21,6 +21,7 @@ use std::{mem, thread};
 const ROWS_PER_STEP: usize = 64;
 /// Limits the share of the node's time that a scan takes.
 const STEP_PAUSE: Duration = Duration::from_micros(200);
+
 const TOP_KEYS: usize = 10;
 /// The node's time that one refresh of the top keys may take.
 const TOP_KEYS_BUDGET: Duration = Duration::from_millis(2);
@@ -119,6 +120,7 @@ pub struct ServerView {
     started: Instant,
     credentials: Arc<Credentials>,
     top_keys: Arc<Mutex<TopKeysCache>>,
+    /// See [`Self::while_alive`].
     requester: Option<Weak<()>>,
 }
 
@@ -189,9 +191,11 @@ impl ServerView {
             Err(_) if prefix.is_empty() => Vec::new(),
             Err(_) => return Some(LocksView::default()),
         };
+
         let prefix = Prefix::from_encoded(&encoded);
         let after = after.and_then(|after| Key::encode(after).ok());
         let cursor = ListCursor::new(prefix, after.as_ref().map(Key::as_ref));
+
         let state = (LocksView::default(), cursor);
         let (page, _) = self.scan(state, move |(page, cursor), node| {
             let table = node.engine().table();
@@ -214,14 +218,17 @@ impl ServerView {
         let Ok(key) = Key::encode(key) else {
             return Some(HoldersView::default());
         };
+
         let (page, _) = self.scan((HoldersView::default(), key), move |(page, key), node| {
             let table = node.engine().table();
             let holders = &mut page.holders;
             page.count = table.holder_count(Key::as_ref(key));
+
             let mut rows = table.holders(clock::time(), Key::as_ref(key), page.next.or(after));
             let count = ROWS_PER_STEP.min(limit - holders.len());
             let view = |row| LockView::new(node.engine(), &row);
             holders.extend(rows.by_ref().take(count).map(view));
+
             let more = rows.next().is_some();
             page.next = match holders.last() {
                 Some(last) if more => Some(last.token),
@@ -237,16 +244,19 @@ impl ServerView {
         let Ok(key) = Key::encode(key) else {
             return Some(QueueView::default());
         };
+
         let state = (QueueView::default(), key, None);
         let (queue, ..) = self.scan(state, move |(queue, key, cursor), node| {
             let table = node.engine().table();
             queue.length = table.queue_length(Key::as_ref(key));
+
             let mut rows = table.waiters(clock::time(), Key::as_ref(key), *cursor);
             let count = ROWS_PER_STEP.min(limit - queue.waiters.len());
             for row in rows.by_ref().take(count) {
                 *cursor = Some(row.cursor);
                 queue.waiters.push(row.into());
             }
+
             queue.waiters.len() < limit && rows.next().is_some()
         })?;
         Some(queue)
@@ -284,11 +294,14 @@ impl ServerView {
         {
             return Some(top.clone());
         }
+
         // Cancelling would lose the scan's progress.
         let view = Self {
             requester: None,
             ..self.clone()
         };
+
+        // Advance the scan until it completes a round or has used up its budget.
         let rounds = cache.scan.rounds();
         let state = (mem::take(&mut cache.scan), Duration::ZERO);
         let (scan, _) = view.scan(state, move |(scan, spent), node| {
@@ -297,16 +310,20 @@ impl ServerView {
             *spent += start.elapsed();
             scan.rounds() == rounds && *spent < TOP_KEYS_BUDGET
         })?;
+
         let (scan, top) = view.query(|node| {
             let top = TopKeys::new(&scan, node);
             (scan, top)
         })?;
+
         cache.scan = scan;
         cache.latest = Some((Instant::now(), top.clone()));
         Some(top)
     }
 
-    /// Runs `step` on the node's thread until it returns false.
+    /// Runs `step` on the node's thread until it returns false, and returns the final state.
+    ///
+    /// Each step sends a copy of the closure, so values that are not `Copy` travel in `state`.
     fn scan<S: Send + 'static>(
         &self,
         mut state: S,
@@ -326,6 +343,7 @@ impl ServerView {
         }
     }
 
+    /// Runs `query` on the node's thread and waits for its result.
     fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Node) -> T + Send + 'static,
@@ -335,11 +353,13 @@ impl ServerView {
         {
             return None;
         }
+
         let (sender, answer) = mpsc::sync_channel(1);
         let command = DriverCommand::Inspect(Box::new(move |node| {
             let _ = sender.send(query(node));
         }));
         self.commands.send(command).ok()?;
+
         loop {
             // A command that is sent while the channel closes may be neither run nor dropped.
             match answer.recv_timeout(Duration::from_secs(1)) {

@@ -13,6 +13,7 @@ pub fn now() -> u64 {
     // Unlike on Linux, `CLOCK_MONOTONIC` includes suspend on macOS.
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     let time = clock_gettime(ClockId::Monotonic);
+
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 

@@ -65,6 +65,7 @@ impl<T: Send + Sync> PerProcess<T> {
         value
     }
 
+    /// Like `get_or_init`. If `init` fails, nothing is stored.
     pub(crate) fn get_or_try_init<E>(&self, init: impl FnOnce() -> Result<T, E>) -> Result<&T, E> {
         let generation = generation();
         let old = self.slot.load(Ordering::Acquire);
@@ -74,11 +75,13 @@ impl<T: Send + Sync> PerProcess<T> {
         {
             return Ok(&slot.value);
         }
+
         let new = Box::into_raw(Box::new(ProcessSlot {
             generation,
             value: init()?,
             _inherited: old,
         }));
+        // Another thread may have stored its value in the meantime.
         let stored = self
             .slot
             .compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire);
@@ -90,6 +93,7 @@ impl<T: Send + Sync> PerProcess<T> {
                 winner
             }
         };
+
         // SAFETY: see `slot`.
         Ok(unsafe { &(*current).value })
     }
@@ -151,6 +155,7 @@ mod imp {
     /// racing threads each register them, and the handlers tolerate running repeatedly.
     pub(super) fn install_handlers() {
         static INSTALLED: AtomicBool = AtomicBool::new(false);
+
         if !INSTALLED.load(Ordering::Acquire) {
             // SAFETY: the handlers do not unwind, and `in_child` neither allocates nor blocks.
             unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
@@ -159,10 +164,12 @@ mod imp {
     }
 
     extern "C" fn before_fork() {
+        // If the handlers are registered twice, this thread already holds the lock.
         let guard = FORK_GUARD
             .take()
             .unwrap_or_else(|| ManuallyDrop::new(descriptors()));
         FORK_GUARD.set(Some(guard));
+
         let end = DELAY_END.load(Ordering::Relaxed);
         while DELAYING.load(Ordering::Acquire) > 0 && clock::now() < end {
             without_cancellation(|| std::thread::sleep(Duration::from_micros(100)));
@@ -178,6 +185,7 @@ mod imp {
     extern "C" fn in_child() {
         GENERATION.fetch_add(1, Ordering::Relaxed);
         DELAYING.store(0, Ordering::Relaxed);
+
         if let Some(mut descriptors) = FORK_GUARD.take().map(ManuallyDrop::into_inner) {
             without_cancellation(|| {
                 for (fd, _) in (0..).zip(descriptors.drain(..)).filter(|(_, close)| *close) {
@@ -194,11 +202,13 @@ mod imp {
     /// that is forked during `getaddrinfo` can inherit a locked mutex.
     pub(crate) fn delay_forks<T>(call: impl FnOnce() -> T) -> T {
         install_handlers();
+
         // A fork holds this lock, so no call begins during one.
         let guard = descriptors();
         DELAY_END.store(clock::now() + MAX_DELAY_MICROS, Ordering::Relaxed);
         DELAYING.fetch_add(1, Ordering::Relaxed);
         drop(guard);
+
         let result = call();
         DELAYING.fetch_sub(1, Ordering::Release);
         result
@@ -217,6 +227,7 @@ mod imp {
             let mut descriptors = descriptors();
             let owner = open()?;
             let fd = owner.as_raw_fd() as usize;
+
             if descriptors.len() <= fd {
                 descriptors.resize(fd + 1, false);
             }
@@ -230,6 +241,7 @@ mod imp {
             let mut descriptors = descriptors();
             descriptors[self.0] = false;
             while descriptors.pop_if(|close| !*close).is_some() {}
+
             // Leak checkers would otherwise report the empty list at exit.
             if descriptors.is_empty() {
                 descriptors.shrink_to_fit();

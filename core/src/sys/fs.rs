@@ -4,7 +4,8 @@ use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// Files are opened again later, when the application may have changed its working directory.
+/// Makes `path` absolute if possible. Files are opened again later, when the application may have
+/// changed its working directory.
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

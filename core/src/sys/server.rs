@@ -17,6 +17,7 @@ pub(crate) fn configure_socket(socket: &TcpStream) {
         .with_time(Duration::from_secs(10))
         .with_interval(Duration::from_secs(3))
         .with_retries(3);
+
     let _ = socket.set_tcp_nodelay(true);
     let _ = socket.set_tcp_keepalive(&keepalive);
     #[cfg(target_os = "linux")]
@@ -55,6 +56,7 @@ mod imp {
         let limit = getrlimit(Resource::Nofile);
         let current = limit.current.unwrap_or(u64::MAX);
         let target = needed.min(limit.maximum.unwrap_or(u64::MAX));
+
         for target in [target, target.min(OPEN_MAX)] {
             let raised = Rlimit {
                 current: Some(target),

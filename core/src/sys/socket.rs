@@ -21,6 +21,7 @@ pub struct Socket {
     // Declared first, so that it is dropped before the stream.
     _close_on_fork: CloseOnFork,
     stream: TcpStream,
+    /// The bytes that remain before the reader has to yield. See `limit_reads`.
     read_limit: Option<usize>,
     /// The number of reads that the current limit has deferred.
     deferred: u8,
@@ -41,6 +42,7 @@ impl Socket {
         // late to register it.
         let (stream, close_on_fork) = CloseOnFork::open(|| start_connect(address))?;
         let socket = Self::new(stream, close_on_fork);
+
         socket.stream.writable().await?;
         if let Some(error) = socket.stream.take_error()? {
             return Err(error);
@@ -68,10 +70,12 @@ impl Socket {
             Poll::Ready(Err(error)) => Err(error),
             Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
         });
+
         let (stream, close_on_fork) = match accepted {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
             result => result?,
         };
+
         let socket = Self::new(stream, close_on_fork);
         Poll::Ready(Ok((socket, remote.expect("set with the stream"))))
     }
@@ -101,11 +105,13 @@ impl Socket {
     }
 }
 
+/// Starts a non-blocking connect. The stream becomes writable when that has succeeded or failed.
 fn start_connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_keepalive(true)?;
+
     match socket.connect(&address.into()) {
         #[cfg(unix)]
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
@@ -132,6 +138,7 @@ impl AsyncRead for Socket {
             }
             self.limit_reads(Some(READ_TURN));
         }
+
         let before = buffer.remaining();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         if let Some(limit) = &mut self.read_limit {

@@ -19,6 +19,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     let previous = imp::swap_mask(&imp::asynchronous_signals());
     let thread = delay_forks(|| Builder::new().name(name.to_owned()).spawn(body));
     imp::swap_mask(&previous);
+
     thread.map_err(|error| io::Error::new(error.kind(), format!("cannot start a thread: {error}")))
 }
 
@@ -33,8 +34,10 @@ pub fn without_cancellation<T>(body: impl FnOnce() -> T) -> T {
     result
 }
 
+/// `PTHREAD_CANCEL_DISABLE`.
 const CANCEL_DISABLE: c_int = if cfg!(target_vendor = "apple") { 0 } else { 1 };
 
+/// Sets the thread's cancellation state and returns the previous one, where the platform has one.
 fn swap_cancel_state(state: c_int) -> c_int {
     #[cfg(all(unix, not(target_os = "android")))]
     {
@@ -42,6 +45,7 @@ fn swap_cancel_state(state: c_int) -> c_int {
         unsafe extern "C" {
             safe fn pthread_setcancelstate(state: c_int, previous: &mut c_int) -> c_int;
         }
+
         let mut previous = state;
         pthread_setcancelstate(state, &mut previous);
         previous
@@ -55,6 +59,7 @@ pub fn at_exit(handler: extern "C" fn()) {
     unsafe extern "C" {
         fn atexit(handler: extern "C" fn()) -> c_int;
     }
+
     // SAFETY: `atexit` has no preconditions, and an `extern "C"` function cannot unwind.
     unsafe { atexit(handler) };
 }

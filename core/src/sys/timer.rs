@@ -7,8 +7,10 @@ use std::task::Context;
 
 const NEVER: u64 = u64::MAX;
 
+/// A one-shot timer whose deadlines are in microseconds.
 pub(crate) struct Timer {
     inner: imp::Timer,
+    /// The deadline that `inner` is set to, or [`NEVER`].
     armed_for: u64,
 }
 
@@ -25,9 +27,11 @@ impl Timer {
         if self.armed_for != NEVER && self.inner.poll_expired(cx) {
             self.armed_for = NEVER;
         }
+
         if deadline < self.armed_for {
             self.inner.arm(deadline);
             self.armed_for = deadline;
+            // Polling registers the waker.
             if self.inner.poll_expired(cx) {
                 self.armed_for = NEVER;
                 cx.waker().wake_by_ref();

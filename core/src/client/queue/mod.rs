@@ -32,7 +32,7 @@ pub type LockNumber = u64;
 
 type ExitAction = Box<dyn FnOnce() + Send>;
 
-/// Closes the queues that are still open when the process exits, by their addresses.
+/// Returns the actions that close the open queues when the process exits, by queue address.
 fn exit_actions() -> MutexGuard<'static, BTreeMap<usize, ExitAction>> {
     static ACTIONS: PerProcess<Mutex<BTreeMap<usize, ExitAction>>> = PerProcess::new();
     access(ACTIONS.get_or_init(Mutex::default))
@@ -57,6 +57,7 @@ struct Contents<T> {
     logs: LogBuffer,
     /// The number of [`LogHold`]s.
     log_holds: usize,
+    /// The delivered locks whose numbers have not been freed.
     locks: FxHashMap<LockNumber, Lock>,
     last_lock: LockNumber,
     closed: bool,
@@ -96,12 +97,14 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     ) {
         let completer = self.register(id);
         let cancel = call.submit_inline(|result| completer.complete(wrap(result)));
+
         if let Some(mut state) = self.state()
             && let Some(slot) = state.pending.get_mut(&id)
         {
             *slot = Some(cancel);
             return;
         }
+
         // Another thread has cancelled the call, or drained its result.
         cancel.cancel();
     }
@@ -129,6 +132,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let Some(mut state) = self.state() else {
             return Vec::new();
         };
+
         let completed = mem::take(&mut state.completed);
         completed
             .into_iter()
@@ -168,6 +172,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     pub fn deliver(&self, mut grant: UndeliveredLock) -> Option<(LockNumber, Lock)> {
         let mut state = self.state()?;
         let lock = grant.0.take()?;
+
         state.last_lock += 1;
         let number = state.last_lock;
         state.locks.insert(number, lock.share());
@@ -186,6 +191,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         if !status.released {
             return None;
         }
+
         self.take_lock(number).map(|_| status.lease)
     }
 
@@ -201,6 +207,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let Some(lock) = self.take_lock(number) else {
             return;
         };
+
         if let Some(outcome) = lock.handle_collected() {
             let key = lock.key();
             let message = format!(
@@ -215,8 +222,10 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
     /// Cancels the pending calls, discards their results and ends the clients, blocking for at most
     /// 1 s. The locks that were delivered are left to expire.
     pub fn close(&self) {
+        // Bound first, so that the action is dropped after the mutex is unlocked.
         let exit_action = exit_actions().remove(&self.address());
         drop(exit_action);
+
         let Some(mut state) = self.state() else {
             return;
         };
@@ -225,11 +234,13 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let undelivered = mem::take(&mut state.completed);
         let locks = mem::take(&mut state.locks);
         drop(state);
+
         pending.values().flatten().for_each(CancelHandle::cancel);
         drop(undelivered);
         for lock in locks.values() {
             lock.handle_collected();
         }
+
         self.clients.exit();
     }
 
@@ -240,10 +251,12 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
             let actions = mem::take(&mut *exit_actions());
             actions.into_values().for_each(|close| close());
         }
+
         static REGISTERED: AtomicBool = AtomicBool::new(false);
         if !REGISTERED.swap(true, Ordering::Relaxed) {
             thread::at_exit(close_all);
         }
+
         let queue = self.clone();
         exit_actions().insert(self.address(), Box::new(move || close(&queue)));
     }
@@ -253,6 +266,7 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         self.fork_generation != fork::generation()
     }
 
+    /// Identifies the queue in [`exit_actions`].
     fn address(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
@@ -265,9 +279,11 @@ impl<T: From<Error> + Send + 'static> CompletionQueue<T> {
         let Some(mut state) = self.state().filter(|state| !state.closed) else {
             return;
         };
+
         state.completed.push((id, result));
         let is_first = state.completed.len() == 1;
         drop(state);
+
         if is_first {
             (self.wake)();
         }
@@ -288,7 +304,7 @@ impl<T> Drop for CompletionQueue<T> {
     }
 }
 
-/// Delivers exactly one result, from any thread. If it is dropped unused, that is an error.
+/// Delivers exactly one result, from any thread. Dropping it unused delivers an error.
 pub struct Completer<T: From<Error> + Send + 'static>(
     Option<(Weak<CompletionQueue<T>>, CompletionId)>,
 );
@@ -322,9 +338,11 @@ impl<T: From<Error> + Send + 'static> Drop for LogHold<T> {
         let Some(mut state) = self.0.state() else {
             return;
         };
+
         state.log_holds -= 1;
         let must_wake = state.log_holds == 0 && !state.closed && state.completed.is_empty();
         drop(state);
+
         if must_wake {
             (self.0.wake)();
         }
@@ -348,6 +366,7 @@ impl Drop for UndeliveredLock {
     }
 }
 
+/// Locks `mutex`, ignoring poisoning.
 fn access<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

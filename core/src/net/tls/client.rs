@@ -32,6 +32,7 @@ impl ClientFiles {
         let builder = ClientConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
             .map_err(ConfigError::UnusableProvider)?;
+
         let roots = Arc::new(pem::trusted_roots(self.root_certs.as_ref())?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
             .build()
@@ -39,6 +40,7 @@ impl ClientFiles {
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Bounded(verifier)));
+
         let mut config = match &self.identity {
             Some(files) => {
                 let identity = pem::identity(files, CertUsage::Client)?;
@@ -135,6 +137,7 @@ impl Connector {
             Some(name) => name.clone(),
             None => server_name(address)?,
         };
+
         let connector = TlsConnector::from(self.config.get());
         let protocols = self.alpn.iter().map(|alpn| alpn.name_for(address));
         connector

@@ -73,6 +73,7 @@ pub(crate) fn resolve_file(path: &Path) -> Result<Source, ConfigError> {
     Source::resolve(path).map_err(|error| ConfigError::file(path, error))
 }
 
+/// Returns the CAs in a file. Fails if any of them is invalid.
 pub(super) fn root_certs(source: &Source) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(source)? {
@@ -92,6 +93,7 @@ fn system_root_certs() -> Result<RootCertStore, ConfigError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
+
     if roots.is_empty() {
         let reason = match found.errors.first() {
             Some(error) => error.to_string(),
@@ -172,6 +174,7 @@ pub(super) fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static
     let certificates = CertificateDer::pem_slice_iter(&read(source)?)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| ConfigError::file(path, "malformed PEM file"))?;
+
     if certificates.is_empty() {
         let problem = "no certificate found (expected -----BEGIN CERTIFICATE-----)";
         return Err(ConfigError::file(path, problem));

@@ -32,6 +32,7 @@ impl ServerFiles {
         };
         let identity = pem::identity(&self.identity, CertUsage::Server)?;
         let not_after = identity.cert.iter().filter_map(pem::not_after).min();
+
         let mut config = ServerConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
             .map_err(ConfigError::UnusableProvider)?
@@ -39,6 +40,7 @@ impl ServerFiles {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
+
         Ok(ServerTls {
             config: Arc::new(config),
             not_after,
@@ -60,9 +62,12 @@ impl ServerFiles {
             Error::InvalidCertificate(error) => rejected(describe_certificate_error(&error)),
             error => rejected(error.to_string()),
         };
+
         let chain = pem::certificates(&self.identity.certificate)?;
         let (leaf, intermediates) = (&chain[0], &chain[1..]);
         let now = UnixTime::now();
+
+        // The checks of a peer that dials this node.
         let name = server_name(address).map_err(|error| rejected(error.to_string()))?;
         let roots = Arc::new(pem::trusted_roots(root_certs)?);
         WebPkiServerVerifier::builder_with_provider(roots, pem::provider()?)
@@ -70,6 +75,8 @@ impl ServerFiles {
             .map_err(|error| rejected(error.to_string()))?
             .verify_server_cert(leaf, intermediates, &name, &[], now)
             .map_err(describe)?;
+
+        // The checks of a peer that this node dials.
         if let Some(clients) = &self.clients {
             let verifier = clients.verifier()?;
             verifier
@@ -95,6 +102,7 @@ impl ClientVerification {
         if !self.required {
             builder = builder.allow_unauthenticated();
         }
+
         match builder.build() {
             Ok(verifier) => Ok(Arc::new(Bounded(verifier))),
             Err(error) => Err(ConfigError::file(self.root_certs.path(), error)),
@@ -105,6 +113,7 @@ impl ClientVerification {
 #[derive(Clone, Debug)]
 struct ServerTls {
     config: Arc<ServerConfig>,
+    /// The earliest expiry time in the certificate chain, in seconds since the Unix epoch.
     not_after: Option<u64>,
 }
 

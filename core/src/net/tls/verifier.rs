@@ -41,10 +41,12 @@ pub(super) fn check_intermediates(intermediates: &[CertificateDer<'_>]) -> Resul
     if intermediates.len() > MAX_INTERMEDIATES {
         return Err(ChainError::TooLong(intermediates.len()));
     }
+
     // rustls exposes subjects only through this type. No path includes an unparsable certificate.
     let mut parsed = RootCertStore::empty();
     parsed.add_parsable_certificates(intermediates.iter().cloned());
     let subjects: Vec<_> = parsed.roots.iter().map(|root| &root.subject).collect();
+
     let is_shared = |subject| subjects.iter().filter(|other| *other == subject).count() > 1;
     let sharing = subjects
         .iter()

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+/// Has no values, because [`RaftThread::spawn`] always fails.
 pub(super) enum RaftThread {}
 
 impl RaftThread {

@@ -20,8 +20,10 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
+/// The size at which a snapshot is split into chunks.
 const CHUNK_BYTES: usize = 200 << 10;
 
+/// The [`Host`] of a log whose payloads are changes to a lock table.
 #[derive(Clone)]
 pub(super) struct LockHost {
     dialer: Arc<Dialer>,
@@ -47,18 +49,21 @@ impl LockHost {
         }
     }
 
+    /// Connects to a peer and authenticates. Returns the stream even if the peer rejects this node.
     async fn handshake(self, address: &str) -> io::Result<(HandshakeVerdict, Stream)> {
         let mut stream = match dial::dial(self.dialer, address.to_owned(), 0).await {
             ConnectOutcome::Connected(stream) => stream,
             ConnectOutcome::DialFailed(error) => return Err(io_error(error)),
             _ => return Err(io_error(DialError::Aborted)),
         };
+
         let mut nonce = Nonce::default();
         getrandom::fill(&mut nonce)?;
         let request = PeerHandshake::raft(&self.node, address);
         let revocations = self.secret.subscribe();
         let secret = revocations.borrow().clone();
         let (mut handshake, greeting) = OutboundHandshake::start(secret, nonce, &request);
+
         let mut step = HandshakeStep::Send(greeting);
         let mut buffer = [0; 256];
         loop {
@@ -72,6 +77,7 @@ impl LockHost {
                     return Ok((verdict, Revocable::wrap(stream, revocations)));
                 }
             }
+
             step = match stream.read(&mut buffer).await? {
                 0 => return Err(io_error(DialError::Aborted)),
                 len => handshake.receive(&buffer[..len]).map_err(io_error)?,
@@ -80,6 +86,7 @@ impl LockHost {
     }
 }
 
+/// Converts a dial error. Only a rejection has the kind `InvalidData`.
 fn io_error(error: DialError) -> io::Error {
     match error {
         DialError::Refused => io::ErrorKind::ConnectionRefused.into(),
@@ -124,6 +131,7 @@ impl Host for LockHost {
     }
 }
 
+/// Encodes the whole table.
 pub(super) fn snapshot(table: &LockTable) -> Vec<Bytes> {
     let now = clock::time();
     let mut cursor = SnapshotCursor::default();
@@ -136,17 +144,20 @@ pub(super) fn restore(history: &History) -> Result<LockTable, RecordError> {
         [] => &snapshot(&LockTable::default()),
         chunks => chunks,
     };
+
     let mut loader = SnapshotLoader::default();
     let taken = local_time(history.snapshot_time);
     for chunk in chunks {
         loader.load_chunk(taken, 0, chunk)?;
     }
+
     for (index, payload) in (1..).zip(&history.payloads) {
         loader.apply(local_time(payload.time), index, &payload.data)?;
     }
     loader.finish()
 }
 
+/// Converts an instant in the past to the node's clock.
 pub(super) fn local_time(instant: Instant) -> Time {
     let age = instant.elapsed().as_micros() as u64;
     Time(clock::time().0.saturating_sub(age))

@@ -74,11 +74,13 @@ impl RaftThread {
         let lock = DataDir::lock(&root)?;
         let directory = root.join(RAFT_DIRECTORY);
         let config = config(settings);
+
         let storage = if directory.exists() {
             Some(open(&directory, &config.address).map_err(directory_error(&directory))?)
         } else {
             None
         };
+
         let secret = PeerSecret::new(secret);
         let host = Arc::new(LockHost::new(dialer, settings, secret.clone()));
 
@@ -97,6 +99,7 @@ impl RaftThread {
                     open(&path, &config.address)?
                 }
             };
+
             let (events, mut from_log) = mpsc::channel(MAX_PENDING_EVENTS);
             let channels = ReplicaChannels {
                 requests,
@@ -104,12 +107,14 @@ impl RaftThread {
                 inbound,
             };
             let replica = fairlock_raft::spawn(config, storage, host, channels);
+
             while let Some(update) = from_log.recv().await {
                 let message = decode(update).await?;
                 let _ = to_node.send(message).await;
             }
             replica.await?
         };
+
         let log = tracing::dispatcher::get_default(Dispatch::clone);
         let thread = sys::thread::spawn("fairlock-raft", move || {
             // An embedded server logs through a dispatcher of its own.
@@ -132,6 +137,7 @@ impl RaftThread {
             runtime.shutdown_timeout(STOP_TIMEOUT);
             result
         })?;
+
         Ok(Self {
             requests: request_sender,
             inbound: inbound_sender,
@@ -156,6 +162,7 @@ impl RaftThread {
         let _ = self.inbound.try_send(Box::pin(async { Ok(stream) }));
     }
 
+    /// Sets the secret that later dials present. With `revoke`, the open connections fail.
     pub(super) fn set_secret(&self, secret: Option<Secret>, revoke: bool) {
         // Dials always read the latest value. A notification ends the open connections.
         self.secret.send_if_modified(|current| {
@@ -175,6 +182,7 @@ impl RaftThread {
                 event => return Poll::Ready(Ok(event)),
             }
         }
+
         let mut payloads = Vec::new();
         let mut bytes = 0;
         while bytes < APPLY_BYTES
@@ -217,7 +225,8 @@ impl Drop for RaftThread {
     }
 }
 
-/// Builds the table of a reset on another thread, because that takes time linear in its size.
+/// Converts an update for the node. The table of a reset is built on another thread, because that
+/// takes time linear in its size.
 async fn decode(update: Update) -> io::Result<Message> {
     let event = match update {
         Update::Reset(history) => {
@@ -237,6 +246,7 @@ async fn decode(update: Update) -> io::Result<Message> {
 fn config(settings: &Settings) -> ReplicaConfig {
     let address = settings.node.clone().unwrap_or_default();
     let timing = settings.timing();
+    // A `-` is the placeholder for a removed node.
     let peers = settings
         .peers
         .iter()
@@ -258,8 +268,10 @@ fn config(settings: &Settings) -> ReplicaConfig {
     }
 }
 
+/// Opens the log's storage, creating it if necessary.
 fn open(directory: &Path, address: &str) -> io::Result<Storage> {
     create_directory(directory)?;
+
     // 53 bits are exact in JSON.
     let new_id = getrandom::u64()? >> 11;
     Storage::open(directory, sys::server::sync_directory, address, new_id)
@@ -281,6 +293,7 @@ async fn await_peer(
         })))
     };
     let _ = report(None).await;
+
     let dial = async {
         let peers = config.peers.iter().filter(|peer| **peer != config.address);
         for peer in peers.cycle() {
@@ -300,6 +313,7 @@ async fn await_peer(
             sleep(config.heartbeat_interval).await;
         }
     };
+
     tokio::select! {
         () = dial => {}
         () = accept => {}

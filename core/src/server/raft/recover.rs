@@ -56,11 +56,13 @@ pub struct Findings {
 /// Reports what [`recover_data_dir`] would find, and writes nothing.
 ///
 /// # Errors
+///
 /// The directory is in use, is damaged, or has no state.
 pub fn inspect_data_dir(root: &Path) -> Result<Findings, ServerError> {
     check_not_empty(root)?;
     let directory = DataDir::lock_for_reading(root)?;
     reject_interrupted_recovery(root)?;
+
     let (findings, _) = read(root, &directory)?;
     Ok(findings)
 }
@@ -69,6 +71,7 @@ pub fn inspect_data_dir(root: &Path) -> Result<Findings, ServerError> {
 /// to `raft/previous`.
 ///
 /// # Errors
+///
 /// As for [`inspect_data_dir`], or a write fails. The call can then be repeated.
 pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError> {
     // Locking would create a mistyped directory, or leave a file in it.
@@ -76,11 +79,13 @@ pub fn recover_data_dir(root: &Path, node: &str) -> Result<Findings, ServerError
     let directory = DataDir::lock(root)?;
     let error = directory_error(root);
     undo_interrupted_run(root).map_err(&error)?;
+
     let (findings, mut table) = read(root, &directory)?;
     let last = findings.term;
     if table.resume(clock::time(), last).is_err() {
         return Err(ServerError::TermsExhausted { last });
     }
+
     let storage = super::open(&root.join(STAGING_DIRECTORY), node).map_err(&error)?;
     storage
         .create_cluster(findings.cluster_id.0, last, snapshot(&table))
@@ -175,6 +180,7 @@ fn read_journal(directory: &DataDir) -> Result<StoredState, ServerError> {
 fn check_not_empty(root: &Path) -> Result<(), ServerError> {
     // A missing or unreadable directory gets its own error.
     fs::read_dir(root).map_err(directory_error(root))?;
+
     let mut names = STATE_ENTRIES.into_iter().chain([RECOVERY_BACKUP]);
     if !names.any(|name| root.join(name).exists()) {
         return Err(no_state(root));
@@ -187,12 +193,14 @@ fn no_state(root: &Path) -> ServerError {
     directory_error(root)(io::Error::other(text))
 }
 
+/// Replaces the old files with the staged ones: steps 2 and 3 of the module's documentation.
 fn install(root: &Path) -> io::Result<()> {
     let staging = root.join(STAGING_DIRECTORY);
     let backup = root.join(RECOVERY_BACKUP);
     create_directory(&backup)?;
     sync_directory(&staging)?;
     sync_directory(root)?;
+
     if let Err(error) = move_state(root, &backup) {
         // Another run would fail in the same way, so the node could never start again.
         undo_interrupted_run(root)?;
@@ -201,10 +209,12 @@ fn install(root: &Path) -> io::Result<()> {
              mount point, copy the data directory to one file system and recover the copy"
         )));
     }
+
     fs::rename(staging, root.join(RAFT_DIRECTORY))?;
     sync_directory(root)
 }
 
+/// Moves the old files back, and removes the staged ones.
 fn undo_interrupted_run(root: &Path) -> io::Result<()> {
     let backup = root.join(RECOVERY_BACKUP);
     if backup.exists() {

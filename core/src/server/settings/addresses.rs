@@ -68,6 +68,7 @@ impl Settings {
         }
         let listen_ip = literal(listen);
         self.check_listen(listen_ip.as_slice())?;
+
         let Some(admin) = &self.admin else {
             return Ok(());
         };
@@ -79,6 +80,7 @@ impl Settings {
         }
         let admin_ip = literal(admin);
         self.check_admin(admin_ip.as_slice())?;
+
         let clash = match (admin_ip, listen_ip) {
             (Some(admin_ip), Some(listen_ip)) => ports_conflict(&admin_ip, &listen_ip),
             _ => admin == listen,
@@ -102,6 +104,7 @@ impl Settings {
         ] {
             let value = value.as_deref().unwrap_or_default();
             let redacted = match value.rsplit_once('@') {
+                // A query string can contain a secret too.
                 _ if value.contains('?') => "***".to_owned(),
                 Some((_, host)) => format!("***@{host}"),
                 None => continue,
@@ -152,6 +155,7 @@ impl Settings {
         SettingError::new(self.listen_name(), self.listen_address(), expected)
     }
 
+    /// Returns the name of the setting that supplies the listen address.
     fn listen_name(&self) -> &'static str {
         match (&self.listen, &self.node) {
             (None, Some(_)) => "node",
@@ -160,6 +164,7 @@ impl Settings {
     }
 }
 
+/// Returns `None` if the address has a host name.
 fn literal(address: &str) -> Option<SocketAddr> {
     address.parse().ok()
 }

@@ -30,19 +30,24 @@ pub enum SettingKind {
 /// A type that a setting can have.
 pub(in crate::server) trait SettingValue: Sized {
     const KIND: SettingKind;
+
     /// Parses a value. The error describes the expected format.
     fn read(text: &str) -> Result<Self, &'static str>;
+
     /// Formats the value so that `read` accepts it.
     fn show(&self) -> Option<String>;
+
     /// Makes a path absolute. Other values stay as they are.
     fn make_absolute(&mut self) {}
 }
 
 impl SettingValue for String {
     const KIND: SettingKind = SettingKind::Text;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         Ok(text.to_owned())
     }
+
     fn show(&self) -> Option<String> {
         Some(self.clone())
     }
@@ -50,15 +55,18 @@ impl SettingValue for String {
 
 impl SettingValue for PathBuf {
     const KIND: SettingKind = SettingKind::Path;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
             return Err("must be a path");
         }
         Ok(PathBuf::from(text))
     }
+
     fn show(&self) -> Option<String> {
         Some(self.display().to_string())
     }
+
     fn make_absolute(&mut self) {
         *self = absolute(self);
     }
@@ -66,9 +74,11 @@ impl SettingValue for PathBuf {
 
 impl SettingValue for bool {
     const KIND: SettingKind = SettingKind::Flag;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         text.parse().map_err(|_| "must be `true` or `false`")
     }
+
     fn show(&self) -> Option<String> {
         Some(self.to_string())
     }
@@ -76,10 +86,12 @@ impl SettingValue for bool {
 
 impl SettingValue for u32 {
     const KIND: SettingKind = SettingKind::Number;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         text.parse()
             .map_err(|_| "must be an integer between 0 and 4294967295")
     }
+
     fn show(&self) -> Option<String> {
         Some(self.to_string())
     }
@@ -87,9 +99,11 @@ impl SettingValue for u32 {
 
 impl SettingValue for Duration {
     const KIND: SettingKind = SettingKind::Seconds;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         Millis::parse_with_unit(text).map(Millis::duration)
     }
+
     fn show(&self) -> Option<String> {
         Some(self.as_secs_f64().to_string())
     }
@@ -104,11 +118,13 @@ const BYTE_UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB"
 
 impl SettingValue for ByteSize {
     const KIND: SettingKind = SettingKind::Bytes;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         let (digits, size) = BYTE_UNITS
             .iter()
             .find_map(|&(unit, size)| Some((text.strip_suffix(unit)?, size)))
             .unwrap_or((text, 1));
+
         digits
             .trim_end()
             .parse::<u64>()
@@ -117,6 +133,7 @@ impl SettingValue for ByteSize {
             .map(ByteSize)
             .ok_or("must be a number of bytes, such as 8388608 or 8MiB")
     }
+
     fn show(&self) -> Option<String> {
         for (unit, size) in BYTE_UNITS {
             if self.0 >= size && self.0.is_multiple_of(size) {
@@ -129,9 +146,11 @@ impl SettingValue for ByteSize {
 
 impl SettingValue for Secret {
     const KIND: SettingKind = SettingKind::Secret;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         Ok(Secret::new(text))
     }
+
     fn show(&self) -> Option<String> {
         None
     }
@@ -152,12 +171,14 @@ macro_rules! choice {
 
         impl SettingValue for $name {
             const KIND: SettingKind = SettingKind::Choice(&[$($word),+]);
+
             fn read(text: &str) -> Result<Self, &'static str> {
                 match text {
                     $($word => Ok($name::$variant),)+
                     _ => Err($expected),
                 }
             }
+
             fn show(&self) -> Option<String> {
                 Some(match self {
                     $($name::$variant => $word.to_owned(),)+
@@ -220,12 +241,15 @@ choice! {
 
 impl<T: SettingValue> SettingValue for Option<T> {
     const KIND: SettingKind = T::KIND;
+
     fn read(text: &str) -> Result<Self, &'static str> {
         T::read(text).map(Some)
     }
+
     fn show(&self) -> Option<String> {
         self.as_ref().and_then(T::show)
     }
+
     fn make_absolute(&mut self) {
         if let Some(value) = self {
             value.make_absolute();
