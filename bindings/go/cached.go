@@ -74,8 +74,10 @@ func (c *cached[T]) run() {
 	value, err := c.load()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.err = err; err == nil {
-		c.value, c.hasValue = value, true
+	c.err = err
+	if err == nil {
+		c.value = value
+		c.hasValue = true
 	}
 	close(c.loaded)
 	c.loaded = nil

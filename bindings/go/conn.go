@@ -65,19 +65,14 @@ func (c *conn) serve(rotation uint32) {
 			reloadErrs = append(reloadErrs, s.setSecretFile(secret))
 		}
 		if err == nil {
-			c.socket, c.received = socket, make([]byte, readBufferBytes)
-			if tcp, ok := transport(socket).(*pollableConn); ok {
-				tcp.nonblocking, c.raw = true, tcp.raw
-			}
+			c.setSocket(socket)
 			m.Xhandle_connected(c.id)
 		}
 	})
-	for _, reloadErr := range reloadErrs {
-		// An outage would repeat the warning with every attempt.
-		if reloadErr != nil && (err == nil || isTLSError(err)) {
-			message := reloadErr.Error() + "; using the previous contents"
-			s.logs.add(slog.LevelWarn, message, slog.String("event", "reload_failed"))
-		}
+
+	// An outage would repeat the warnings with every attempt.
+	if err == nil || isTLSError(err) {
+		c.logReloadErrors(reloadErrs)
 	}
 	if err != nil {
 		c.fail(err)
@@ -95,20 +90,52 @@ func (c *conn) serve(rotation uint32) {
 	socket.Close()
 }
 
-// read passes replies to the core until the connection fails.
-func (c *conn) read() (err error) {
-	readAll := func(uintptr) (failed bool) {
-		for err = nil; err == nil; {
-			err = c.readOnce()
-		}
-		return err != syscall.EAGAIN
+// setSocket is called with session.mu held, once the TLS handshake, if any, is complete.
+func (c *conn) setSocket(socket net.Conn) {
+	c.socket = socket
+	c.received = make([]byte, readBufferBytes)
+
+	if tcp, ok := transport(socket).(*pollableConn); ok {
+		tcp.nonblocking = true
+		c.raw = tcp.raw
 	}
+}
+
+// logReloadErrors logs a warning for each error that is not nil.
+func (c *conn) logReloadErrors(errs []error) {
+	for _, err := range errs {
+		if err != nil {
+			message := err.Error() + "; using the previous contents"
+			c.session.logs.add(slog.LevelWarn, message, slog.String("event", "reload_failed"))
+		}
+	}
+}
+
+// read passes replies to the core until the connection fails.
+func (c *conn) read() error {
 	if c.raw == nil {
-		readAll(0)
-	} else if err := c.raw.Read(readAll); err != nil {
+		return c.readUntilError()
+	}
+
+	// Each time the function returns false, raw.Read waits until the socket is readable.
+	var readErr error
+	err := c.raw.Read(func(uintptr) (done bool) {
+		readErr = c.readUntilError()
+		return readErr != syscall.EAGAIN
+	})
+	if err != nil {
 		return err
 	}
-	return err
+	return readErr
+}
+
+// readUntilError returns EAGAIN once it has drained a nonblocking socket.
+func (c *conn) readUntilError() error {
+	for {
+		if err := c.readOnce(); err != nil {
+			return err
+		}
+	}
 }
 
 // readArrived passes the replies that have arrived to the core, if the socket has nonblocking reads.
@@ -220,7 +247,10 @@ func isTLSMismatch(err error) bool {
 	_, isUntrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	_, isPlaintext := errors.AsType[tls.RecordHeaderError](err)
 	op, ok := errors.AsType[*net.OpError](err)
-	return isUntrusted || isPlaintext || ok && op.Op == "remote error"
+	// Package tls reports an alert from the server with this operation.
+	isAlert := ok && op.Op == "remote error"
+
+	return isUntrusted || isPlaintext || isAlert
 }
 
 // reset closes a socket with a TCP reset, so that a request in its buffer cannot arrive long after

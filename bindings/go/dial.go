@@ -73,7 +73,10 @@ func (e handshakeError) Unwrap() error { return e.error }
 func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err error) {
 	// The application may change its working directory before the files are read again.
 	for _, path := range []*string{&s.secretFile, &s.caFile, &s.certFile, &s.keyFile} {
-		if absolute, err := filepath.Abs(*path); *path != "" && err == nil {
+		if *path == "" {
+			continue
+		}
+		if absolute, err := filepath.Abs(*path); err == nil {
 			*path = absolute
 			forgetReplacedPipe(absolute)
 		}
@@ -119,10 +122,14 @@ var drainedPipes sync.Map
 
 // forgetReplacedPipe lets a new client read a path, such as /dev/fd/3, that names another file now.
 func forgetReplacedPipe(path string) {
-	if pipe, ok := drainedPipes.Load(path); ok {
-		if info, err := os.Stat(path); err != nil || !os.SameFile(info, pipe.(drainedPipe).info) {
-			drainedPipes.Delete(path)
-		}
+	pipe, ok := drainedPipes.Load(path)
+	if !ok {
+		return
+	}
+
+	info, err := os.Stat(path)
+	if err != nil || !os.SameFile(info, pipe.(drainedPipe).info) {
+		drainedPipes.Delete(path)
 	}
 }
 
@@ -139,10 +146,16 @@ func readFile(path string) ([]byte, error) {
 	if len(contents) > maxFileBytes {
 		return nil, fmt.Errorf("%s exceeds 4 MiB", path)
 	}
-	if info, _ := file.Stat(); err == nil && len(contents) > 0 && info != nil && !info.Mode().IsRegular() {
-		drainedPipes.Store(path, drainedPipe{info, contents})
+	if err != nil {
+		return contents, err
 	}
-	return contents, err
+
+	info, err := file.Stat()
+	isPipe := err == nil && !info.Mode().IsRegular()
+	if isPipe && len(contents) > 0 {
+		drainedPipes.Store(path, drainedPipe{info: info, contents: contents})
+	}
+	return contents, nil
 }
 
 func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
@@ -173,7 +186,8 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 			return nil, fmt.Errorf("%s contains no certificate", s.caFile)
 		}
 	}
-	if s.certFile != "" && len(config.Certificates) == 0 && config.GetClientCertificate == nil {
+	hasCertificate := len(config.Certificates) > 0 || config.GetClientCertificate != nil
+	if s.certFile != "" && !hasCertificate {
 		certificate, err := loadKeyPair(s.certFile, s.keyFile)
 		if err != nil {
 			return nil, fmt.Errorf("%s and %s: %w", s.certFile, s.keyFile, err)
@@ -194,7 +208,8 @@ func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 	}
 	if d.secretFile != nil {
 		var err error
-		if secret, err = d.secretFile.refresh(ctx, patience); err != nil {
+		secret, err = d.secretFile.refresh(ctx, patience)
+		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot read secret file %s: %w", d.secretPath, err))
 		}
 	}
@@ -216,7 +231,9 @@ func (d *dialer) dial(ctx context.Context, address string, rotation uint32) (net
 	return d.dialHost(ctx, host, port, rotation)
 }
 
-func (d *dialer) dialHost(ctx context.Context, host, port string, rotation uint32) (net.Conn, error) {
+func (d *dialer) dialHost(
+	ctx context.Context, host, port string, rotation uint32,
+) (net.Conn, error) {
 	ips, err := d.resolve(ctx, host)
 	if len(ips) == 0 {
 		return nil, lookupError{err}
@@ -234,8 +251,7 @@ func (d *dialer) dialHost(ctx context.Context, host, port string, rotation uint3
 	defer abandon(nil)
 	entry := d.cachedHost(host)
 	go func() {
-		wasKnown := func(ip netip.Addr) bool { return slices.Contains(ips, ip) }
-		if latest := entry.wait(attempt); len(latest) > 0 && !slices.ContainsFunc(latest, wasKnown) {
+		if hasMoved(ips, entry.wait(attempt)) {
 			abandon(errMoved)
 		}
 	}()
@@ -244,6 +260,12 @@ func (d *dialer) dialHost(ctx context.Context, host, port string, rotation uint3
 		return connectAny(ctx, entry.last())
 	}
 	return socket, err
+}
+
+// hasMoved reports whether a lookup has returned only addresses that were not known before.
+func hasMoved(known, latest []netip.Addr) bool {
+	wasKnown := func(ip netip.Addr) bool { return slices.Contains(known, ip) }
+	return len(latest) > 0 && !slices.ContainsFunc(latest, wasKnown)
 }
 
 // resolve looks host up, and returns an earlier result if that is slow or fails.
@@ -286,12 +308,20 @@ func firstSuccess(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var attempts sync.WaitGroup
-	winner, failed := make(chan net.Conn, 1), make(chan struct{}, count)
+	winner := make(chan net.Conn, 1)
+	failed := make(chan struct{}, count)
 	errs := make([]error, count)
-	for i := 0; i < count && (i == 0 || ctx.Err() == nil); i++ {
+
+	for i := range count {
+		// The first attempt always runs, so that a failure has an error to return.
+		if i > 0 && ctx.Err() != nil {
+			break
+		}
+
 		attempts.Go(func() {
-			var socket net.Conn
-			if socket, errs[i] = attempt(ctx, i); errs[i] != nil {
+			socket, err := attempt(ctx, i)
+			if err != nil {
+				errs[i] = err
 				failed <- struct{}{}
 				return
 			}
@@ -327,9 +357,16 @@ func (d *dialer) connect(ctx context.Context, address, host string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	if socket = makePollable(socket); d.tls == nil {
+
+	socket = makePollable(socket)
+	if d.tls == nil {
 		return socket, nil
 	}
+	return d.handshake(ctx, socket, host)
+}
+
+// handshake starts TLS on socket, and closes it on failure.
+func (d *dialer) handshake(ctx context.Context, socket net.Conn, host string) (net.Conn, error) {
 	config := d.tls.last().Clone()
 	if config.ServerName == "" {
 		config.ServerName = host

@@ -26,7 +26,10 @@ func pass[T string | []byte](m *core.Module, b T) int64 {
 
 // view returns a part of the core's memory. It is valid until the core runs again.
 func view(m *core.Module, ref int64) []byte {
-	return (*m.Xmemory().Slice())[uint32(ref>>32):][:uint32(ref)]
+	address := uint32(ref >> 32)
+	length := uint32(ref)
+	memory := *m.Xmemory().Slice()
+	return memory[address:][:length]
 }
 
 func toFlag(b bool) int32 {
@@ -159,9 +162,12 @@ func (h host) Xgrant(lock, key, token int64) {
 	if g == nil {
 		g = &grant{session: h.s, id: lock}
 		g.ctx, g.cancel = context.WithCancelCause(context.Background())
-		h.s.result.grant, h.s.grants[lock] = g, g
+		h.s.result.grant = g
+		h.s.grants[lock] = g
 	}
-	g.keys, g.tokens = append(g.keys, h.text(key)), append(g.tokens, uint64(token))
+
+	g.keys = append(g.keys, h.text(key))
+	g.tokens = append(g.tokens, uint64(token))
 }
 
 func (h host) Xfence_sql(table, claim, check, reset, mark, verify int64) {
@@ -181,7 +187,10 @@ func (h host) Xconfirmed() { h.s.result.confirmed = true }
 
 func (h host) Xcount(count int64) { h.s.result.count = int(count) }
 
-func (h host) Xnext_page(after int64) { h.s.result.hasNext, h.s.result.next = true, h.text(after) }
+func (h host) Xnext_page(after int64) {
+	h.s.result.hasNext = true
+	h.s.result.next = h.text(after)
+}
 
 func (h host) Xleader(token, value, name int64) {
 	h.s.result.leader = &Leader{Value: h.text(value), Token: uint64(token), Name: h.text(name)}

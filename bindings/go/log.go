@@ -35,14 +35,16 @@ func newRecord(level slog.Level, message string, attrs ...slog.Attr) *slog.Recor
 // add queues a record, or counts it as dropped. It never blocks.
 func (q *logQueue) add(level slog.Level, message string, attrs ...slog.Attr) {
 	// Debug records can be as frequent as requests, and must leave room for warnings.
-	if level > slog.LevelDebug || len(q.records) < maxQueuedRecords/2 {
-		select {
-		case q.records <- logEntry{record: newRecord(level, message, attrs...)}:
-			return
-		default:
-		}
+	if level <= slog.LevelDebug && len(q.records) >= maxQueuedRecords/2 {
+		q.dropped.Add(1)
+		return
 	}
-	q.dropped.Add(1)
+
+	select {
+	case q.records <- logEntry{record: newRecord(level, message, attrs...)}:
+	default:
+		q.dropped.Add(1)
+	}
 }
 
 // flush returns a channel that is closed once the queued records are delivered. If the queue is
@@ -58,18 +60,11 @@ func (q *logQueue) flush() <-chan struct{} {
 
 // deliver passes records to the logger until ctx has ended and the queue is empty.
 func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
-	handle := func(record *slog.Record) {
-		ctx, handler := context.Background(), logger().Handler()
-		if handler.Enabled(ctx, record.Level) {
-			// Like slog.Logger, this has nowhere to report an error.
-			_ = handler.Handle(ctx, *record)
-		}
-	}
 	for ctx.Err() == nil || len(q.records) > 0 {
 		select {
 		case entry := <-q.records:
 			if entry.record != nil {
-				handle(entry.record)
+				handleRecord(logger(), entry.record)
 			} else {
 				close(entry.flushed)
 			}
@@ -78,7 +73,16 @@ func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
 		if len(q.records) == 0 && q.dropped.Load() > 0 {
 			count := q.dropped.Swap(0)
 			message := fmt.Sprintf("dropped %d log records because the logger is too slow", count)
-			handle(newRecord(slog.LevelWarn, message, slog.String("event", "log_dropped")))
+			record := newRecord(slog.LevelWarn, message, slog.String("event", "log_dropped"))
+			handleRecord(logger(), record)
 		}
+	}
+}
+
+func handleRecord(logger *slog.Logger, record *slog.Record) {
+	ctx := context.Background()
+	if handler := logger.Handler(); handler.Enabled(ctx, record.Level) {
+		// Like slog.Logger, this has nowhere to report an error.
+		_ = handler.Handle(ctx, *record)
 	}
 }

@@ -23,14 +23,20 @@ func (c *pollableConn) Read(b []byte) (int, error) {
 	if !c.nonblocking {
 		return c.TCPConn.Read(b)
 	}
+
 	var n int
-	var err error = syscall.EINTR
-	for err == syscall.EINTR {
+	var err error
+	read := func(fd uintptr) { n, err = syscall.Read(int(fd), b) }
+	for {
 		// Unlike raw.Read, this does not queue behind the goroutine that waits for the socket.
-		if err := c.raw.Control(func(fd uintptr) { n, err = syscall.Read(int(fd), b) }); err != nil {
-			return 0, err
+		if controlErr := c.raw.Control(read); controlErr != nil {
+			return 0, controlErr
+		}
+		if err != syscall.EINTR {
+			break
 		}
 	}
+
 	switch {
 	case err == syscall.EAGAIN:
 		return 0, err

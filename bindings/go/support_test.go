@@ -92,10 +92,12 @@ func receive[T any](t *testing.T, values <-chan T) (value T) {
 
 func eventually(t *testing.T, condition func() bool) {
 	t.Helper()
-	for start := time.Now(); !condition(); time.Sleep(5 * time.Millisecond) {
+	start := time.Now()
+	for !condition() {
 		if time.Since(start) > timeout {
 			t.Fatal("timed out")
 		}
+		time.Sleep(5 * time.Millisecond)
 	}
 }
 
@@ -105,7 +107,9 @@ func background(f func() error) <-chan error {
 	return result
 }
 
-func acquireLater(ctx context.Context, c *fairlock.Client, key string, options ...fairlock.Option) <-chan error {
+func acquireLater(
+	ctx context.Context, c *fairlock.Client, key string, options ...fairlock.Option,
+) <-chan error {
 	return background(func() error { return c.Do(ctx, key, nothing, options...) })
 }
 
@@ -175,7 +179,12 @@ func listen(t *testing.T, address string) net.Listener {
 func newMock(t *testing.T) *mock { return serveMock(listen(t, "127.0.0.1:0")) }
 
 func serveMock(listener net.Listener) *mock {
-	m := &mock{listener.Addr().String(), make(chan request, 100), make(chan request, 100)}
+	m := &mock{
+		addr:     listener.Addr().String(),
+		hellos:   make(chan request, 100),
+		requests: make(chan request, 100),
+	}
+
 	go func() {
 		for {
 			conn, err := listener.Accept()
@@ -190,8 +199,11 @@ func serveMock(listener net.Listener) *mock {
 
 func (m *mock) serve(conn net.Conn) {
 	defer conn.Close()
-	for lines := bufio.NewScanner(conn); lines.Scan(); {
-		switch r := (request{conn, strings.Fields(lines.Text())}); r.fields[0] {
+
+	lines := bufio.NewScanner(conn)
+	for lines.Scan() {
+		r := request{Conn: conn, fields: strings.Fields(lines.Text())}
+		switch r.fields[0] {
 		case "H":
 			fmt.Fprintf(conn, "H 1 role=active node=%s active=%[1]s peers=%[1]s server=test\n", m.addr)
 			m.hellos <- r
@@ -206,7 +218,9 @@ func (m *mock) serve(conn net.Conn) {
 // reconnect waits for both connections of a client, closes them, and returns one of the hellos.
 func (m *mock) reconnect(t *testing.T) string {
 	t.Helper()
-	first, second := receive(t, m.hellos), receive(t, m.hellos)
+	first := receive(t, m.hellos)
+	second := receive(t, m.hellos)
+
 	first.Close()
 	second.Close()
 	return strings.Join(second.fields, " ")
@@ -221,16 +235,22 @@ type certificate struct {
 func newCertificate(t *testing.T) certificate {
 	public, private, _ := ed25519.GenerateKey(nil)
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "test"}, DNSNames: []string{"localhost"},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		Subject:   pkix.Name{CommonName: "test"},
+		DNSNames:  []string{"localhost"},
+		NotBefore: time.Now().Add(-time.Hour),
+		NotAfter:  time.Now().Add(time.Hour),
 	}
-	encode := func(kind string, der []byte) string {
-		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
-	}
+	certDER := must(x509.CreateCertificate(rand.Reader, template, template, public, private))
+	keyDER := must(x509.MarshalPKCS8PrivateKey(private))
+
 	dir := t.TempDir()
-	c := certificate{pem: encode("CERTIFICATE", must(x509.CreateCertificate(rand.Reader, template, template, public, private)))}
+	c := certificate{pem: encodePEM("CERTIFICATE", certDER)}
 	c.file = writeFile(t, filepath.Join(dir, "cert.pem"), c.pem)
-	c.keyFile = writeFile(t, filepath.Join(dir, "key.pem"), encode("PRIVATE KEY", must(x509.MarshalPKCS8PrivateKey(private))))
+	c.keyFile = writeFile(t, filepath.Join(dir, "key.pem"), encodePEM("PRIVATE KEY", keyDER))
 	c.Certificate = must(tls.LoadX509KeyPair(c.file, c.keyFile))
 	return c
+}
+
+func encodePEM(kind string, der []byte) string {
+	return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
 }

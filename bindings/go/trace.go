@@ -81,11 +81,14 @@ func acquireResult(key string, request request, g *grant, err error) AcquireResu
 // runHook recovers from a panic, which would otherwise leave a granted lock without an owner.
 func (c *Client) runHook(hook func()) {
 	defer func() {
-		if cause := recover(); cause != nil {
-			if s, err := c.currentSession(); err == nil {
-				message := fmt.Sprintf("TraceAcquire panicked: %q", fmt.Sprint(cause))
-				s.logs.add(slog.LevelError, message, slog.String("event", "trace_failed"))
-			}
+		cause := recover()
+		if cause == nil {
+			return
+		}
+
+		if s, err := c.currentSession(); err == nil {
+			message := fmt.Sprintf("TraceAcquire panicked: %q", fmt.Sprint(cause))
+			s.logs.add(slog.LevelError, message, slog.String("event", "trace_failed"))
 		}
 	}()
 	hook()

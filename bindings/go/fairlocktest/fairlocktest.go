@@ -46,18 +46,15 @@ func Start(t testing.TB, args ...string) *Server {
 		t.Fatalf("fairlocktest: %v\n%s", err, installHelp)
 	}
 	s := &Server{cmd: exec.Command(path, append([]string{"serve"}, args...)...)}
-	s.cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool {
-		return strings.HasPrefix(entry, "FAIRLOCK_")
-	})
-	// Unlike flags, variables can be overridden by the arguments.
-	s.cmd.Env = append(s.cmd.Env, "FAIRLOCK_LISTEN=127.0.0.1:0", "FAIRLOCK_EPHEMERAL=true")
+	s.cmd.Env = serverEnviron()
 	var log bytes.Buffer
 	s.cmd.Stderr = &log
 	stdout, err := s.cmd.StdoutPipe()
-	if err == nil {
-		err = startProcess(t, s.cmd)
-	}
 	if err != nil {
+		t.Fatalf("fairlocktest: %v", err)
+	}
+
+	if err := startProcess(t, s.cmd); err != nil {
 		t.Fatalf("fairlocktest: %v", err)
 	}
 	t.Cleanup(func() {
@@ -74,6 +71,15 @@ func Start(t testing.TB, args ...string) *Server {
 	}
 	s.Addr, _, _ = strings.Cut(address, " ")
 	return s
+}
+
+// serverEnviron returns the environment of a server, without the test's own FAIRLOCK_* variables.
+func serverEnviron() []string {
+	environ := slices.DeleteFunc(os.Environ(), func(entry string) bool {
+		return strings.HasPrefix(entry, "FAIRLOCK_")
+	})
+	// Unlike flags, variables can be overridden by the arguments.
+	return append(environ, "FAIRLOCK_LISTEN=127.0.0.1:0", "FAIRLOCK_EPHEMERAL=true")
 }
 
 // NewClient returns a client of the server. When the test ends, the client is closed and the locks
@@ -96,7 +102,7 @@ func (s *Server) NewClient(t testing.TB) *fairlock.Client {
 
 // Stop shuts the server down gracefully, and waits until it has exited. On Windows, it kills it.
 func (s *Server) Stop() {
-	if s.cmd.Process.Signal(os.Interrupt) != nil {
+	if err := s.cmd.Process.Signal(os.Interrupt); err != nil {
 		s.cmd.Process.Kill()
 	}
 	s.cmd.Wait()

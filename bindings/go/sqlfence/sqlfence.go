@@ -100,7 +100,8 @@ func (d Dialect) Do(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// Unlike a single connection, the pool retries if an idle connection has been closed.
-	session, begin := execer(db), db.BeginTx
+	var session execer = db
+	begin := db.BeginTx
 	var autocommitOn, autocommitOff string
 	if fence.Reset != "" { // MySQL, which the session also accepts as "mariadb".
 		conn, err := db.Conn(ctx)
@@ -108,8 +109,11 @@ func (d Dialect) Do(
 			return err
 		}
 		defer await(ctx, func() { resetAndClose(ctx, conn, fence.Reset) })
-		session, begin = conn, conn.BeginTx
-		autocommitOn, autocommitOff = setAutocommit+"1", setAutocommit+"0"
+
+		session = conn
+		begin = conn.BeginTx
+		autocommitOn = setAutocommit + "1"
+		autocommitOff = setAutocommit + "0"
 	}
 
 	// The claim commits on its own, so that a rollback of fn cannot undo it.
@@ -130,10 +134,15 @@ func (d Dialect) Do(
 			cancel() // Prevents the reset.
 		}
 	})
-	if checkErr = run(ctx, tx, autocommitOff, fence.Check, mark); checkErr != nil {
+
+	checkErr = run(ctx, tx, autocommitOff, fence.Check, mark)
+	if checkErr != nil {
+		// Unless ctx has ended, the first deferred function replaces this with the explanation.
 		return ctx.Err()
 	}
-	inner := context.WithValue(context.WithValue(ctx, inUse{db}, ctx), inUse{lock}, ctx)
+
+	inner := context.WithValue(ctx, inUse{db}, ctx)
+	inner = context.WithValue(inner, inUse{lock}, ctx)
 	if err := fn(inner, tx); err != nil {
 		return err
 	}
@@ -171,7 +180,13 @@ func (d Dialect) explain(lock *fairlock.Lock, err error) error {
 // resetAndClose returns conn to its pool with the original settings, or else discards it. Once ctx
 // has ended, the transaction may still be open, and restoring autocommit would commit it.
 func resetAndClose(ctx context.Context, conn *sql.Conn, reset string) {
-	if ctx.Err() != nil || run(ctx, conn, reset, restoreAutocommit) != nil {
+	err := ctx.Err()
+	if err == nil {
+		err = run(ctx, conn, reset, restoreAutocommit)
+	}
+
+	if err != nil {
+		// ErrBadConn makes the pool discard the connection.
 		conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
 	conn.Close()

@@ -4,7 +4,7 @@
 //! and returns zero.
 
 use crate::memory::{Input, lend, lend_optional};
-use crate::options::{self, count, duration};
+use crate::options::{self, Draft, count, duration};
 use crate::{driver, host, report};
 use fairlock_protocol::{Key, Millis, Token, Wait};
 use fairlock_session::{
@@ -29,16 +29,18 @@ fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -
     submit(|namespace| command(namespace.key(&key.into_bytes())?))
 }
 
-/// Acquires the keys of the draft with its options.
+/// Acquires the keys of `draft` with its options.
 fn submit_draft(
-    is_try: bool,
+    draft: Draft,
     target: impl FnOnce(&Namespace, &[Vec<u8>]) -> Result<Target, Error>,
 ) -> u64 {
-    let mut draft = options::take();
-    draft.options.is_try = is_try;
     submit(|namespace| {
-        draft.error.map_or(Ok(()), Err)?;
-        let mut command = draft.options.command(target(namespace, &draft.keys)?)?;
+        if let Some(error) = draft.error {
+            return Err(error);
+        }
+
+        let target = target(namespace, &draft.keys)?;
+        let mut command = draft.options.command(target)?;
         if let Command::Acquire { options, .. } | Command::AcquireAll { options, .. } = &mut command
             && let Some(left) = draft.context_deadline
         {
@@ -50,10 +52,14 @@ fn submit_draft(
 
 /// Makes a wait end after `limit` at the latest, unless that is too long to send.
 fn shorten(wait: &mut Wait, limit: Duration) {
-    match (*wait, validate::duration("wait", limit)) {
-        (Wait::Forever, Ok(limit)) => *wait = Wait::For(limit),
-        (Wait::For(time), Ok(limit)) => *wait = Wait::For(time.min(limit)),
-        _ => {}
+    let Ok(limit) = validate::duration("wait", limit) else {
+        return;
+    };
+
+    match *wait {
+        Wait::Forever => *wait = Wait::For(limit),
+        Wait::For(time) => *wait = Wait::For(time.min(limit)),
+        Wait::No => {}
     }
 }
 
@@ -71,7 +77,10 @@ fn to_row_limit(limit: i64) -> Result<u32, Error> {
 
 #[unsafe(no_mangle)]
 extern "C" fn acquire(is_try: bool) -> u64 {
-    submit_draft(is_try, |namespace, keys| match keys {
+    let mut draft = options::take();
+    draft.options.is_try = is_try;
+
+    submit_draft(draft, |namespace, keys| match keys {
         [key] => namespace.key(key).map(Target::Key),
         _ => namespace.set(keys).map(Target::Set),
     })
@@ -79,14 +88,14 @@ extern "C" fn acquire(is_try: bool) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn campaign() -> u64 {
-    submit_draft(false, |namespace, keys| {
+    submit_draft(options::take(), |namespace, keys| {
         namespace.key(&keys[0]).map(Target::Campaign)
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn attach(token: u64) -> u64 {
-    submit_draft(false, |namespace, keys| {
+    submit_draft(options::take(), |namespace, keys| {
         Ok(Target::Attach(namespace.key(&keys[0])?, to_token(token)?))
     })
 }
@@ -99,15 +108,19 @@ extern "C" fn await_connection() -> u64 {
 #[unsafe(no_mangle)]
 extern "C" fn release_token(key: Input, token: u64) -> u64 {
     submit_for(key, |key| {
-        let (token, force) = (to_token(token)?, false);
-        Ok(Command::Release { key, token, force })
+        Ok(Command::Release {
+            key,
+            token: to_token(token)?,
+            force: false,
+        })
     })
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn renew_token(key: Input, token: u64, lease: i64) -> u64 {
     submit_for(key, |key| {
-        let (token, lease) = (to_token(token)?, to_lease(lease)?);
+        let token = to_token(token)?;
+        let lease = to_lease(lease)?;
         Ok(Command::Renew { key, token, lease })
     })
 }
@@ -125,8 +138,11 @@ extern "C" fn inspect(key: Input) -> u64 {
 #[unsafe(no_mangle)]
 extern "C" fn list_holders(key: Input, limit: i64) -> u64 {
     submit_for(key, |key| {
-        let (after, limit) = (None, to_row_limit(limit)?);
-        Ok(Command::Holders { key, after, limit })
+        Ok(Command::Holders {
+            key,
+            after: None,
+            limit: to_row_limit(limit)?,
+        })
     })
 }
 
@@ -140,13 +156,20 @@ extern "C" fn list_waiters(key: Input, limit: i64) -> u64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn list_locks(prefix: Input, is_first_page: bool, after: Input) -> u64 {
-    let (prefix, after) = (prefix.into_bytes(), after.into_bytes());
+    let prefix = prefix.into_bytes();
+    let after = after.into_bytes();
+
     submit(|namespace| {
+        let prefix = namespace.prefix(&prefix)?;
+        let after = if is_first_page {
+            None
+        } else {
+            Some(namespace.cursor(&after)?)
+        };
+
         Ok(Command::Locks {
-            prefix: namespace.prefix(&prefix)?,
-            after: (!is_first_page)
-                .then(|| namespace.cursor(&after))
-                .transpose()?,
+            prefix,
+            after,
             limit: PAGE_ROWS,
         })
     })
@@ -178,7 +201,9 @@ extern "C" fn close() -> u64 {
 #[unsafe(no_mangle)]
 extern "C" fn cancel(call: u64) {
     driver::with(|driver, now| {
-        driver.session.outage().iter().for_each(report::error);
+        if let Some(outage) = driver.session.outage() {
+            report::error(&outage);
+        }
         driver.session.cancel(call.into(), now);
     });
 }
@@ -271,13 +296,20 @@ extern "C" fn discard_lock(lock: u64) {
 /// Reports that the application can no longer reach a lock (Clients 11).
 #[unsafe(no_mangle)]
 extern "C" fn handle_collected(lock: u64, key: Input) {
-    let (lock, key) = (lock.into(), key.into_bytes());
+    let lock = lock.into();
+    let key = key.into_bytes();
+
     driver::with(|driver, now| {
         let is_held = driver.session.lock_status(lock, now).held;
-        let outcome = match driver.session.handle_collected(lock, now) {
-            _ if !is_held => return,
-            true => "it stays held and is still being renewed",
-            false => "it is not being renewed, and stays held until its lease expires",
+        let is_renewed = driver.session.handle_collected(lock, now);
+        if !is_held {
+            return;
+        }
+
+        let outcome = if is_renewed {
+            "it stays held and is still being renewed"
+        } else {
+            "it is not being renewed, and stays held until its lease expires"
         };
         let name = String::from_utf8_lossy(&key);
         let message =

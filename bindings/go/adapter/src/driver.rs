@@ -15,7 +15,8 @@ use fairlock_session::{
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub(crate) struct Driver {
     pub(crate) session: Session,
@@ -65,55 +66,79 @@ extern "C" fn open(
 ) {
     std::panic::set_hook(Box::new(|panic| host::panicked(lend(&panic.to_string()))));
     spell_options_with(go_name);
-    let path = |path: Input| path.text().map(PathBuf::from);
-    let resolve = || {
-        let options = ClientOptions {
-            servers: servers.text().map(|servers| vec![servers]),
-            name: name.non_empty(),
-            namespace: namespace.non_empty(),
-            secret: secret.non_empty(),
-            secret_file: path(secret_file),
-            connect_timeout: match connect_timeout {
-                0 => None,
-                nanos => Some(duration("ConnectTimeout", nanos)?),
-            },
-            retry_for: match retry_for {
-                0 => None,
-                nanos => Some(duration("RetryFor", nanos.max(0))?),
-            },
-            follow_redirects: match listed_only {
-                true => FollowRedirects::Listed,
-                false => FollowRedirects::Any,
-            },
-            tls: TlsOptions {
-                enabled: tls.then_some(true),
-                ca_file: path(ca_file),
-                cert_file: path(cert_file),
-                key_file: path(key_file),
-                server_name: None,
-            },
-        };
-        let environment = environment.text().unwrap_or_default();
-        let variable = |name: &str| {
-            let mut entries = environment.split('\0');
-            entries.find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.into()))
-        };
-        options.resolve(Env(&variable), true)
+
+    let connect_timeout = match duration("ConnectTimeout", connect_timeout) {
+        Ok(Duration::ZERO) => None,
+        Ok(timeout) => Some(timeout),
+        Err(error) => {
+            report::error(&error);
+            return;
+        }
     };
-    let config = match resolve() {
-        Ok(config) => config,
-        Err(error) => return report::error(&error),
+    let retry_for = match retry_for {
+        0 => None,
+        ..0 => Some(Duration::ZERO),
+        nanos => Some(Duration::from_nanos(nanos.unsigned_abs())),
     };
-    report_settings(&config);
+    let follow_redirects = if listed_only {
+        FollowRedirects::Listed
+    } else {
+        FollowRedirects::Any
+    };
+
+    let options = ClientOptions {
+        servers: servers.text().map(|servers| vec![servers]),
+        name: name.non_empty(),
+        namespace: namespace.non_empty(),
+        secret: secret.non_empty(),
+        secret_file: secret_file.text().map(PathBuf::from),
+        connect_timeout,
+        retry_for,
+        follow_redirects,
+        tls: TlsOptions {
+            enabled: tls.then_some(true),
+            ca_file: ca_file.text().map(PathBuf::from),
+            cert_file: cert_file.text().map(PathBuf::from),
+            key_file: key_file.text().map(PathBuf::from),
+            server_name: None,
+        },
+    };
+
+    match resolve(options, environment) {
+        Ok(config) => {
+            report_settings(&config);
+            start_session(config, hostname, pid, id, seed);
+        }
+        Err(error) => report::error(&error),
+    }
+}
+
+/// Applies the variables in `environment` and the defaults to `options`.
+fn resolve(options: ClientOptions, environment: Input) -> Result<ClientConfig, Error> {
+    let environment = environment.text().unwrap_or_default();
+    let variable = |name: &str| {
+        environment.split('\0').find_map(|entry| {
+            let value = entry.strip_prefix(name)?.strip_prefix('=')?;
+            Some(value.into())
+        })
+    };
+
+    let supports_tls = true;
+    options.resolve(Env(&variable), supports_tls)
+}
+
+fn start_session(config: ClientConfig, hostname: Input, pid: u32, id: Input, seed: u64) {
     let id = ClientId(id.into_bytes().try_into().expect("an ID has 16 bytes"));
     let name = config
         .name
         .clone()
         .unwrap_or_else(|| default_name(hostname.into_bytes(), pid));
+    // Go reads a secret file, and passes its contents to `set_secret_file`.
     let secret = match &config.secret {
         Some(SecretSource::Fixed(secret)) => Some(secret.clone()),
         _ => None,
     };
+
     DRIVER.set(Some(Driver {
         session: Session::new(config.session(id, seed, name, secret), NOW.get()),
         namespace: config.namespace,
@@ -128,8 +153,10 @@ fn report_settings(config: &ClientConfig) {
         _ => None,
     };
     let tls = config.tls.clone().unwrap_or_default();
-    let [ca_file, cert_file, key_file] =
-        [&tls.ca_file, &tls.cert_file, &tls.key_file].map(|path| path.as_ref()?.to_str());
+    let ca_file = tls.ca_file.as_deref().and_then(Path::to_str);
+    let cert_file = tls.cert_file.as_deref().and_then(Path::to_str);
+    let key_file = tls.key_file.as_deref().and_then(Path::to_str);
+
     host::settings(
         report::nanos(config.connect_timeout),
         lend_optional(secret_file),
@@ -144,9 +171,11 @@ fn report_settings(config: &ClientConfig) {
 /// Uses the first secret of a file for later connections, or reports why the file is invalid.
 #[unsafe(no_mangle)]
 extern "C" fn set_secret_file(contents: Input) {
-    let text = String::from_utf8(contents.into_bytes());
-    let text = text.map_err(|_| "file is not valid UTF-8 text".to_owned());
-    match text.and_then(|text| parse_secrets(&text)) {
+    let secrets = String::from_utf8(contents.into_bytes())
+        .map_err(|_| "file is not valid UTF-8 text".to_owned())
+        .and_then(|text| parse_secrets(&text));
+
+    match secrets {
         Ok(secrets) => with(|driver, _| driver.session.set_secret(secrets[0].as_bytes())),
         Err(problem) => report::error(&Error::invalid_argument(problem)),
     }
@@ -240,10 +269,11 @@ impl Driver {
             }
             ClientEvent::Close { connection, reset } => {
                 self.connections.retain(|&number, open| {
-                    if *open == connection {
+                    let is_closed = *open == connection;
+                    if is_closed {
                         host::disconnect(number, reset);
                     }
-                    *open != connection
+                    !is_closed
                 });
             }
             ClientEvent::Completed { call, result } => {
@@ -254,7 +284,9 @@ impl Driver {
                 host::complete(call.into());
             }
             ClientEvent::Lost { lock, reason } => {
-                self.session.loss(lock).iter().for_each(report::error);
+                if let Some(loss) = self.session.loss(lock) {
+                    report::error(&loss);
+                }
                 host::lose(lock.into(), lend(reason.as_str()));
             }
             ClientEvent::Log(record) => report::log(&record),

@@ -10,7 +10,8 @@ pub(crate) struct Input(u64);
 
 impl Input {
     pub(crate) fn into_bytes(self) -> Vec<u8> {
-        let (address, len) = ((self.0 >> 32) as usize, self.0 as u32 as usize);
+        let address = (self.0 >> 32) as usize;
+        let len = self.0 as u32 as usize;
         if len == 0 {
             return Vec::new();
         }
@@ -21,11 +22,13 @@ impl Input {
 
     /// Returns `None` for the empty string, which is Go's unset value.
     pub(crate) fn non_empty(self) -> Option<Vec<u8>> {
-        Some(self.into_bytes()).filter(|bytes| !bytes.is_empty())
+        let bytes = self.into_bytes();
+        (!bytes.is_empty()).then_some(bytes)
     }
 
     pub(crate) fn text(self) -> Option<String> {
-        Some(String::from_utf8_lossy(&self.non_empty()?).into_owned())
+        let bytes = self.non_empty()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 
@@ -44,9 +47,11 @@ pub(crate) fn lend_optional(bytes: Option<&(impl AsRef<[u8]> + ?Sized)>) -> Outp
 
 #[unsafe(no_mangle)]
 extern "C" fn allocate(len: u32) -> Input {
-    Input(pack(Box::into_raw(vec![0; len as usize].into())))
+    let bytes = vec![0; len as usize].into_boxed_slice();
+    Input(pack(Box::into_raw(bytes)))
 }
 
 fn pack(bytes: *const [u8]) -> u64 {
-    (bytes.cast::<u8>().expose_provenance() as u64) << 32 | bytes.len() as u64
+    let address = bytes.cast::<u8>().expose_provenance() as u64;
+    (address << 32) | bytes.len() as u64
 }

@@ -50,8 +50,8 @@ pub(crate) fn duration(name: &str, nanos: i64) -> Result<Duration, Error> {
 }
 
 pub(crate) fn count(name: &str, count: i64) -> Result<u32, Error> {
-    let invalid = |_| Error::invalid_argument(format!("{name} is out of range, got {count}"));
-    count.try_into().map_err(invalid)
+    u32::try_from(count)
+        .map_err(|_| Error::invalid_argument(format!("{name} is out of range, got {count}")))
 }
 
 #[unsafe(no_mangle)]
@@ -66,8 +66,8 @@ extern "C" fn set_value(value: Input) {
 
 #[unsafe(no_mangle)]
 extern "C" fn set_lease(nanos: i64) {
-    set(duration("Lease", nanos), |all, lease| {
-        all.lease = Some(lease)
+    set(duration("Lease", nanos), |options, lease| {
+        options.lease = Some(lease);
     });
 }
 
@@ -78,8 +78,8 @@ extern "C" fn set_keep_alive() {
 
 #[unsafe(no_mangle)]
 extern "C" fn set_wait(nanos: i64) {
-    set(duration("Wait", nanos), |all, wait| {
-        all.wait = (!wait.is_zero()).then_some(wait)
+    set(duration("Wait", nanos), |options, wait| {
+        options.wait = (!wait.is_zero()).then_some(wait);
     });
 }
 
@@ -102,33 +102,37 @@ extern "C" fn set_shared() {
 
 #[unsafe(no_mangle)]
 extern "C" fn set_limit(limit: i64) {
-    set(count("Limit", limit), |all, limit| all.limit = Some(limit));
+    set(count("Limit", limit), |options, limit| {
+        options.limit = Some(limit);
+    });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn set_weight(weight: i64) {
-    set(count("Weight", weight), |all, weight| {
-        all.weight = Some(weight)
+    set(count("Weight", weight), |options, weight| {
+        options.weight = Some(weight);
     });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn set_min_hold(nanos: i64) {
-    set(duration("MinHold", nanos), |all, time| all.min_hold = time);
+    set(duration("MinHold", nanos), |options, time| {
+        options.min_hold = time;
+    });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn set_max_hold(nanos: i64) {
-    set(duration("MaxHold", nanos), |all, time| {
-        all.max_hold = Some(time)
+    set(duration("MaxHold", nanos), |options, time| {
+        options.max_hold = Some(time);
     });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn set_release_after_disconnect(nanos: i64) {
     let delay = duration("ReleaseAfterDisconnect", nanos);
-    set(delay, |all, delay| {
-        all.release_after_disconnect = Some(delay)
+    set(delay, |options, delay| {
+        options.release_after_disconnect = Some(delay);
     });
 }
 

@@ -18,9 +18,10 @@ pub(crate) fn outcome(outcome: &CallOutcome) {
             token,
             others,
         } => {
-            let others = others.iter().map(|(key, token)| (key, token));
-            for (key, token) in [(key, token)].into_iter().chain(others) {
-                host::grant((*lock).into(), lend(key.bytes()), token.get());
+            let lock = (*lock).into();
+            host::grant(lock, lend(key.bytes()), token.get());
+            for (key, token) in others {
+                host::grant(lock, lend(key.bytes()), token.get());
             }
         }
         CallOutcome::NotAcquired(timeout) => error_as("not_acquired", timeout),
@@ -75,7 +76,10 @@ fn error_as(kind: &str, error: &Error) {
         Some(invalid) => invalid.message(go_name(invalid.option), format!("{:?}", invalid.value)),
         None => error.to_string(),
     };
-    error.holder().into_iter().for_each(holder);
+
+    if let Some(held) = error.holder() {
+        holder(held);
+    }
     host::error(
         lend(kind),
         lend(&message),
