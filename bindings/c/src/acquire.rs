@@ -37,12 +37,8 @@ pub unsafe extern "C" fn fairlock_acquire(
     // SAFETY: `client` is NULL or a live handle, `key` is NULL or readable for `key_length` bytes,
     // `options` is NULL or initialized, and `lock` is NULL or writable.
     catch(|| unsafe {
-        let request = LockRequest::new(
-            client,
-            bytes(key, key_length, "key"),
-            options,
-            Client::acquire,
-        );
+        let key = bytes(key, key_length, "key");
+        let request = LockRequest::new(client, key, options, Client::acquire);
         acquire_blocking(request, output(lock))
     })
 }
@@ -61,13 +57,9 @@ pub unsafe extern "C" fn fairlock_try_acquire(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        let request = LockRequest::new(
-            client,
-            bytes(key, key_length, "key"),
-            options,
-            Client::acquire,
-        )
-        .map(LockRequest::without_waiting);
+        let key = bytes(key, key_length, "key");
+        let request = LockRequest::new(client, key, options, Client::acquire)
+            .map(LockRequest::without_waiting);
         acquire_blocking(request, output(lock))
     })
 }
@@ -92,9 +84,13 @@ pub unsafe extern "C" fn fairlock_attach(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`.
     catch(|| unsafe {
-        let (lock, token) = (output(lock), args::token(token)?);
+        // The output comes first, so that an invalid token also sets it to NULL.
+        let lock = output(lock);
+        let token = args::token(token)?;
+        let key = bytes(key, key_length, "key");
+
         let attach = |client: &Client, key| client.attach(key, token).into_acquire();
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, attach);
+        let request = LockRequest::new(client, key, options, attach);
         acquire_blocking(request, lock)
     })
 }
@@ -111,12 +107,8 @@ pub unsafe extern "C" fn fairlock_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = LockRequest::new(
-            client,
-            bytes(key, key_length, "key"),
-            options,
-            Client::acquire,
-        );
+        let key = bytes(key, key_length, "key");
+        let request = LockRequest::new(client, key, options, Client::acquire);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -133,13 +125,9 @@ pub unsafe extern "C" fn fairlock_try_acquire_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `data` outlives the callback.
     catch(|| unsafe {
-        let request = LockRequest::new(
-            client,
-            bytes(key, key_length, "key"),
-            options,
-            Client::acquire,
-        )
-        .map(LockRequest::without_waiting);
+        let key = bytes(key, key_length, "key");
+        let request = LockRequest::new(client, key, options, Client::acquire)
+            .map(LockRequest::without_waiting);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -174,8 +162,9 @@ impl LockRequest {
         build: impl FnOnce(&Client, K) -> Acquire,
     ) -> Result<Self> {
         // SAFETY: guaranteed by the caller.
-        let (client, options) = unsafe { (client.as_ref(), read_versioned(options)?) };
-        let client = required(client, "client")?;
+        let options = unsafe { read_versioned(options) }?;
+        // SAFETY: guaranteed by the caller.
+        let client = required(unsafe { client.as_ref() }, "client")?;
         let mut acquire = build(&client.inner, key?);
         let listener = LossListener::default();
         if options.on_lost.is_some() {
@@ -204,7 +193,9 @@ impl LockRequest {
             Err(error) if is_try => Err(error.would_block()),
             Err(error) => Err(error),
         };
-        (self.acquire.options(self.options).into(), convert)
+
+        let call = self.acquire.options(self.options).into();
+        (call, convert)
     }
 }
 
@@ -212,9 +203,12 @@ pub(crate) fn acquire_blocking(
     request: Result<LockRequest>,
     out: Option<Output<*mut fairlock_lock>>,
 ) -> Result<()> {
-    let (request, mut out) = (request?, required(out, "lock")?);
+    let request = request?;
+    let mut out = required(out, "lock")?;
+
     let (call, convert) = request.into_call();
-    out.set(convert(block_on(call))?);
+    let lock = convert(block_on(call))?;
+    out.set(lock);
     Ok(())
 }
 
@@ -226,7 +220,9 @@ pub(crate) unsafe fn acquire_async(
     callback: fairlock_acquire_callback,
     data: UserData,
 ) -> Result<()> {
-    let (request, callback) = (request?, required(callback, "callback")?);
+    let request = request?;
+    let callback = required(callback, "callback")?;
+
     let pending = request.callbacks.add();
     let (call, convert) = request.into_call();
     submit(call, move |result| {

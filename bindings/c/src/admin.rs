@@ -126,15 +126,18 @@ pub unsafe extern "C" fn fairlock_locks(
 ) -> fairlock_status {
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
-        let (client, prefix, after) = unsafe {
-            (
-                required(client.as_ref(), "client")?,
-                (prefix_length != 0).then(|| bytes(prefix, prefix_length, "prefix")),
-                (!after.is_null()).then(|| bytes(after, after_length, "after")),
-            )
+        let client = required(unsafe { client.as_ref() }, "client")?;
+        let prefix = match prefix_length {
+            0 => &[],
+            length => unsafe { bytes(prefix, length, "prefix") }?,
         };
-        let prefix = prefix.transpose()?.unwrap_or_default();
-        let page = block_on(client.inner.locks(prefix, after.transpose()?, rows(limit)))?;
+        let after = if after.is_null() {
+            None
+        } else {
+            Some(unsafe { bytes(after, after_length, "after") }?)
+        };
+
+        let page = block_on(client.inner.locks(prefix, after, rows(limit)))?;
         result.next = page.next;
         for lock in page.locks {
             result.push_lock(lock);
@@ -154,7 +157,10 @@ pub unsafe extern "C" fn fairlock_client_status(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let client = required(unsafe { client.as_ref() }, "client")?;
-        block_on(client.inner.status()).map(|status| result.set_node(status))
+
+        let status = block_on(client.inner.status())?;
+        result.set_node(status);
+        Ok(())
     })
 }
 
@@ -238,7 +244,9 @@ pub unsafe extern "C" fn fairlock_locked(
         // SAFETY: each pointer is NULL or valid.
         let mut locked = required(unsafe { output(locked) }, "locked")?;
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        locked.set(block_on(client.inner.locked(key))?.into());
+
+        let is_locked = block_on(client.inner.locked(key))?;
+        locked.set(is_locked.into());
         Ok(())
     })
 }
@@ -282,10 +290,10 @@ pub unsafe extern "C" fn fairlock_release_token(
     catch(|| {
         // SAFETY: each pointer is NULL or valid.
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        check_held(
-            key,
-            block_on(client.inner.release(key, args::token(token)?))?,
-        )
+        let token = args::token(token)?;
+
+        let held = block_on(client.inner.release(key, token))?;
+        check_held(key, held)
     })
 }
 
@@ -305,8 +313,11 @@ pub unsafe extern "C" fn fairlock_renew_token(
     catch(|| {
         // SAFETY: each pointer is NULL or valid.
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        let (token, lease) = (args::token(token)?, Duration::from_millis(lease_ms));
-        check_held(key, block_on(client.inner.renew(key, token, lease))?)
+        let token = args::token(token)?;
+        let lease = Duration::from_millis(lease_ms);
+
+        let held = block_on(client.inner.renew(key, token, lease))?;
+        check_held(key, held)
     })
 }
 

@@ -71,10 +71,17 @@ pub(crate) unsafe fn bytes<'a>(
 ///
 /// `pointer` must be NULL or a NUL-terminated string that is readable for `'a`.
 pub(crate) unsafe fn string<'a>(pointer: *const c_char, name: &str) -> Result<Option<&'a str>> {
+    if pointer.is_null() {
+        return Ok(None);
+    }
+
     // SAFETY: guaranteed by the caller.
-    let string = (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) });
-    let string = string.map(CStr::to_str).transpose();
-    string.map_err(|_| Error::invalid_argument(format!("{name} is not valid UTF-8")))
+    match unsafe { CStr::from_ptr(pointer) }.to_str() {
+        Ok(string) => Ok(Some(string)),
+        Err(_) => Err(Error::invalid_argument(format!(
+            "{name} is not valid UTF-8"
+        ))),
+    }
 }
 
 pub(crate) fn token(value: u64) -> Result<Token> {

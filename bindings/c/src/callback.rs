@@ -33,11 +33,15 @@ pub(crate) fn submit<T: Send + 'static>(
     complete: impl FnOnce(Result<T>) + Send + 'static,
 ) -> Result<()> {
     let cancellation = Cancellation::register()?;
+
+    // The token holds only a weak reference, so the call keeps the link alive until it completes.
     let registered = cancellation.clone();
-    cancellation.attach(call.submit(move |result| {
+    let handle = call.submit(move |result| {
         drop(registered);
         invoke(|| complete(result.map_err(Error::into)));
-    }));
+    });
+
+    cancellation.attach(handle);
     Ok(())
 }
 
@@ -51,12 +55,13 @@ pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
 
 pub(crate) fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
-    // SAFETY: NULL and the previous token are both valid.
-    unsafe {
-        let token = fairlock_use_cancel_token(std::ptr::null_mut());
-        callback();
-        fairlock_use_cancel_token(token);
-    }
+    // SAFETY: NULL selects no token.
+    let token = unsafe { fairlock_use_cancel_token(std::ptr::null_mut()) };
+
+    callback();
+
+    // SAFETY: this restores the thread's previous token.
+    unsafe { fairlock_use_cancel_token(token) };
     IN_CALLBACK.set(previous);
 }
 
@@ -130,9 +135,9 @@ struct ListenerState {
 impl LossListener {
     /// Replaces the callback, first waiting for the old one if another thread is running it.
     pub(crate) fn set(&self, callback: fairlock_lost_callback, data: *mut c_void) {
-        let running =
-            |state: &mut ListenerState| state.running_on.is_some_and(|id| id != thread_id());
-        let mut state = self.0.wait_while(running);
+        let mut state = self
+            .0
+            .wait_while(|state| state.running_on.is_some_and(|id| id != thread_id()));
         state.callback = callback;
         state.data = UserData(data);
     }
@@ -142,15 +147,19 @@ impl LossListener {
         let monitor = self.0.clone();
         move |reason| {
             let mut state = monitor.lock();
-            if let Some(callback) = state.callback.take() {
-                let data = state.data;
-                let previous = state.running_on.replace(thread_id());
-                drop(state);
-                // SAFETY: the callback and its data stay valid until `set` replaces them.
-                invoke(|| unsafe { callback(data.get(), reason.into()) });
-                monitor.lock().running_on = previous;
-                monitor.condvar().notify_all();
-            }
+            let Some(callback) = state.callback.take() else {
+                return;
+            };
+            let data = state.data;
+            let previous = state.running_on.replace(thread_id());
+            // The callback may call `set`, which locks the monitor.
+            drop(state);
+
+            // SAFETY: the callback and its data stay valid until `set` replaces them.
+            invoke(|| unsafe { callback(data.get(), reason.into()) });
+
+            monitor.lock().running_on = previous;
+            monitor.condvar().notify_all();
         }
     }
 }

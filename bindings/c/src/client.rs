@@ -64,8 +64,10 @@ pub(crate) unsafe fn client_and_key<'a>(
     key_length: usize,
 ) -> Result<(&'a fairlock_client, &'a [u8])> {
     // SAFETY: guaranteed by the caller.
-    let (client, key) = unsafe { (client.as_ref(), bytes(key, key_length, "key")) };
-    Ok((required(client, "client")?, key?))
+    let client = required(unsafe { client.as_ref() }, "client")?;
+    // SAFETY: guaranteed by the caller.
+    let key = unsafe { bytes(key, key_length, "key") }?;
+    Ok((client, key))
 }
 
 /// Creates a client that connects in the background. Free it with fairlock_client_close().
@@ -89,12 +91,14 @@ pub unsafe extern "C" fn fairlock_client_open(
         // is NULL or initialized.
         let mut client = required(unsafe { output(client) }, "client")?;
         let builder = unsafe { client_builder(servers, options, logger.clone()) }?;
-        client.set(Box::into_raw(Box::new(fairlock_client {
+
+        let handle = Box::new(fairlock_client {
             inner: builder.build()?,
             callbacks,
             logger,
             _open: OpenHandle::new(),
-        })));
+        });
+        client.set(Box::into_raw(handle));
         Ok(())
     })
 }

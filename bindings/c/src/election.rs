@@ -10,7 +10,7 @@ use crate::lock::{fairlock_lock, fairlock_release};
 use crate::options::fairlock_options;
 use crate::result::{fairlock_leader, fairlock_result};
 use crate::types::fairlock_status;
-use fairlock::{Acquire, Call, Client, Leader};
+use fairlock::{Call, Client, Leader};
 use std::ffi::c_void;
 
 /// Receives the result of fairlock_observe_async(). `leader` is valid until the callback returns.
@@ -43,8 +43,7 @@ pub unsafe extern "C" fn fairlock_campaign(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire`; `value` is read like `key`.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, campaign)
-            .and_then(|request| Ok(request.with_value(bytes(value, value_length, "value")?)));
+        let request = campaign_request(client, key, key_length, value, value_length, options);
         acquire_blocking(request, output(lock))
     })
 }
@@ -63,8 +62,7 @@ pub unsafe extern "C" fn fairlock_campaign_async(
 ) -> fairlock_status {
     // SAFETY: as in `fairlock_acquire_async`; `value` is read like `key`.
     catch(|| unsafe {
-        let request = LockRequest::new(client, bytes(key, key_length, "key"), options, campaign)
-            .and_then(|request| Ok(request.with_value(bytes(value, value_length, "value")?)));
+        let request = campaign_request(client, key, key_length, value, value_length, options);
         acquire_async(request, callback, UserData(data))
     })
 }
@@ -89,7 +87,10 @@ pub unsafe extern "C" fn fairlock_get_leader(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        block_on(client.inner.election(key).leader()).map(|leader| result.set_leader(leader))
+
+        let leader = block_on(client.inner.election(key).leader())?;
+        result.set_leader(leader);
+        Ok(())
     })
 }
 
@@ -109,7 +110,10 @@ pub unsafe extern "C" fn fairlock_observe(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        block_on(changed(client, key, known_token)?).map(|leader| result.set_leader(leader))
+
+        let leader = block_on(changed(client, key, known_token)?)?;
+        result.set_leader(leader);
+        Ok(())
     })
 }
 
@@ -126,7 +130,9 @@ pub unsafe extern "C" fn fairlock_observe_async(
     catch(|| {
         // SAFETY: each pointer is NULL or valid.
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
-        let (callback, data) = (required(callback, "callback")?, UserData(data));
+        let callback = required(callback, "callback")?;
+        let data = UserData(data);
+
         let call = changed(client, key, known_token)?;
         let pending = client.callbacks.add();
         submit(call, move |leader| {
@@ -140,11 +146,33 @@ pub unsafe extern "C" fn fairlock_observe_async(
     })
 }
 
-fn campaign(client: &Client, key: &[u8]) -> Acquire {
-    client.election(key).campaign([])
+/// # Safety
+///
+/// See [`LockRequest::new`], and [`bytes`] for the key and the value.
+unsafe fn campaign_request(
+    client: *const fairlock_client,
+    key: *const c_void,
+    key_length: usize,
+    value: *const c_void,
+    value_length: usize,
+    options: *const fairlock_options,
+) -> Result<LockRequest> {
+    // The request's options replace this empty value.
+    let campaign = |client: &Client, key: &[u8]| client.election(key).campaign([]);
+
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let key = bytes(key, key_length, "key");
+        let request = LockRequest::new(client, key, options, campaign)?;
+        let value = bytes(value, value_length, "value")?;
+        Ok(request.with_value(value))
+    }
 }
 
 fn changed(client: &fairlock_client, key: &[u8], known: u64) -> Result<Call<Option<Leader>>> {
-    let known = (known != 0).then(|| args::token(known)).transpose()?;
+    let known = match known {
+        0 => None,
+        token => Some(args::token(token)?),
+    };
     Ok(client.inner.election(key).changed(known))
 }

@@ -1,7 +1,7 @@
 //! Converts errors and panics to a status and a thread-local message.
 
 use crate::result::{fairlock_held_lock, fairlock_result};
-use crate::types::fairlock_lost_reason;
+use crate::types::fairlock_lost_reason::{self, FAIRLOCK_LOST_NONE};
 use crate::types::fairlock_status::{self, *};
 use fairlock::__internal::{ErrorExt, without_cancellation};
 use fairlock::{ErrorKind, HeldLock, ServerError};
@@ -19,7 +19,7 @@ thread_local! {
     // other thread-local destructors.
     static MESSAGE: Cell<[u8; MESSAGE_SIZE]> = const { Cell::new([0; MESSAGE_SIZE]) };
     static CODE: Cell<[u8; CODE_SIZE]> = const { Cell::new([0; CODE_SIZE]) };
-    static REASON: Cell<fairlock_lost_reason> = const { Cell::new(fairlock_lost_reason::FAIRLOCK_LOST_NONE) };
+    static REASON: Cell<fairlock_lost_reason> = const { Cell::new(FAIRLOCK_LOST_NONE) };
     static POSITION: Cell<u64> = const { Cell::new(0) };
     static HAS_HOLDER: Cell<bool> = const { Cell::new(false) };
     // This one has a destructor, so it is touched only for an error that has a holder.
@@ -43,7 +43,7 @@ impl Error {
             status,
             message: message.to_string(),
             code: String::new(),
-            reason: Default::default(),
+            reason: FAIRLOCK_LOST_NONE,
             holder: None,
             position: None,
         }
@@ -63,8 +63,8 @@ impl Error {
 
     fn from_panic(payload: Box<dyn Any + Send>) -> Self {
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
-        let message = formatted.or(payload.downcast_ref::<&str>().copied());
-        let message = message.unwrap_or("unknown panic");
+        let literal = payload.downcast_ref::<&str>().copied();
+        let message = formatted.or(literal).unwrap_or("unknown panic");
         Self::new(FAIRLOCK_INTERNAL, format!("internal error: {message}"))
     }
 
@@ -74,13 +74,22 @@ impl Error {
         CODE.set(to_buffer(&self.code));
         REASON.set(self.reason);
         POSITION.set(self.position.unwrap_or(0));
-        HAS_HOLDER.set(self.holder.is_some_and(|holder| {
-            let mut result = fairlock_result::default();
-            result.push_lock(*holder);
-            HOLDER.try_with(|last| last.replace(result)).is_ok()
-        }));
+
+        let has_holder = match self.holder {
+            Some(holder) => set_last_holder(*holder),
+            None => false,
+        };
+        HAS_HOLDER.set(has_holder);
+
         self.status
     }
+}
+
+/// Returns false if the thread is exiting and has already destroyed [`HOLDER`].
+fn set_last_holder(holder: HeldLock) -> bool {
+    let mut result = fairlock_result::default();
+    result.push_lock(holder);
+    HOLDER.try_with(|last| last.replace(result)).is_ok()
 }
 
 impl From<fairlock::Error> for Error {
@@ -105,7 +114,7 @@ impl From<fairlock::Error> for Error {
         };
         let reason = match error.kind() {
             ErrorKind::LockLost { reason } => (*reason).into(),
-            _ => Default::default(),
+            _ => FAIRLOCK_LOST_NONE,
         };
         Self {
             status,
@@ -143,14 +152,21 @@ pub(crate) fn to_buffer<const N: usize>(text: &str) -> [u8; N] {
 
 /// Runs the body of an exported function that returns a status.
 pub(crate) fn catch(body: impl FnOnce() -> Result<()>) -> fairlock_status {
-    catch_panic(body).map_or_else(Error::set_last, |()| FAIRLOCK_OK)
+    match catch_panic(body) {
+        Ok(()) => FAIRLOCK_OK,
+        Err(error) => error.set_last(),
+    }
 }
 
 /// Runs the body of an exported function that returns a value, or 0 or NULL on failure.
 pub(crate) fn catch_or_default<T: Default>(body: impl FnOnce() -> Result<T>) -> T {
-    catch_panic(body)
-        .map_err(Error::set_last)
-        .unwrap_or_default()
+    match catch_panic(body) {
+        Ok(value) => value,
+        Err(error) => {
+            error.set_last();
+            T::default()
+        }
+    }
 }
 
 /// Every exported function that can make a system call must run its whole body in this.
@@ -190,11 +206,12 @@ pub extern "C" fn fairlock_last_lost_reason() -> fairlock_lost_reason {
 /// The struct belongs to the thread, and is valid until its next error or until it starts to exit.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_last_holder() -> *const fairlock_held_lock {
-    let holder = HAS_HOLDER
-        .get()
-        .then(|| HOLDER.try_with(|last| last.borrow().locks.as_ptr()));
-    holder
-        .and_then(std::result::Result::ok)
+    if !HAS_HOLDER.get() {
+        return ptr::null();
+    }
+
+    HOLDER
+        .try_with(|last| last.borrow().locks.as_ptr())
         .unwrap_or(ptr::null())
 }
 

@@ -51,19 +51,25 @@ pub unsafe extern "C" fn fairlock_lock_fence_sql(
         let mut sql = required(unsafe { output(sql) }, "sql")?;
         // SAFETY: `dialect` is NULL or a NUL-terminated string.
         let dialect = required(unsafe { args::string(dialect, "dialect") }?, "dialect")?;
-        let statements = required(lock, "lock")?.inner.fence_sql(dialect.parse()?)?;
-        let owned = |statement: String| {
-            let statement = CString::new(statement).expect("keys are written in hexadecimal");
-            statement.into_raw().cast_const()
-        };
-        sql.set(Box::into_raw(Box::new(fairlock_fence_sql {
-            table: owned(statements.table),
-            claim: owned(statements.claim),
-            check: owned(statements.check),
-            reset: statements.reset.map_or(ptr::null(), owned),
-        })));
+        let lock = required(lock, "lock")?;
+
+        let statements = lock.inner.fence_sql(dialect.parse()?)?;
+        let statements = Box::new(fairlock_fence_sql {
+            table: into_c_string(statements.table),
+            claim: into_c_string(statements.claim),
+            check: into_c_string(statements.check),
+            reset: statements.reset.map_or(ptr::null(), into_c_string),
+        });
+
+        sql.set(Box::into_raw(statements));
         Ok(())
     })
+}
+
+/// Dropping the [`fairlock_fence_sql`] that receives the pointer frees the string.
+fn into_c_string(statement: String) -> *const c_char {
+    let statement = CString::new(statement).expect("keys are written in hexadecimal");
+    statement.into_raw().cast_const()
 }
 
 /// Frees the statements. NULL is ignored.

@@ -33,6 +33,9 @@ pub const FAIRLOCK_TLS_OFF: c_int = 2;
 /// A larger `size` is assumed to be uninitialized.
 const MAX_SIZE: usize = 4096;
 
+/// Where the clock of [`fairlock_now_ms`] starts.
+const CLOCK_ORIGIN_MS: u64 = 1 << 48;
+
 /// Options for fairlock_client_open(). Initialize them with FAIRLOCK_CLIENT_OPTIONS_INIT, or set
 /// `size` and zero the rest. Zero or NULL selects the default in every field.
 ///
@@ -149,20 +152,19 @@ impl fairlock_options {
             // SAFETY: guaranteed by the caller.
             length => unsafe { args::bytes(self.value, length, "value") }?.to_vec(),
         };
-        let count = |name, value: u64| match u32::try_from(value) {
-            Ok(count) => Ok((count != 0).then_some(count)),
-            Err(_) => Err(Error::invalid_argument(format!("invalid {name} {value}"))),
+        let time_left = match self.deadline_ms {
+            0 => None,
+            deadline => Some(deadline.saturating_sub(fairlock_now_ms())),
         };
-        let time_left =
-            || Duration::from_millis(self.deadline_ms.saturating_sub(fairlock_now_ms()));
+
         Ok(AcquireOptions {
             lease: nonzero_millis(self.lease_ms),
             wait: nonzero_millis(self.wait_ms),
-            deadline: (self.deadline_ms != 0).then(time_left),
+            deadline: time_left.map(Duration::from_millis),
             keep_alive: (self.keep_alive != 0).then_some(true),
             shared: self.shared != 0,
-            limit: count("limit", self.limit)?,
-            weight: count("weight", self.weight)?,
+            limit: nonzero_count("limit", self.limit)?,
+            weight: nonzero_count("weight", self.weight)?,
             min_hold: Duration::from_millis(self.min_hold_ms),
             release_after_disconnect: nonzero_millis(self.release_after_disconnect_ms),
             max_hold: nonzero_millis(self.max_hold_ms),
@@ -177,7 +179,17 @@ impl fairlock_options {
 /// The clock starts far above 0, so that adding a negative duration yields a deadline in the past.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_now_ms() -> u64 {
-    (1 << 48) + lease_clock() / 1000
+    let now_micros = lease_clock();
+    CLOCK_ORIGIN_MS + now_micros / 1000
+}
+
+/// Converts the value of the option `name`, for which 0 means unset.
+fn nonzero_count(name: &str, value: u64) -> Result<Option<u32>> {
+    match u32::try_from(value) {
+        Ok(0) => Ok(None),
+        Ok(count) => Ok(Some(count)),
+        Err(_) => Err(Error::invalid_argument(format!("invalid {name} {value}"))),
+    }
 }
 
 pub(crate) fn nonzero_millis(millis: u64) -> Option<Duration> {

@@ -142,6 +142,14 @@ impl fairlock_result {
         pointer
     }
 
+    /// Like [`Self::store`], but returns NULL for `None`.
+    fn store_optional(&mut self, string: Option<impl AsRef<[u8]>>) -> *const c_char {
+        match string {
+            Some(string) => self.store(string),
+            None => ptr::null(),
+        }
+    }
+
     pub(crate) fn push_lock(&mut self, lock: HeldLock) {
         let lock = fairlock_held_lock {
             key: self.store(&lock.key_bytes),
@@ -149,7 +157,7 @@ impl fairlock_result {
             token: lock.token.get(),
             remaining_ms: millis(lock.remaining),
             waiters: lock.waiters,
-            name: lock.name.map_or(ptr::null(), |name| self.store(name)),
+            name: self.store_optional(lock.name),
             address: self.store(lock.address),
             mode: mode(lock.mode),
             limit: lock.mode.limit().map_or(0, u32::from),
@@ -157,12 +165,10 @@ impl fairlock_result {
             holders: lock.holders,
             held_weight: lock.held_weight,
             age_ms: millis(lock.age),
-            user: lock.user.map_or(ptr::null(), |user| self.store(user)),
+            user: self.store_optional(lock.user),
             state: self.store(lock.state.as_str()),
             value_length: lock.value_bytes.as_ref().map_or(0, Vec::len),
-            value: lock
-                .value_bytes
-                .map_or(ptr::null(), |value| self.store(value)),
+            value: self.store_optional(lock.value_bytes),
         };
         self.locks.push(lock);
     }
@@ -171,8 +177,8 @@ impl fairlock_result {
         let waiter = fairlock_waiter {
             position: waiter.position,
             waited_ms: millis(waiter.waited),
-            user: waiter.user.map_or(ptr::null(), |user| self.store(user)),
-            name: waiter.name.map_or(ptr::null(), |name| self.store(name)),
+            user: self.store_optional(waiter.user),
+            name: self.store_optional(waiter.name),
             address: self.store(waiter.address),
             mode: mode(waiter.mode),
             limit: waiter.mode.limit().map_or(0, u32::from),
@@ -186,7 +192,7 @@ impl fairlock_result {
             token: leader.token.get(),
             value: self.store(&leader.value_bytes),
             value_length: leader.value_bytes.len(),
-            name: leader.name.map_or(ptr::null(), |name| self.store(name)),
+            name: self.store_optional(leader.name),
         });
     }
 
@@ -194,7 +200,7 @@ impl fairlock_result {
         self.node = Some(fairlock_node_status {
             role: self.store(status.role.as_str()),
             node: self.store(status.node),
-            active: status.active.map_or(ptr::null(), |node| self.store(node)),
+            active: self.store_optional(status.active),
             standbys: self.store(status.standbys.join(",")),
             peers: self.store(status.peers.join(",")),
             term: status.term,
@@ -203,10 +209,8 @@ impl fairlock_result {
             connections: status.connections,
             voters: status.voters.unwrap_or(0),
             preemption_suspended: status.preemption_suspended.into(),
-            problem: status
-                .problem
-                .map_or(ptr::null(), |error| self.store(error)),
-            cluster_id: status.cluster_id.map_or(ptr::null(), |id| self.store(id)),
+            problem: self.store_optional(status.problem),
+            cluster_id: self.store_optional(status.cluster_id),
             version: self.store(status.version),
         });
     }

@@ -33,16 +33,16 @@ pub unsafe extern "C" fn fairlock_server_start(
     server: *mut *mut fairlock_server,
 ) -> fairlock_status {
     catch(|| {
-        // SAFETY: `server` is NULL or writable, `listen` is NULL or NUL-terminated, and `settings`
-        // is NULL or an array that ends with a NULL name.
-        let (mut server, listen, mut settings) = unsafe {
-            (
-                required(output(server), "server")?,
-                string(listen, "listen")?,
-                read_settings(settings)?,
-            )
-        };
-        settings.listen = listen.map(str::to_owned).or(settings.listen);
+        // SAFETY: `server` is NULL or writable.
+        let mut server = required(unsafe { output(server) }, "server")?;
+        // SAFETY: `listen` is NULL or NUL-terminated.
+        let listen = unsafe { string(listen, "listen") }?;
+        // SAFETY: `settings` is NULL or an array that ends with a NULL name.
+        let mut settings = unsafe { read_settings(settings) }?;
+
+        if let Some(listen) = listen {
+            settings.listen = Some(listen.to_owned());
+        }
         settings.ephemeral = settings.data_dir.is_none();
         let inner = Server::builder().settings(settings).start_blocking()?;
         let address = nul_terminated(inner.address().to_string());
@@ -64,14 +64,24 @@ pub extern "C" fn fairlock_server_address(server: Option<&fairlock_server>) -> *
 /// belongs to the parent process, where it keeps running.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_server_stop(server: Option<Box<fairlock_server>>) -> fairlock_status {
-    catch(|| Ok(server.map_or(Ok(()), |server| server.inner.stop_blocking())?))
+    catch(|| {
+        if let Some(server) = server {
+            server.inner.stop_blocking()?;
+        }
+        Ok(())
+    })
 }
 
 /// Like fairlock_server_stop(), but simulates a crash for tests: the server stops without a
 /// handoff and without notifying clients.
 #[unsafe(no_mangle)]
 pub extern "C" fn fairlock_server_kill(server: Option<Box<fairlock_server>>) -> fairlock_status {
-    catch(|| Ok(server.map_or(Ok(()), |server| server.inner.kill())?))
+    catch(|| {
+        if let Some(server) = server {
+            server.inner.kill()?;
+        }
+        Ok(())
+    })
 }
 
 /// Reserves a free loopback port until a server in this process listens on it. Use this to build

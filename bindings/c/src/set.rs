@@ -35,10 +35,8 @@ pub unsafe extern "C" fn fairlock_acquire_all(
     // SAFETY: as in `fairlock_acquire`; the arrays are NULL or have `count` valid elements.
     catch(|| unsafe {
         let keys = read_keys(keys, key_lengths, count);
-        acquire_blocking(
-            LockRequest::new(client, keys, options, Client::acquire_all),
-            output(lock),
-        )
+        let request = LockRequest::new(client, keys, options, Client::acquire_all);
+        acquire_blocking(request, output(lock))
     })
 }
 

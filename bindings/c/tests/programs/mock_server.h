@@ -13,19 +13,30 @@
 
 enum { MOCK_MAX_CONNECTIONS = 16, MOCK_MAX_LINE = 4096 };
 
+/* The indexes of the polled descriptors. */
+enum {
+    MOCK_STOP,
+    MOCK_LISTENER,
+    MOCK_FIRST_CONNECTION,
+    MOCK_MAX_POLLED = MOCK_FIRST_CONNECTION + MOCK_MAX_CONNECTIONS
+};
+
 /* Replies to one request. `tag` includes its '#', or is empty. */
 typedef void (*mock_handler)(FILE *out, char op, const char *key, const char *tag);
 
 struct mock_server {
     mock_handler handler;
     char address[32];
-    int listener, stop[2];
+    int listener;
+    /* A pipe. Writing to it stops the thread. */
+    int stop[2];
     pthread_t thread;
 };
 
 static inline void mock_handle_line(struct mock_server *server, FILE *out, char *line)
 {
-    char *tag = strrchr(line, '#'), *key = strchr(line, ' ');
+    char *key = strchr(line, ' ');
+    char *tag = strrchr(line, '#');
     char no_tag[] = "";
     if (tag != NULL && tag > line)
         tag[-1] = '\0';
@@ -45,39 +56,49 @@ static inline void mock_handle_line(struct mock_server *server, FILE *out, char 
     fflush(out);
 }
 
-static inline void *mock_run(void *data)
+/* Blocks SIGPIPE on this thread only, so that it stays fatal for the code under test. */
+static inline void mock_block_sigpipe(void)
 {
-    struct mock_server *server = data;
-    struct pollfd polled[2 + MOCK_MAX_CONNECTIONS];
-    FILE *in[2 + MOCK_MAX_CONNECTIONS], *out[2 + MOCK_MAX_CONNECTIONS];
-    nfds_t count = 2;
     sigset_t sigpipe;
-    /* Block SIGPIPE on this thread only, so that it stays fatal for the code under test. */
     sigemptyset(&sigpipe);
     sigaddset(&sigpipe, SIGPIPE);
     pthread_sigmask(SIG_BLOCK, &sigpipe, NULL);
-    polled[0].fd = server->stop[0];
-    polled[1].fd = server->listener;
-    polled[0].events = polled[1].events = POLLIN;
+}
+
+static inline void *mock_run(void *data)
+{
+    struct mock_server *server = data;
+    mock_block_sigpipe();
+
+    struct pollfd polled[MOCK_MAX_POLLED];
+    FILE *in[MOCK_MAX_POLLED];
+    FILE *out[MOCK_MAX_POLLED];
+    nfds_t count = MOCK_FIRST_CONNECTION;
+    polled[MOCK_STOP] = (struct pollfd){.fd = server->stop[0], .events = POLLIN};
+    polled[MOCK_LISTENER] = (struct pollfd){.fd = server->listener, .events = POLLIN};
+
     for (;;) {
         CHECK(poll(polled, count, -1) > 0 || errno == EINTR);
-        if (polled[0].revents != 0)
+        if (polled[MOCK_STOP].revents != 0)
             break;
-        if (polled[1].revents != 0 && count < 2 + MOCK_MAX_CONNECTIONS) {
+
+        if (polled[MOCK_LISTENER].revents != 0 && count < MOCK_MAX_POLLED) {
             int connection = accept(server->listener, NULL, NULL);
             CHECK(connection >= 0);
-            polled[count].fd = connection;
-            polled[count].events = POLLIN;
-            polled[count].revents = 0;
+
+            polled[count] = (struct pollfd){.fd = connection, .events = POLLIN};
             in[count] = fdopen(connection, "r");
             out[count] = fdopen(dup(connection), "w");
+            /* poll() would not report a line that is waiting in the stream's buffer. */
             setvbuf(in[count], NULL, _IONBF, 0);
             count += 1;
         }
-        for (nfds_t i = 2; i < count; i++) {
-            char line[MOCK_MAX_LINE];
+
+        for (nfds_t i = MOCK_FIRST_CONNECTION; i < count; i++) {
             if (polled[i].revents == 0)
                 continue;
+
+            char line[MOCK_MAX_LINE];
             if (fgets(line, sizeof line, in[i]) == NULL) {
                 polled[i].fd = -1; /* poll() ignores negative descriptors. */
                 polled[i].revents = 0;
@@ -87,7 +108,8 @@ static inline void *mock_run(void *data)
             mock_handle_line(server, out[i], line);
         }
     }
-    for (nfds_t i = 2; i < count; i++) {
+
+    for (nfds_t i = MOCK_FIRST_CONNECTION; i < count; i++) {
         fclose(in[i]);
         fclose(out[i]);
     }
@@ -103,7 +125,8 @@ static inline void mock_start(struct mock_server *server, mock_handler handler)
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     server->handler = handler;
     server->listener = socket(AF_INET, SOCK_STREAM, 0);
-    CHECK(server->listener >= 0 && pipe(server->stop) == 0);
+    CHECK(server->listener >= 0);
+    CHECK(pipe(server->stop) == 0);
     CHECK(bind(server->listener, (struct sockaddr *)&address, length) == 0);
     CHECK(listen(server->listener, 16) == 0);
     CHECK(getsockname(server->listener, (struct sockaddr *)&address, &length) == 0);

@@ -88,9 +88,11 @@ static inline int event_timed_wait(struct event *event, int count, double second
 {
     struct timespec deadline;
     clock_gettime(CLOCK_REALTIME, &deadline);
-    long nanoseconds = deadline.tv_nsec + (long)((seconds - (double)(long)seconds) * 1e9);
+    double fraction = seconds - (double)(long)seconds;
+    long nanoseconds = deadline.tv_nsec + (long)(fraction * 1e9);
     deadline.tv_sec += (time_t)seconds + nanoseconds / 1000000000L;
     deadline.tv_nsec = nanoseconds % 1000000000L;
+
     int result = 0;
     pthread_mutex_lock(&event->mutex);
     while (event->count < count && result == 0)
