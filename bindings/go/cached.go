@@ -7,6 +7,7 @@ import (
 	"time"
 )
 
+// errSlow means that refresh has stopped waiting for a load.
 var errSlow = errors.New("timed out")
 
 // cached keeps the last value that load has returned without an error. At most one load runs at a
@@ -17,12 +18,14 @@ type cached[T any] struct {
 	mu       sync.Mutex
 	value    T
 	hasValue bool
-	err      error
+	// err is the error of the latest load that has returned.
+	err error
 	// loaded is closed when the running load returns. It is nil if there is none.
 	loaded    chan struct{}
 	startedAt time.Time
 }
 
+// last returns the last value without waiting, or the zero value if there is none.
 func (c *cached[T]) last() T {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -34,6 +37,7 @@ func (c *cached[T]) wait(ctx context.Context) T {
 	c.mu.Lock()
 	loaded := c.loaded
 	c.mu.Unlock()
+
 	if loaded != nil {
 		select {
 		case <-loaded:
@@ -52,6 +56,7 @@ func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, err
 		c.startedAt = time.Now()
 		go c.run()
 	}
+
 	loaded := c.loaded
 	var slow <-chan time.Time
 	if c.hasValue {
@@ -70,8 +75,10 @@ func (c *cached[T]) refresh(ctx context.Context, patience time.Duration) (T, err
 	return c.last(), errSlow
 }
 
+// run performs one load, and wakes the goroutines that wait for it.
 func (c *cached[T]) run() {
 	value, err := c.load()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.err = err
@@ -79,6 +86,7 @@ func (c *cached[T]) run() {
 		c.value = value
 		c.hasValue = true
 	}
+
 	close(c.loaded)
 	c.loaded = nil
 }

@@ -14,8 +14,10 @@ const minSuspend = 100 * time.Millisecond
 // for a suspend. If someone has set the clock instead, leases end early for the client, which is
 // safe.
 type suspendClock struct {
-	mu        sync.Mutex
-	offset    time.Duration
+	mu sync.Mutex
+	// offset is the wall clock minus the monotonic clock at the last reading.
+	offset time.Duration
+	// suspended is the sum of the jumps so far.
 	suspended time.Duration
 }
 
@@ -23,10 +25,12 @@ type suspendClock struct {
 func (c *suspendClock) read(monotonic, wall time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	offset := wall - monotonic
 	if jump := offset - c.offset; jump >= minSuspend {
 		c.suspended += jump
 	}
 	c.offset = offset
+
 	return monotonic + c.suspended
 }

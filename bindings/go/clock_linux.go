@@ -6,6 +6,7 @@ import (
 	"unsafe"
 )
 
+// clockBoottime is CLOCK_BOOTTIME, which package syscall does not define.
 const clockBoottime = 7
 
 // leaseClock reads a monotonic clock that counts system suspend, during which leases keep running.

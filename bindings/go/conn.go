@@ -55,11 +55,12 @@ func newConn(s *session, id int32, address string) *conn {
 	return c
 }
 
-// serve opens the socket, and closes it when the core says so.
+// serve opens the socket, starts its reader and writer, and closes it once c.ctx has ended.
 func (c *conn) serve(rotation uint32) {
 	s := c.session
 	secret, reloadErrs := s.dialer.reload(c.ctx)
 	socket, err := s.dialer.dial(c.ctx, c.address, rotation)
+
 	s.run(func(m *core.Module) {
 		if secret != nil {
 			reloadErrs = append(reloadErrs, s.setSecretFile(secret))
@@ -78,11 +79,13 @@ func (c *conn) serve(rotation uint32) {
 		c.fail(err)
 		return
 	}
+
 	// A session that has failed ignores the step above.
 	if c.socket != nil {
 		s.tasks.Go(func() { c.fail(c.read()) })
 		s.tasks.Go(c.write)
 	}
+
 	<-c.ctx.Done()
 	if context.Cause(c.ctx) == errReset {
 		reset(socket)
@@ -143,6 +146,7 @@ func (c *conn) readArrived() {
 	if c.raw == nil {
 		return
 	}
+
 	for range maxReadsBeforeTimeout {
 		if err := c.readOnce(); err != nil {
 			if err != syscall.EAGAIN {
@@ -153,9 +157,11 @@ func (c *conn) readArrived() {
 	}
 }
 
+// readOnce reads from the socket once, and passes the bytes to the core.
 func (c *conn) readOnce() error {
 	c.reading.Lock()
 	defer c.reading.Unlock()
+
 	n, err := c.socket.Read(c.received)
 	if n > 0 {
 		c.session.run(func(m *core.Module) { m.Xhandle_bytes(c.id, pass(m, c.received[:n])) })
@@ -163,15 +169,18 @@ func (c *conn) readOnce() error {
 	return err
 }
 
-// send is called with session.mu held.
+// send queues requests for the writer. It is called with session.mu held.
 func (c *conn) send(requests []byte) {
 	c.unsent = append(c.unsent, requests...)
+
+	// If the channel is full, the writer has a wakeup pending already.
 	select {
 	case c.hasUnsent <- struct{}{}:
 	default:
 	}
 }
 
+// write sends the queued requests until the connection is closed.
 func (c *conn) write() {
 	for {
 		select {
@@ -179,6 +188,7 @@ func (c *conn) write() {
 		case <-c.ctx.Done():
 			return
 		}
+
 		// The scheduler runs this goroutine right after the caller that has woken it. Yielding lets
 		// other callers add their requests to the batch.
 		runtime.Gosched()
@@ -188,12 +198,14 @@ func (c *conn) write() {
 	}
 }
 
-// writeUnsent is called with writing held. It leaves a failure to the reader, which first receives
-// any explanation from the server.
+// writeUnsent writes the queued requests, and is called with writing held. It leaves it to the
+// reader to report a failure, because the reader first receives any explanation from the server.
 func (c *conn) writeUnsent() {
+	// Swap the buffers, so that the core can queue more requests during the write.
 	c.session.mu.Lock()
 	c.batch, c.unsent = c.unsent, c.batch[:0]
 	c.session.mu.Unlock()
+
 	if len(c.batch) > 0 && !c.writeFailed && c.ctx.Err() == nil {
 		_, err := c.socket.Write(c.batch)
 		c.writeFailed = err != nil
@@ -207,6 +219,7 @@ func (c *conn) fail(err error) {
 		// Callers must not take the attempt's deadline for their own.
 		err = os.ErrDeadlineExceeded
 	}
+
 	c.session.run(func(m *core.Module) {
 		if c.ctx.Err() == nil {
 			c.session.lastConnErr = err
@@ -218,6 +231,7 @@ func (c *conn) fail(err error) {
 // describe returns the layer that has failed, and a message without the address of the server.
 func describe(err error) (layer, message string) {
 	message = strings.ReplaceAll(err.Error(), "\n", ", ")
+
 	if _, ok := errors.AsType[lookupError](err); ok {
 		return "dns", message
 	}
@@ -230,12 +244,14 @@ func describe(err error) (layer, message string) {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return "eof", message
 	}
+
 	if op, ok := err.(*net.OpError); ok {
 		message = op.Err.Error()
 	}
 	return "tcp", message
 }
 
+// isTLSError reports whether err is a failed handshake or a TLS mismatch.
 func isTLSError(err error) bool {
 	_, ok := errors.AsType[handshakeError](err)
 	// In TLS 1.3, the server's rejection of a certificate arrives after the handshake.

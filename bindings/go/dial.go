@@ -25,7 +25,8 @@ const (
 	staleLookupDelay = 250 * time.Millisecond
 	// Servers can redirect to arbitrary names, so the cache needs a bound.
 	maxCachedHosts = 1024
-	maxFileBytes   = 4 << 20
+	// The size limit of a secret or TLS file.
+	maxFileBytes = 4 << 20
 )
 
 // settings are the parts of the configuration that the core has resolved for the dialer.
@@ -60,16 +61,20 @@ var lookupIP = func(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
 
+// errMoved abandons the attempts to connect to a host's former addresses.
 var errMoved = errors.New("the host has new IP addresses")
 
+// A lookupError is a failure of name resolution.
 type lookupError struct{ error }
 
 func (e lookupError) Unwrap() error { return e.error }
 
+// A handshakeError is a failure of the TLS handshake.
 type handshakeError struct{ error }
 
 func (e handshakeError) Unwrap() error { return e.error }
 
+// newDialer reads the secret and TLS files, and fails with ErrInvalidArgument if it cannot.
 func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err error) {
 	// The application may change its working directory before the files are read again.
 	for _, path := range []*string{&s.secretFile, &s.caFile, &s.certFile, &s.keyFile} {
@@ -81,6 +86,7 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 			forgetReplacedPipe(absolute)
 		}
 	}
+
 	d = &dialer{
 		ctx: ctx,
 		// Time out shortly before the core does, so that the error names the step that stalled.
@@ -90,18 +96,21 @@ func newDialer(ctx context.Context, config Config, s settings) (d *dialer, err e
 		secretPath: s.secretFile,
 		hosts:      make(map[string]*cached[[]netip.Addr]),
 	}
+
 	if s.secretFile != "" {
 		d.secretFile, err = loadFiles(func() ([]byte, error) { return readFile(s.secretFile) })
 		if err != nil {
 			return nil, invalidArgument("cannot read secret file: %w", err)
 		}
 	}
+
 	if s.tls {
 		d.tls, err = loadFiles(func() (*tls.Config, error) { return loadTLS(config.TLS, s) })
 		if err != nil {
 			return nil, invalidArgument("invalid TLS configuration: %w", err)
 		}
 	}
+
 	return d, nil
 }
 
@@ -133,15 +142,18 @@ func forgetReplacedPipe(path string) {
 	}
 }
 
+// readFile reads a file of limited size. It reads a pipe once, and then returns the same contents.
 func readFile(path string) ([]byte, error) {
 	if pipe, ok := drainedPipes.Load(path); ok {
 		return pipe.(drainedPipe).contents, nil
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
+
 	contents, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
 	if len(contents) > maxFileBytes {
 		return nil, fmt.Errorf("%s exceeds 4 MiB", path)
@@ -176,6 +188,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 	if config.ServerName == "" {
 		config.ServerName = s.serverName
 	}
+
 	if s.caFile != "" && config.RootCAs == nil {
 		pem, err := readFile(s.caFile)
 		if err != nil {
@@ -186,6 +199,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 			return nil, fmt.Errorf("%s contains no certificate", s.caFile)
 		}
 	}
+
 	hasCertificate := len(config.Certificates) > 0 || config.GetClientCertificate != nil
 	if s.certFile != "" && !hasCertificate {
 		certificate, err := loadKeyPair(s.certFile, s.keyFile)
@@ -194,6 +208,7 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 		}
 		config.Certificates = []tls.Certificate{certificate}
 	}
+
 	return config, nil
 }
 
@@ -201,11 +216,13 @@ func loadTLS(base *tls.Config, s settings) (*tls.Config, error) {
 // that is slow or invalid keeps its previous contents, and adds an error.
 func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 	patience := min(d.timeout/4, time.Second)
+
 	if d.tls != nil {
 		if _, err := d.tls.refresh(ctx, patience); err != nil {
 			errs = append(errs, fmt.Errorf("invalid TLS configuration: %w", err))
 		}
 	}
+
 	if d.secretFile != nil {
 		var err error
 		secret, err = d.secretFile.refresh(ctx, patience)
@@ -213,6 +230,7 @@ func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 			errs = append(errs, fmt.Errorf("cannot read secret file %s: %w", d.secretPath, err))
 		}
 	}
+
 	return secret, errs
 }
 
@@ -221,16 +239,20 @@ func (d *dialer) reload(ctx context.Context) (secret []byte, errs []error) {
 func (d *dialer) dial(ctx context.Context, address string, rotation uint32) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
+
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
 	}
+
+	// An IP address needs no lookup, and a custom dialer receives host names unresolved.
 	if _, err := netip.ParseAddr(host); err == nil || d.custom != nil {
 		return d.connect(ctx, address, host)
 	}
 	return d.dialHost(ctx, host, port, rotation)
 }
 
+// dialHost resolves host, and races connections to its IP addresses.
 func (d *dialer) dialHost(
 	ctx context.Context, host, port string, rotation uint32,
 ) (net.Conn, error) {
@@ -238,6 +260,7 @@ func (d *dialer) dialHost(
 	if len(ips) == 0 {
 		return nil, lookupError{err}
 	}
+
 	connectAny := func(ctx context.Context, ips []netip.Addr) (net.Conn, error) {
 		ips = rotate(ips, rotation)
 		delay := min(attemptDelay, d.timeout/time.Duration(len(ips)))
@@ -255,6 +278,7 @@ func (d *dialer) dialHost(
 			abandon(errMoved)
 		}
 	}()
+
 	socket, err := connectAny(attempt, ips)
 	if err != nil && errors.Is(context.Cause(attempt), errMoved) {
 		return connectAny(ctx, entry.last())
@@ -273,9 +297,11 @@ func (d *dialer) resolve(ctx context.Context, host string) ([]netip.Addr, error)
 	return d.cachedHost(host).refresh(ctx, min(staleLookupDelay, d.timeout/2))
 }
 
+// cachedHost returns the cache entry of host, which it creates if necessary.
 func (d *dialer) cachedHost(host string) *cached[[]netip.Addr] {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	entry := d.hosts[host]
 	if entry == nil {
 		if len(d.hosts) >= maxCachedHosts {
@@ -296,6 +322,7 @@ func rotate(ips []netip.Addr, rotation uint32) []netip.Addr {
 	for n < len(ips) && ips[n].Unmap().Is4() == ips[0].Unmap().Is4() {
 		n++
 	}
+
 	first := rotation % uint32(n)
 	return slices.Concat(ips[first:n], ips[:first], ips[n:])
 }
@@ -307,6 +334,7 @@ func firstSuccess(
 ) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var attempts sync.WaitGroup
 	winner := make(chan net.Conn, 1)
 	failed := make(chan struct{}, count)
@@ -325,6 +353,8 @@ func firstSuccess(
 				failed <- struct{}{}
 				return
 			}
+
+			// Only the first success is kept.
 			select {
 			case winner <- socket:
 				cancel()
@@ -332,12 +362,14 @@ func firstSuccess(
 				socket.Close()
 			}
 		})
+
 		select {
 		case <-ctx.Done():
 		case <-failed:
 		case <-time.After(delay):
 		}
 	}
+
 	attempts.Wait()
 	if len(winner) == 0 {
 		return nil, errors.Join(errs...)
@@ -345,11 +377,13 @@ func firstSuccess(
 	return <-winner, nil
 }
 
+// connect opens one connection to address. With TLS, host is the default server name.
 func (d *dialer) connect(ctx context.Context, address, host string) (net.Conn, error) {
 	dial := d.custom
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
+
 	socket, err := dial(ctx, "tcp", address)
 	if socket == nil && err == nil {
 		err = errors.New("DialContext returned neither a connection nor an error")
@@ -371,6 +405,7 @@ func (d *dialer) handshake(ctx context.Context, socket net.Conn, host string) (n
 	if config.ServerName == "" {
 		config.ServerName = host
 	}
+
 	secure := tls.Client(socket, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		socket.Close()

@@ -87,12 +87,14 @@ func (e *Error) withContext(ctx context.Context) *Error {
 	if errors.Is(e, ctx.Err()) {
 		return e
 	}
+
 	err := *e
 	err.message = fmt.Sprintf("%v: %s", ctx.Err(), e.message)
 	err.cause = errors.Join(ctx.Err(), e.cause)
 	return &err
 }
 
+// invalidArgument formats an ErrInvalidArgument. An operand of %w becomes its cause.
 func invalidArgument(format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	return &Error{kind: ErrInvalidArgument, message: err.Error(), cause: errors.Unwrap(err)}

@@ -36,6 +36,7 @@ type FenceSQL struct {
 	// it on the same connection after the commit or rollback.
 	Reset string
 
+	// sqlfence runs these after Check and before the commit, to detect a transaction that has ended.
 	mark, verify string
 }
 
@@ -54,6 +55,7 @@ func (l *Lock) FenceSQL(dialect Dialect) (fence FenceSQL, err error) {
 	return fence, err
 }
 
+// explainFenceError returns the error to report for cause, the failure of a fence's statement.
 func (l *Lock) explainFenceError(dialect, message string, cause error) error {
 	g := l.grant
 	var explanation string
@@ -61,6 +63,7 @@ func (l *Lock) explainFenceError(dialect, message string, cause error) error {
 		m.Xexplain_fence_error(g.id, pass(m, dialect), pass(m, message))
 		explanation = g.session.result.explanation
 	})
+
 	switch {
 	case err != nil:
 		return err

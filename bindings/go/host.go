@@ -32,6 +32,7 @@ func view(m *core.Module, ref int64) []byte {
 	return memory[address:][:length]
 }
 
+// toFlag converts b to a boolean of WebAssembly.
 func toFlag(b bool) int32 {
 	if b {
 		return 1
@@ -39,8 +40,10 @@ func toFlag(b bool) int32 {
 	return 0
 }
 
+// text copies a string out of the core's memory.
 func (h host) text(ref int64) string { return string(view(h.s.core, ref)) }
 
+// list copies a comma-separated list out of the core's memory.
 func (h host) list(ref int64) []string {
 	return strings.FieldsFunc(h.text(ref), func(r rune) bool { return r == ',' })
 }
@@ -69,11 +72,13 @@ func (h host) Xcomplete(call int64) {
 
 func (h host) Xlose(lock, reason int64) {
 	loss := h.s.takeResult().err
+
 	// The core also reports the later keys of a set, which have no grant of their own.
 	g := h.s.grants[lock]
 	if g == nil {
 		return
 	}
+
 	// The core forgets a collected lock as soon as it is lost, so it has no error for it.
 	if loss == nil {
 		loss = lockLost(g.keys[0], LostReason(h.text(reason)), h.text(reason))
@@ -101,6 +106,7 @@ func (h host) Xlog(level int32, event, message, key, server, token, outcome, dur
 		attrs = append(attrs,
 			slog.String("outcome", outcome), slog.Duration("duration", time.Duration(duration)))
 	}
+
 	h.s.logs.add(slog.Level(level), h.text(message), attrs...)
 }
 
@@ -118,6 +124,7 @@ func (h host) Xsettings(
 	}
 }
 
+// errorKinds maps the names that adapter/src/report.rs gives to errors.
 var errorKinds = map[string]error{
 	"wait_timeout":        ErrWaitTimeout,
 	"not_acquired":        ErrWaitTimeout,
@@ -154,9 +161,11 @@ func (h host) Xerror(kind, message, key, code, reason, position int64, retryable
 	if hasSource != 0 {
 		err.cause = h.s.lastConnErr
 	}
+
 	h.s.result = result{err: err}
 }
 
+// Xgrant is called for each key of a lock. The first call creates the grant.
 func (h host) Xgrant(lock, key, token int64) {
 	g := h.s.result.grant
 	if g == nil {

@@ -70,6 +70,8 @@ func (q *logQueue) deliver(ctx context.Context, logger func() *slog.Logger) {
 			}
 		case <-ctx.Done():
 		}
+
+		// Report the dropped records once the logger has caught up.
 		if len(q.records) == 0 && q.dropped.Load() > 0 {
 			count := q.dropped.Swap(0)
 			message := fmt.Sprintf("dropped %d log records because the logger is too slow", count)

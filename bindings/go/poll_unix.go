@@ -19,6 +19,7 @@ func makePollable(socket net.Conn) net.Conn {
 	return socket
 }
 
+// Read is like that of net.TCPConn, but fails with EAGAIN instead of waiting if c is nonblocking.
 func (c *pollableConn) Read(b []byte) (int, error) {
 	if !c.nonblocking {
 		return c.TCPConn.Read(b)

@@ -28,11 +28,13 @@ const timeout = 20 * time.Second
 // TestMain starts the server of the examples.
 func TestMain(m *testing.M) {
 	slog.SetDefault(slog.New(slog.DiscardHandler))
+
 	var tb mainTB
 	os.Setenv("FAIRLOCK_SERVERS", fairlocktest.Start(&tb).Addr)
 	for _, cleanup := range tb.cleanups {
 		defer cleanup()
 	}
+
 	m.Run()
 }
 
@@ -55,6 +57,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
+// wantError fails the test unless err matches all targets. It returns the error's details, if any.
 func wantError(t *testing.T, err error, targets ...error) *fairlock.Error {
 	t.Helper()
 	for _, target := range targets {
@@ -80,6 +83,7 @@ func wantText(t *testing.T, got any, want string) {
 	}
 }
 
+// receive returns the next value, or fails the test after the timeout.
 func receive[T any](t *testing.T, values <-chan T) (value T) {
 	t.Helper()
 	select {
@@ -90,6 +94,7 @@ func receive[T any](t *testing.T, values <-chan T) (value T) {
 	return value
 }
 
+// eventually polls condition until it holds, or fails the test after the timeout.
 func eventually(t *testing.T, condition func() bool) {
 	t.Helper()
 	start := time.Now()
@@ -101,12 +106,14 @@ func eventually(t *testing.T, condition func() bool) {
 	}
 }
 
+// background runs f in a goroutine, and returns a channel for its result.
 func background(f func() error) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- f() }()
 	return result
 }
 
+// acquireLater acquires and releases key in the background.
 func acquireLater(
 	ctx context.Context, c *fairlock.Client, key string, options ...fairlock.Option,
 ) <-chan error {
@@ -145,6 +152,7 @@ func (r recorder) logger(level slog.Level) *slog.Logger {
 	return slog.New(slog.NewTextHandler(r, &slog.HandlerOptions{Level: level}))
 }
 
+// await skips records until one has the event, and returns its line.
 func (r recorder) await(t *testing.T, event string) string {
 	t.Helper()
 	for {
@@ -161,6 +169,7 @@ type mock struct {
 	requests chan request
 }
 
+// A request is a line that a mock has received, with its connection.
 type request struct {
 	net.Conn
 	fields []string

@@ -44,8 +44,10 @@ func (c *Client) startTrace(ctx context.Context, key string, options []Option) f
 	for _, option := range options {
 		mode = cmp.Or(option.mode, mode)
 	}
+
 	var end func(AcquireResult)
 	c.runHook(func() { end = c.trace(ctx, key, mode) })
+
 	return func(result AcquireResult) {
 		if end != nil {
 			c.runHook(func() { end(result) })
@@ -53,6 +55,7 @@ func (c *Client) startTrace(ctx context.Context, key string, options []Option) f
 	}
 }
 
+// acquireResult describes the end of an acquire whose smallest key is key.
 func acquireResult(key string, request request, g *grant, err error) AcquireResult {
 	if err == nil {
 		return AcquireResult{Key: key, Outcome: OutcomeGranted, Token: g.tokens[0]}
@@ -60,11 +63,13 @@ func acquireResult(key string, request request, g *grant, err error) AcquireResu
 	if request.isTry && errors.Is(err, ErrWaitTimeout) {
 		return AcquireResult{Key: key, Outcome: OutcomeNotAcquired}
 	}
+
 	details, ok := errors.AsType[*Error](err)
 	if !ok {
 		// The only other errors are those of the context.
 		return AcquireResult{Key: key, Outcome: OutcomeCancelled}
 	}
+
 	result := AcquireResult{
 		Key:     cmp.Or(details.Key, key),
 		Outcome: cmp.Or(details.outcome, OutcomeFailed),

@@ -45,6 +45,7 @@ func Start(t testing.TB, args ...string) *Server {
 	if err != nil {
 		t.Fatalf("fairlocktest: %v\n%s", err, installHelp)
 	}
+
 	s := &Server{cmd: exec.Command(path, append([]string{"serve"}, args...)...)}
 	s.cmd.Env = serverEnviron()
 	var log bytes.Buffer
@@ -64,6 +65,7 @@ func Start(t testing.TB, args ...string) *Server {
 		}
 	})
 
+	// The server prints its address once it is listening.
 	line, _ := bufio.NewReader(stdout).ReadString('\n')
 	_, address, ok := strings.Cut(strings.TrimSpace(line), "listening on ")
 	if !ok {
@@ -90,6 +92,7 @@ func (s *Server) NewClient(t testing.TB) *fairlock.Client {
 	if err != nil {
 		t.Fatalf("fairlocktest: %v", err)
 	}
+
 	client := created.(*fairlock.Client)
 	t.Cleanup(func() {
 		// The first Close keeps waiters from getting the keys, and the second awaits the releases.

@@ -14,6 +14,7 @@ func startProcess(t testing.TB, cmd *exec.Cmd) error {
 	started := make(chan error)
 	stopped := make(chan struct{})
 	t.Cleanup(func() { close(stopped) })
+
 	go func() {
 		// The signal is sent when the parent thread exits, which another goroutine could cause.
 		runtime.LockOSThread()
@@ -21,5 +22,6 @@ func startProcess(t testing.TB, cmd *exec.Cmd) error {
 		started <- cmd.Start()
 		<-stopped
 	}()
+
 	return <-started
 }

@@ -45,11 +45,13 @@ const (
 // Its value is a context that ends with the transaction.
 type inUse struct{ resource any }
 
+// isInUse reports whether ctx belongs to a fenced transaction on resource that is still running.
 func isInUse(ctx context.Context, resource any) bool {
 	transaction, ok := ctx.Value(inUse{resource}).(context.Context)
 	return ok && transaction.Err() == nil
 }
 
+// An execer is a *sql.DB, a *sql.Conn or a *sql.Tx.
 type execer interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 }
@@ -82,6 +84,7 @@ func (d Dialect) Do(
 		return fmt.Errorf("%w: fenced transactions cannot be nested; use the open transaction",
 			fairlock.ErrInvalidArgument)
 	}
+
 	fence, err := lock.FenceSQL(fairlock.Dialect(d))
 	if err != nil {
 		return err
@@ -99,6 +102,7 @@ func (d Dialect) Do(
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	// Unlike a single connection, the pool retries if an idle connection has been closed.
 	var session execer = db
 	begin := db.BeginTx
@@ -146,6 +150,8 @@ func (d Dialect) Do(
 	if err := fn(inner, tx); err != nil {
 		return err
 	}
+
+	// This statement fails if the transaction has ended while fn was running.
 	if err := run(ctx, tx, verify); err != nil {
 		return cmp.Or(ctx.Err(), d.explain(lock, err))
 	}
@@ -199,6 +205,7 @@ func await(ctx context.Context, fn func()) {
 		defer close(done)
 		fn()
 	}()
+
 	select {
 	case <-done:
 	case <-ctx.Done():

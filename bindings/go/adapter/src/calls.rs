@@ -15,6 +15,7 @@ use std::time::Duration;
 /// The number of locks that `locks` fetches at a time.
 const PAGE_ROWS: u32 = 1000;
 
+/// Starts the call that `command` builds and returns its ID, or reports an error and returns zero.
 fn submit(command: impl FnOnce(&Namespace) -> Result<Command, Error>) -> u64 {
     driver::with(|driver, now| match command(&driver.namespace) {
         Ok(command) => driver.session.submit(command, now).into(),
@@ -25,6 +26,7 @@ fn submit(command: impl FnOnce(&Namespace) -> Result<Command, Error>) -> u64 {
     })
 }
 
+/// Like [`submit`], for a command on one key of the namespace.
 fn submit_for(key: Input, command: impl FnOnce(Key) -> Result<Command, Error>) -> u64 {
     submit(|namespace| command(namespace.key(&key.into_bytes())?))
 }
@@ -41,11 +43,13 @@ fn submit_draft(
 
         let target = target(namespace, &draft.keys)?;
         let mut command = draft.options.command(target)?;
+
         if let Command::Acquire { options, .. } | Command::AcquireAll { options, .. } = &mut command
             && let Some(left) = draft.context_deadline
         {
             shorten(&mut options.wait, left);
         }
+
         Ok(command)
     })
 }
@@ -154,6 +158,7 @@ extern "C" fn list_waiters(key: Input, limit: i64) -> u64 {
     })
 }
 
+/// Fetches one page of held locks. `after` is ignored for the first page.
 #[unsafe(no_mangle)]
 extern "C" fn list_locks(prefix: Input, is_first_page: bool, after: Input) -> u64 {
     let prefix = prefix.into_bytes();
@@ -241,6 +246,7 @@ extern "C" fn fence_sql(lock: u64, dialect: Input) {
     let sql = to_dialect(dialect).and_then(|dialect| {
         driver::with(|driver, _| driver.session.fence_sql(lock.into(), dialect))
     });
+
     match sql {
         Ok(sql) => host::fence_sql(
             lend(&sql.table),
@@ -265,6 +271,7 @@ extern "C" fn explain_fence_error(lock: u64, dialect: Input, message: Input) {
                 .explain_fence_error(lock.into(), dialect, &message, now)
         })
     });
+
     match explanation {
         Ok(text) => host::explanation(lend_optional(text.as_ref())),
         Err(error) => report::error(&error),
@@ -314,6 +321,7 @@ extern "C" fn handle_collected(lock: u64, key: Input) {
         let name = String::from_utf8_lossy(&key);
         let message =
             format!("lock {name:?} was garbage collected without Release or Detach; {outcome}");
+
         let mut record = LogRecord::new(LogLevel::Warn, "lock_discarded", &message);
         record.key = Some(key);
         report::log(&record);

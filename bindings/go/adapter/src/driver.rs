@@ -18,11 +18,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The state of this WebAssembly instance.
 pub(crate) struct Driver {
     pub(crate) session: Session,
     pub(crate) namespace: Namespace,
     /// The open connections, by the numbers that Go knows them by.
     connections: BTreeMap<u32, PoolConnectionId>,
+    /// The number of the newest connection.
     last_connection: u32,
 }
 
@@ -31,10 +33,12 @@ thread_local! {
     static NOW: Cell<Timestamp> = const { Cell::new(Timestamp::ZERO) };
 }
 
+/// Calls `f` with the driver and the time of the current input. Panics unless `open` has succeeded.
 pub(crate) fn with<T>(f: impl FnOnce(&mut Driver, Timestamp) -> T) -> T {
     DRIVER.with_borrow_mut(|driver| f(driver.as_mut().expect("the session is open"), NOW.get()))
 }
 
+/// Sets the time of the next input.
 #[unsafe(no_mangle)]
 extern "C" fn set_time(now: u64) {
     NOW.set(Timestamp(now));
@@ -147,6 +151,7 @@ fn start_session(config: ClientConfig, hostname: Input, pid: u32, id: Input, see
     }));
 }
 
+/// Passes the settings that Go's dialer needs.
 fn report_settings(config: &ClientConfig) {
     let secret_file = match &config.secret {
         Some(SecretSource::File(path)) => path.to_str(),
@@ -221,6 +226,7 @@ extern "C" fn handle_disconnected(connection: u32, layer: Input, message: Input)
         b"eof" => ConnectionError::closed(),
         _ => ConnectionError::io(source),
     };
+
     with_connection(connection, |session, connection, now| {
         session.handle_disconnected(connection, error, now);
     });
@@ -238,6 +244,7 @@ extern "C" fn poll() -> i64 {
         while let Some(event) = driver.session.poll_event() {
             driver.report(event);
         }
+
         for (&number, &connection) in &driver.connections {
             if let Some(buffer) = driver.session.send_buffer(connection)
                 && !buffer.is_empty()
@@ -246,12 +253,14 @@ extern "C" fn poll() -> i64 {
                 buffer.clear();
             }
         }
+
         let deadline = driver.session.poll_timeout().unwrap_or(Timestamp::NEVER);
         deadline.0.try_into().unwrap_or(i64::MAX)
     })
 }
 
 impl Driver {
+    /// Passes one event of the session to Go.
     fn report(&mut self, event: ClientEvent) {
         match event {
             ClientEvent::Connect {

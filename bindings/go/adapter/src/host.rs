@@ -5,14 +5,19 @@ use crate::memory::Output;
 // Instructions for the driver.
 #[link(wasm_import_module = "host")]
 unsafe extern "C" {
+    /// Starts to open a connection. `rotation` selects the IP address to try first.
     pub(crate) safe fn connect(connection: u32, address: Output<'_>, rotation: u32);
+    /// Queues bytes for writing.
     pub(crate) safe fn send(connection: u32, bytes: Output<'_>);
+    /// Closes a connection. With `reset`, its unsent data is discarded.
     pub(crate) safe fn disconnect(connection: u32, reset: bool);
     /// Delivers the result so far to a call.
     pub(crate) safe fn complete(call: u64);
     /// Delivers the result so far to a lock. That is an error, unless the lock has been forgotten.
     pub(crate) safe fn lose(lock: u64, reason: Output<'_>);
+    /// Ends the session's goroutines and its timer.
     pub(crate) safe fn finish();
+    /// Passes the message of a panic, before the instance traps.
     pub(crate) safe fn panicked(message: Output<'_>);
     /// `level` is that of `log/slog`. `duration` applies only if there is an `outcome`.
     pub(crate) safe fn log(
@@ -30,6 +35,7 @@ unsafe extern "C" {
 // The parts of a result. Unless it is delivered, it belongs to the current input.
 #[link(wasm_import_module = "host")]
 unsafe extern "C" {
+    /// The resolved configuration of the dialer.
     pub(crate) safe fn settings(
         connect_timeout: u64,
         secret_file: Output<'_>,
@@ -62,7 +68,9 @@ unsafe extern "C" {
     );
     pub(crate) safe fn explanation(text: Output<'_>);
     pub(crate) safe fn confirmed();
+    /// The total number of waiters or holders, which can exceed the number reported.
     pub(crate) safe fn count(count: u64);
+    /// Not called for the last page.
     pub(crate) safe fn next_page(after: Output<'_>);
     pub(crate) safe fn leader(token: u64, value: Output<'_>, name: Output<'_>);
     pub(crate) safe fn holder(

@@ -9,12 +9,14 @@ use std::ptr;
 pub(crate) struct Input(u64);
 
 impl Input {
+    /// Takes ownership of the allocation.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         let address = (self.0 >> 32) as usize;
         let len = self.0 as u32 as usize;
         if len == 0 {
             return Vec::new();
         }
+
         let bytes = ptr::slice_from_raw_parts_mut(ptr::with_exposed_provenance_mut(address), len);
         // SAFETY: Go passes each result of `allocate` to exactly one export.
         unsafe { Box::<[u8]>::from_raw(bytes) }.into()
@@ -26,6 +28,7 @@ impl Input {
         (!bytes.is_empty()).then_some(bytes)
     }
 
+    /// Like [`Self::non_empty`], but decodes the bytes and replaces invalid UTF-8.
     pub(crate) fn text(self) -> Option<String> {
         let bytes = self.non_empty()?;
         Some(String::from_utf8_lossy(&bytes).into_owned())
@@ -36,6 +39,7 @@ impl Input {
 #[repr(transparent)]
 pub(crate) struct Output<'a>(u64, PhantomData<&'a [u8]>);
 
+/// Lets Go read `bytes` without copying them.
 pub(crate) fn lend(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Output<'_> {
     Output(pack(bytes.as_ref()), PhantomData)
 }
@@ -45,6 +49,7 @@ pub(crate) fn lend_optional(bytes: Option<&(impl AsRef<[u8]> + ?Sized)>) -> Outp
     bytes.map_or(lend(""), lend)
 }
 
+/// Allocates `len` bytes for Go to fill and pass to an export.
 #[unsafe(no_mangle)]
 extern "C" fn allocate(len: u32) -> Input {
     let bytes = vec![0; len as usize].into_boxed_slice();

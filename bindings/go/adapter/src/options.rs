@@ -5,6 +5,7 @@ use fairlock_session::{AcquireOptions, Error, ErrorExt};
 use std::cell::RefCell;
 use std::time::Duration;
 
+/// The arguments that Go has passed since the last acquire.
 #[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) keys: Vec<Vec<u8>>,
@@ -24,6 +25,7 @@ pub(crate) fn take() -> Draft {
     DRAFT.take()
 }
 
+/// Stores a converted value in the draft's options, or records why the conversion failed.
 fn set<T>(value: Result<T, Error>, assign: impl FnOnce(&mut AcquireOptions, T)) {
     DRAFT.with_borrow_mut(|draft| match value {
         Ok(value) => assign(&mut draft.options, value),
@@ -40,6 +42,7 @@ pub(crate) fn go_name(name: &str) -> String {
     name.split('_').map(capitalize).collect()
 }
 
+/// Converts a `time.Duration`. `name` identifies it in the error.
 pub(crate) fn duration(name: &str, nanos: i64) -> Result<Duration, Error> {
     let length = Duration::from_nanos(nanos.unsigned_abs());
     if nanos < 0 {
@@ -49,6 +52,7 @@ pub(crate) fn duration(name: &str, nanos: i64) -> Result<Duration, Error> {
     Ok(length)
 }
 
+/// Converts a Go `int`. `name` identifies it in the error.
 pub(crate) fn count(name: &str, count: i64) -> Result<u32, Error> {
     u32::try_from(count)
         .map_err(|_| Error::invalid_argument(format!("{name} is out of range, got {count}")))

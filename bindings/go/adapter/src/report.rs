@@ -10,6 +10,7 @@ use fairlock_session::{
 };
 use std::time::Duration;
 
+/// Passes the parts of a successful call's result.
 pub(crate) fn outcome(outcome: &CallOutcome) {
     match outcome {
         CallOutcome::Acquired {
@@ -71,6 +72,7 @@ pub(crate) fn error(error: &Error) {
     error_as(kind, error);
 }
 
+/// Passes an error under `kind`, which is a key of `errorKinds` in `host.go`.
 fn error_as(kind: &str, error: &Error) {
     let message = match error.as_invalid_duration() {
         Some(invalid) => invalid.message(go_name(invalid.option), format!("{:?}", invalid.value)),
@@ -93,11 +95,13 @@ fn error_as(kind: &str, error: &Error) {
 }
 
 pub(crate) fn log(record: &LogRecord) {
+    // The values of `slog.Level`.
     let level = match record.level {
         LogLevel::Debug => -4,
         LogLevel::Info => 0,
         LogLevel::Warn => 4,
     };
+
     host::log(
         level,
         lend(record.event),
@@ -110,10 +114,12 @@ pub(crate) fn log(record: &LogRecord) {
     );
 }
 
+/// Converts to a `time.Duration`, saturating at its maximum.
 pub(crate) fn nanos(duration: Duration) -> u64 {
     duration.as_nanos().min(i64::MAX as u128) as u64
 }
 
+/// Returns the limit of a permit, or zero for a lock.
 fn limit(mode: Mode) -> u32 {
     mode.limit().map_or(0, u32::from)
 }
