@@ -137,6 +137,7 @@ pub(crate) struct LockRequest {
     acquire: Acquire,
     options: AcquireOptions,
     listener: LossListener,
+    /// The client's pending callbacks, which closing it waits for.
     callbacks: WaitGroup,
 }
 
@@ -147,11 +148,14 @@ impl LockRequest {
         self
     }
 
+    /// Replaces the value in the options.
     pub(crate) fn with_value(mut self, value: &[u8]) -> Self {
         self.options.value = value.to_vec();
         self
     }
 
+    /// Validates the options, the client and `key`, in that order, and calls `build` with the key.
+    ///
     /// # Safety
     ///
     /// Unless NULL, `client` must be a live handle and `options` initialized.
@@ -166,11 +170,13 @@ impl LockRequest {
         // SAFETY: guaranteed by the caller.
         let client = required(unsafe { client.as_ref() }, "client")?;
         let mut acquire = build(&client.inner, key?);
+
         let listener = LossListener::default();
         if options.on_lost.is_some() {
             listener.set(options.on_lost, options.on_lost_data);
             acquire = acquire.on_lost(listener.notifier());
         }
+
         Ok(Self {
             acquire,
             // SAFETY: guaranteed by the caller.
@@ -199,6 +205,7 @@ impl LockRequest {
     }
 }
 
+/// Waits for the lock and stores it in `out`. If `request` is an error, `out` receives NULL.
 pub(crate) fn acquire_blocking(
     request: Result<LockRequest>,
     out: Option<Output<*mut fairlock_lock>>,
@@ -212,6 +219,8 @@ pub(crate) fn acquire_blocking(
     Ok(())
 }
 
+/// Starts the acquire, and passes its result to `callback`.
+///
 /// # Safety
 ///
 /// `callback` must be safe to call with `data` on any thread.

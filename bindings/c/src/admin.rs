@@ -21,13 +21,16 @@ pub(crate) fn query(
 ) -> fairlock_status {
     catch(|| {
         let mut out = required(out, "result")?;
+
         let mut result = Box::<fairlock_result>::default();
         fill(&mut result)?;
+
         out.set(Box::into_raw(result));
         Ok(())
     })
 }
 
+/// Applies the default to the `limit` of a listing.
 fn rows(limit: u32) -> u32 {
     if limit == 0 { DEFAULT_ROWS } else { limit }
 }
@@ -46,6 +49,7 @@ pub unsafe extern "C" fn fairlock_inspect(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+
         match block_on(client.inner.inspect(key))? {
             KeyState::Free { waiters } => result.count = waiters,
             KeyState::Held(lock) => {
@@ -73,6 +77,7 @@ pub unsafe extern "C" fn fairlock_holders(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+
         let holders = block_on(client.inner.holders(key, rows(limit)))?;
         result.count = holders.count;
         for holder in holders.first {
@@ -98,6 +103,7 @@ pub unsafe extern "C" fn fairlock_waiters(
     // SAFETY: each pointer is NULL or valid.
     query(unsafe { output(result) }, |result| {
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+
         let waiters = block_on(client.inner.waiters(key, rows(limit)))?;
         result.count = waiters.count;
         for waiter in waiters.first {
@@ -218,6 +224,7 @@ pub unsafe extern "C" fn fairlock_result_next(
         let Some(next) = &required(result, "result")?.next else {
             return Ok(ptr::null());
         };
+
         length.set(next.len());
         Ok(next.as_ptr().cast())
     })
@@ -267,6 +274,7 @@ pub unsafe extern "C" fn fairlock_force_release(
         // SAFETY: each pointer is NULL or valid.
         let released = unsafe { output(released) };
         let (client, key) = unsafe { client_and_key(client, key, key_length) }?;
+
         let was_held = block_on(client.inner.force_release(key))?;
         if let Some(mut released) = released {
             released.set(was_held.into());
@@ -321,6 +329,7 @@ pub unsafe extern "C" fn fairlock_renew_token(
     })
 }
 
+/// Converts the server's answer to an operation by token.
 fn check_held(key: &[u8], held: bool) -> Result<()> {
     if held {
         return Ok(());

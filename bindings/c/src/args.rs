@@ -9,6 +9,7 @@ use std::slice;
 /// `FAIRLOCK_NUL_TERMINATED` in `cbindgen.toml`.
 pub(crate) const NUL_TERMINATED: usize = usize::MAX;
 
+/// Rejects a NULL argument.
 pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T> {
     value.ok_or_else(|| Error::invalid_argument(format!("{name} must not be NULL")))
 }
@@ -34,6 +35,8 @@ impl<T: Default> Drop for Output<T> {
     }
 }
 
+/// Wraps an output parameter, or returns `None` if it is NULL.
+///
 /// # Safety
 ///
 /// `pointer` must be NULL or writable when the result is dropped. Its target may be uninitialized.
@@ -44,6 +47,8 @@ pub(crate) unsafe fn output<T: Default>(pointer: *mut T) -> Option<Output<T>> {
     })
 }
 
+/// Borrows a required byte string.
+///
 /// # Safety
 ///
 /// `pointer` must be NULL or point to `length` bytes that are readable for `'a`. If `length` is
@@ -54,19 +59,24 @@ pub(crate) unsafe fn bytes<'a>(
     name: &str,
 ) -> Result<&'a [u8]> {
     required(NonNull::new(pointer.cast_mut()), name)?;
+
     if length == NUL_TERMINATED {
         // SAFETY: guaranteed by the caller.
         return Ok(unsafe { CStr::from_ptr(pointer.cast()) }.to_bytes());
     }
+
     if isize::try_from(length).is_err() {
         return Err(Error::invalid_argument(format!(
             "invalid {name}_length {length}"
         )));
     }
+
     // SAFETY: guaranteed by the caller and the checks above.
     Ok(unsafe { slice::from_raw_parts(pointer.cast(), length) })
 }
 
+/// Borrows an optional UTF-8 string.
+///
 /// # Safety
 ///
 /// `pointer` must be NULL or a NUL-terminated string that is readable for `'a`.

@@ -15,6 +15,7 @@ thread_local! {
     static IN_CALLBACK: Cell<bool> = const { Cell::new(false) };
 }
 
+/// Returns whether this thread is running a callback of the application.
 pub(crate) fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
@@ -53,6 +54,7 @@ pub(crate) fn split<T>(result: Result<T>) -> (fairlock_status, Option<T>) {
     }
 }
 
+/// Runs a callback of the application, which starts without a cancellation token.
 pub(crate) fn invoke(callback: impl FnOnce()) {
     let previous = IN_CALLBACK.replace(true);
     // SAFETY: NULL selects no token.
@@ -91,6 +93,7 @@ impl UserData {
 pub(crate) struct WaitGroup(Arc<Monitor<usize>>);
 
 impl WaitGroup {
+    /// Counts a callback until the result is dropped.
     pub(crate) fn add(&self) -> PendingCallback {
         *self.0.lock() += 1;
         PendingCallback {
@@ -99,6 +102,7 @@ impl WaitGroup {
         }
     }
 
+    /// Blocks until no callback is pending.
     pub(crate) fn wait(&self) {
         drop(self.0.wait_while(|count| *count > 0));
     }

@@ -87,6 +87,7 @@ pub unsafe extern "C" fn fairlock_client_open(
     catch(|| {
         let callbacks = WaitGroup::default();
         let logger = Logger::new(callbacks.clone());
+
         // SAFETY: `client` is NULL or writable, `servers` is NULL or NUL-terminated, and `options`
         // is NULL or initialized.
         let mut client = required(unsafe { output(client) }, "client")?;
@@ -135,11 +136,13 @@ pub unsafe extern "C" fn fairlock_client_close(client: *mut fairlock_client) {
         let Some(borrowed) = (unsafe { client.as_ref() }) else {
             return Ok(());
         };
+
         let result = borrowed.inner.close().block();
         borrowed.logger.stop();
         if !in_callback() {
             borrowed.callbacks.wait();
         }
+
         // SAFETY: the caller has passed ownership.
         drop(unsafe { Box::from_raw(client) });
         join_if_unused();

@@ -169,6 +169,7 @@ unsafe fn campaign_request(
     }
 }
 
+/// Builds the call that waits until the leader's token differs from `known` (0 for no leader).
 fn changed(client: &fairlock_client, key: &[u8], known: u64) -> Result<Call<Option<Leader>>> {
     let known = match known {
         0 => None,

@@ -28,6 +28,7 @@ thread_local! {
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
+/// A failure, with the details that the `fairlock_last_*` functions return.
 pub(crate) struct Error {
     status: fairlock_status,
     message: String,
@@ -106,16 +107,19 @@ impl From<fairlock::Error> for Error {
             ErrorKind::Cancelled => FAIRLOCK_CANCELLED,
             _ => FAIRLOCK_INTERNAL,
         };
+
         let message = match error.as_invalid_duration() {
             Some(invalid) => {
                 invalid.message(format!("{}_ms", invalid.option), invalid.value.as_millis())
             }
             None => error.to_string(),
         };
+
         let reason = match error.kind() {
             ErrorKind::LockLost { reason } => (*reason).into(),
             _ => FAIRLOCK_LOST_NONE,
         };
+
         Self {
             status,
             message,

@@ -66,6 +66,7 @@ impl Logger {
         }
     }
 
+    /// Makes the client pass its log records to `callback`, unless that is NULL.
     pub(crate) fn install(
         self,
         builder: ClientBuilder,
@@ -75,12 +76,15 @@ impl Logger {
         let Some(callback) = callback else {
             return builder;
         };
+
         builder.on_log(move |record| {
             let level = match record.level {
                 LogLevel::Debug => fairlock_log_level::FAIRLOCK_LOG_DEBUG,
                 LogLevel::Info => fairlock_log_level::FAIRLOCK_LOG_INFO,
                 LogLevel::Warn => fairlock_log_level::FAIRLOCK_LOG_WARN,
             };
+
+            // These buffers own the strings that the C record points to.
             let event = nul_terminated(record.event);
             let message = nul_terminated(&record.message);
             let key = record.key.as_ref().map(nul_terminated);
@@ -95,6 +99,9 @@ impl Logger {
                 duration_ms: record.duration.unwrap_or_default().as_secs_f64() * 1e3,
                 outcome: outcome.as_ptr().cast(),
             };
+
+            // Count the callback before checking `stopped`, so that closing either waits for it or
+            // prevents it.
             let _pending = self.callbacks.add();
             invoke(|| {
                 if !self.stopped.load(SeqCst) {
@@ -106,6 +113,7 @@ impl Logger {
         })
     }
 
+    /// Drops later records. A callback that is already running continues.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, SeqCst);
     }

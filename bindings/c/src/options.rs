@@ -152,6 +152,7 @@ impl fairlock_options {
             // SAFETY: guaranteed by the caller.
             length => unsafe { args::bytes(self.value, length, "value") }?.to_vec(),
         };
+
         let time_left = match self.deadline_ms {
             0 => None,
             deadline => Some(deadline.saturating_sub(fairlock_now_ms())),
@@ -192,10 +193,13 @@ fn nonzero_count(name: &str, value: u64) -> Result<Option<u32>> {
     }
 }
 
+/// Converts a duration for which 0 means unset.
 pub(crate) fn nonzero_millis(millis: u64) -> Option<Duration> {
     (millis != 0).then(|| Duration::from_millis(millis))
 }
 
+/// Converts the arguments of `fairlock_client_open`.
+///
 /// # Safety
 ///
 /// See [`read_versioned`]. All strings must be NULL or NUL-terminated.
@@ -206,6 +210,7 @@ pub(crate) unsafe fn client_builder(
 ) -> Result<ClientBuilder> {
     // SAFETY: guaranteed by the caller.
     let options = unsafe { read_versioned(options) }?;
+
     let invalid =
         |name, value: i64| Error::invalid_argument(format!("invalid {name} value {value}"));
     // SAFETY: guaranteed by the caller.
@@ -241,6 +246,7 @@ pub(crate) unsafe fn client_builder(
             server_name: string(options.server_name, "server_name")?.map(String::from),
         },
     });
+
     let builder = builder.log_locks(options.log_locks != 0);
     Ok(logger.install(builder, options.on_log, UserData(options.on_log_data)))
 }
@@ -256,6 +262,7 @@ pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Res
     if pointer.is_null() {
         return Ok(options);
     }
+
     // SAFETY: guaranteed by the caller.
     let size = unsafe { pointer.cast::<usize>().read() };
     let word = size_of::<usize>();
@@ -264,6 +271,7 @@ pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Res
             "invalid options.size {size}; set it to the size of the struct"
         )));
     }
+
     let source = pointer.cast::<u8>();
     let known = size.min(size_of::<T>());
     // SAFETY: `size` bytes are readable, and the first `known` have the same layout as `T`.
@@ -276,5 +284,6 @@ pub(crate) unsafe fn read_versioned<T: Copy + Default>(pointer: *const T) -> Res
             "an option is set that requires a newer version of the library",
         ));
     }
+
     Ok(options)
 }

@@ -135,6 +135,8 @@ pub struct fairlock_result {
 }
 
 impl fairlock_result {
+    /// Returns a NUL-terminated copy of `string` that lives as long as this result. Moving a `Vec`
+    /// does not move its contents, so the pointer stays valid when `strings` grows.
     fn store(&mut self, string: impl AsRef<[u8]>) -> *const c_char {
         let string = nul_terminated(string);
         let pointer = string.as_ptr().cast();

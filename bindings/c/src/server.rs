@@ -14,6 +14,7 @@ pub const FAIRLOCK_ADDRESS_SIZE: usize = 32;
 /// A server that runs on its own thread inside this process.
 pub struct fairlock_server {
     inner: Server,
+    /// The bound address, followed by a NUL.
     address: Vec<u8>,
 }
 
@@ -44,6 +45,7 @@ pub unsafe extern "C" fn fairlock_server_start(
             settings.listen = Some(listen.to_owned());
         }
         settings.ephemeral = settings.data_dir.is_none();
+
         let inner = Server::builder().settings(settings).start_blocking()?;
         let address = nul_terminated(inner.address().to_string());
         server.set(Box::into_raw(Box::new(fairlock_server { inner, address })));
@@ -101,8 +103,10 @@ pub unsafe extern "C" fn fairlock_server_reserve_address(
             let message = format!("size must be at least {FAIRLOCK_ADDRESS_SIZE}, got {size}");
             return Err(Error::invalid_argument(message));
         }
+
         // SAFETY: `address` is NULL or writable for `size` bytes.
         let mut buffer = required(unsafe { output(address.cast()) }, "address")?;
+
         let reserved =
             Server::free_address().map_err(|error| Error::new(FAIRLOCK_SERVER_ERROR, error))?;
         buffer.set(to_buffer::<FAIRLOCK_ADDRESS_SIZE>(&reserved.to_string()));
@@ -110,11 +114,14 @@ pub unsafe extern "C" fn fairlock_server_reserve_address(
     })
 }
 
+/// Parses alternating names and values.
+///
 /// # Safety
 ///
 /// `entry` must be NULL or an array of pairs of strings that ends with a NULL name.
 unsafe fn read_settings(mut entry: *const *const c_char) -> Result<Settings> {
     let mut settings = Settings::default();
+
     // SAFETY: guaranteed by the caller.
     unsafe {
         while let Some(setting) = entry.as_ref()
@@ -125,5 +132,6 @@ unsafe fn read_settings(mut entry: *const *const c_char) -> Result<Settings> {
             entry = entry.add(2);
         }
     }
+
     Ok(settings)
 }

@@ -78,6 +78,8 @@ pub unsafe extern "C" fn fairlock_acquire_all_async(
     })
 }
 
+/// Borrows the keys of a set. If `lengths` is NULL, they are NUL-terminated.
+///
 /// # Safety
 ///
 /// Each array must be NULL or have `count` elements, and the keys must be readable for `'a`.
@@ -88,6 +90,7 @@ unsafe fn read_keys<'a>(
 ) -> Result<Vec<&'a [u8]>> {
     let keys = required(NonNull::new(keys.cast_mut()), "keys")?;
     let lengths = NonNull::new(lengths.cast_mut());
+
     // SAFETY: guaranteed by the caller.
     let read = |index| unsafe {
         let length = lengths.map_or(NUL_TERMINATED, |lengths| lengths.add(index).read());

@@ -98,6 +98,7 @@ pub extern "C" fn fairlock_status_string(status: c_int) -> *const c_char {
         (FAIRLOCK_SERVER_ERROR, c"FAIRLOCK_SERVER_ERROR"),
         (FAIRLOCK_INTERNAL, c"FAIRLOCK_INTERNAL"),
     ];
+
     let entry = names.iter().find(|(known, _)| *known as c_int == status);
     entry.map_or(c"FAIRLOCK_UNKNOWN", |(_, name)| name).as_ptr()
 }
@@ -114,10 +115,12 @@ pub extern "C" fn fairlock_lost_reason_string(reason: c_int) -> *const c_char {
         (FAIRLOCK_LOST_CLOSED, c"closed"),
         (FAIRLOCK_LOST_RELEASED, c"released"),
     ];
+
     let entry = names.iter().find(|(known, _)| *known as c_int == reason);
     entry.map_or(c"unknown", |(_, name)| name).as_ptr()
 }
 
+/// Converts to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }

@@ -33,6 +33,7 @@ struct mock_server {
     pthread_t thread;
 };
 
+/* Answers a hello or a ping, and passes any other request to the handler. Modifies `line`. */
 static inline void mock_handle_line(struct mock_server *server, FILE *out, char *line)
 {
     char *key = strchr(line, ' ');
@@ -42,6 +43,7 @@ static inline void mock_handle_line(struct mock_server *server, FILE *out, char 
         tag[-1] = '\0';
     else
         tag = no_tag;
+
     if (line[0] == 'H') {
         fprintf(out, "H 1 role=active node=%s active=%s peers=%s server=mock\n", server->address,
                 server->address, server->address);
@@ -104,6 +106,7 @@ static inline void *mock_run(void *data)
                 polled[i].revents = 0;
                 continue;
             }
+
             line[strcspn(line, "\n")] = '\0';
             mock_handle_line(server, out[i], line);
         }
@@ -116,6 +119,7 @@ static inline void *mock_run(void *data)
     return NULL;
 }
 
+/* Listens on a free loopback port, and serves it on a new thread until mock_stop(). */
 static inline void mock_start(struct mock_server *server, mock_handler handler)
 {
     struct sockaddr_in address;
@@ -123,14 +127,17 @@ static inline void mock_start(struct mock_server *server, mock_handler handler)
     memset(&address, 0, sizeof address);
     address.sin_family = AF_INET;
     address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+
     server->handler = handler;
     server->listener = socket(AF_INET, SOCK_STREAM, 0);
     CHECK(server->listener >= 0);
     CHECK(pipe(server->stop) == 0);
+
     CHECK(bind(server->listener, (struct sockaddr *)&address, length) == 0);
     CHECK(listen(server->listener, 16) == 0);
     CHECK(getsockname(server->listener, (struct sockaddr *)&address, &length) == 0);
     snprintf(server->address, sizeof server->address, "127.0.0.1:%d", ntohs(address.sin_port));
+
     CHECK(pthread_create(&server->thread, NULL, mock_run, server) == 0);
 }
 
@@ -138,6 +145,7 @@ static inline void mock_stop(struct mock_server *server)
 {
     CHECK(write(server->stop[1], "x", 1) == 1);
     pthread_join(server->thread, NULL);
+
     close(server->listener);
     close(server->stop[0]);
     close(server->stop[1]);

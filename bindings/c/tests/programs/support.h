@@ -207,6 +207,7 @@ static inline void in_child(void (*body)(void *), void *data)
         body(data);
         _exit(0);
     }
+
     int result;
     CHECK(waitpid(child, &result, 0) == child);
     if (!WIFEXITED(result) || WEXITSTATUS(result) != 0) {
@@ -231,9 +232,11 @@ static inline int run_tests(const struct test *tests, int argc, char **argv)
             selected |= strcmp(argv[i], test->name) == 0;
         if (!selected)
             continue;
+
         /* A failed test ends the process, so print its name first. */
         printf("running %s\n", test->name);
         fflush(stdout);
+
         double started = seconds_now();
         test->run();
         printf("ok %s (%.2f s)\n", test->name, seconds_now() - started);
