@@ -20,7 +20,8 @@ async function main() {
   const client = new Client(server.address)
   await work(client, 'single', ROUNDS)
   // Two tasks contend for each key.
-  await Promise.all(Array.from({ length: 64 }, (_, n) => work(client, `k:${n >> 1}`, ROUNDS / 16)))
+  const tasks = Array.from({ length: 64 }, (_, n) => work(client, `k:${n >> 1}`, ROUNDS / 16))
+  await Promise.all(tasks)
   await client.close()
   await server.stop()
 }

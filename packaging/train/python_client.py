@@ -33,8 +33,16 @@ async def train_asyncio(address):
         await asyncio.gather(*(work_async(client, f"k:{n // 2}", ROUNDS // 32) for n in range(64)))
 
 
-with fairlock.Server() as server:
-    with fairlock.Client(server.address) as client, ThreadPoolExecutor(8) as threads:
+def train_threads(address):
+    with fairlock.Client(address) as client, ThreadPoolExecutor(8) as threads:
         work(client, "single", ROUNDS)
-        list(threads.map(lambda n: work(client, f"k:{n // 2}", ROUNDS // 8), range(8)))
+
+        # Two threads contend for each key.
+        futures = [threads.submit(work, client, f"k:{n // 2}", ROUNDS // 8) for n in range(8)]
+        for future in futures:
+            future.result()
+
+
+with fairlock.Server() as server:
+    train_threads(server.address)
     asyncio.run(train_asyncio(server.address))

@@ -42,7 +42,9 @@ def free_addresses(count):
 @contextlib.contextmanager
 def node(address, *options):
     """Runs a node. The same address gets the same data directory."""
-    command, log = [SERVER, "serve", "--data-dir", address, *options], Path(f"{address}.log")
+    command = [SERVER, "serve", "--data-dir", address, *options]
+    log = Path(f"{address}.log")
+
     with (
         log.open("w") as stderr,
         subprocess.Popen(
@@ -53,6 +55,7 @@ def node(address, *options):
             ready = process.stdout.readline()
             assert ready, log.read_text()
             yield
+
             process.terminate()
             # A process writes its profile only if it exits normally.
             status = process.wait(TIMEOUT)
@@ -70,13 +73,19 @@ def cluster(addresses, mode):
             stack.enter_context(node(address, "--node", address, *options))
         # In priority mode, another node can be active until the first one preempts it.
         candidates = addresses if mode == "raft" else addresses[:1]
-        deadline = time.monotonic() + TIMEOUT
-        while not (
-            active := [each for each in candidates if has_standbys(each, len(addresses) - 1)]
-        ):
-            assert time.monotonic() < deadline, f"none of {candidates} is active"
-            time.sleep(0.1)
-        yield active[0]
+        yield wait_for_active(candidates, standbys=len(addresses) - 1)
+
+
+def wait_for_active(candidates, standbys):
+    """Returns the first candidate that is active with that many standbys, once there is one."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        active = [address for address in candidates if has_standbys(address, standbys)]
+        if active:
+            return active[0]
+
+        assert time.monotonic() < deadline, f"none of {candidates} is active"
+        time.sleep(0.1)
 
 
 def has_standbys(address, count):
@@ -89,15 +98,15 @@ def has_standbys(address, count):
 def connect(address):
     """Yields a function that pipelines requests and returns their replies."""
     with socket.create_connection(address.split(":"), TIMEOUT) as connection:
-        replies = connection.makefile()
+        reader = connection.makefile()
 
-        def exchange(lines):
-            connection.sendall("".join(line + "\n" for line in lines).encode())
-            lines = [replies.readline() for _ in lines]
-            assert all(line[0] in "SHAKIR" and "stale" not in line for line in lines), lines
-            return lines
+        def exchange(requests):
+            connection.sendall("".join(line + "\n" for line in requests).encode())
+            replies = [reader.readline() for _ in requests]
+            assert all(line[0] in "SHAKIR" and "stale" not in line for line in replies), replies
+            return replies
 
-        with replies:
+        with reader:
             yield exchange
 
 

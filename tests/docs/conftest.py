@@ -38,7 +38,11 @@ def blocks(page):
 
 def wait_until(probe, pattern):
     deadline = time.monotonic() + TIMEOUT
-    while not re.search(pattern, output := probe()):
+    while True:
+        output = probe()
+        if re.search(pattern, output):
+            return
+
         assert time.monotonic() < deadline, f"no match for {pattern!r} in:\n{output}"
         time.sleep(0.05)
 

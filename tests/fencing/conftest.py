@@ -217,9 +217,14 @@ def workers(request, running, db, server):
     def get(name):
         used.add((name, db))
         if (name, db) not in running:
-            command = worker_command(name) or pytest.skip("the toolchain is missing")
-            worker = running[name, db] = Worker([*command, db.url], server)
+            command = worker_command(name)
+            if not command:
+                pytest.skip("the toolchain is missing")
+
+            worker = Worker([*command, db.url], server)
+            running[name, db] = worker
             assert worker.receive() == "ready"
+
             # Loading code could exceed the idle limit of a test with a short lease.
             worker.deposit(next(KEYS))
             db.clear()

@@ -147,7 +147,8 @@ class Reference(Holder):
             statement = statement.replace(str(lock.token), str(token))
             return statement.replace(lock.key_bytes.hex(), (NAMESPACE + key).encode().hex())
 
-        claim, check = rewrite(template.claim), rewrite(template.check)
+        claim = rewrite(template.claim)
+        check = rewrite(template.check)
         self.fence = dataclasses.replace(template, claim=claim, check=check)
         self.is_claimed = False
 

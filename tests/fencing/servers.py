@@ -57,7 +57,8 @@ def start_nodes(cleanup, count):
             --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --log-level error
         """
         command = [os.environ["FAIRLOCK_BIN"], "serve", *options.split()]
-        assert "listening on" in spawn(cleanup, command, stdout=subprocess.PIPE).stdout.readline()
+        process = spawn(cleanup, command, stdout=subprocess.PIPE)
+        assert "listening on" in process.stdout.readline()
         addresses.append(address)
     return addresses
 

@@ -98,7 +98,8 @@ impl Samples {
         values: impl IntoIterator<Item = T>,
     ) {
         let variants = values.into_iter().map(|value| self.add(label, value)[0]);
-        let (sampled, all) = (BTreeSet::from_iter(variants).len(), variant_count::<T>());
+        let sampled = BTreeSet::from_iter(variants).len();
+        let all = variant_count::<T>();
         assert_eq!(sampled, all, "a variant of {label} has no sample");
     }
 
@@ -116,9 +117,12 @@ impl Samples {
                 let is_kept = self.0.iter().any(|sample| sample == line);
                 assert!(is_kept, "format version {version} has changed: {line}");
             }
-            for sample in self.0.iter().filter(|_| version == FORMATS.highest) {
-                let is_stored = text.lines().any(|line| line == sample);
-                assert!(is_stored, "this needs a new format version: {sample}");
+
+            if version == FORMATS.highest {
+                for sample in &self.0 {
+                    let is_stored = text.lines().any(|line| line == sample);
+                    assert!(is_stored, "this needs a new format version: {sample}");
+                }
             }
         }
     }

@@ -46,7 +46,9 @@ impl Cluster {
     /// Starts all nodes, and waits until node 0 is active and the others are synced.
     pub(crate) fn running(mode: ClusterMode, size: usize) -> Cluster {
         let mut cluster = Cluster::planned(mode, size);
-        (0..size).for_each(|index| cluster.start(index));
+        for index in 0..size {
+            cluster.start(index);
+        }
         cluster.until_synced(0);
         cluster
     }

@@ -136,10 +136,11 @@ impl Shared {
             }
             let runs = self.runs.lock().expect("mutex poisoned");
             let mut words = line.splitn(3, ' ');
-            let (run_id, op, text) = (words.next(), words.next(), words.next());
-            let events = run_id
-                .and_then(|run_id| run_id.parse().ok())
-                .and_then(|run_id: u64| runs.as_ref()?.get(&run_id));
+            let run_id: Option<u64> = words.next().and_then(|word| word.parse().ok());
+            let op = words.next();
+            let text = words.next();
+            let events = run_id.and_then(|run_id| runs.as_ref()?.get(&run_id));
+
             if let (Some(events), Some(op), Some(text)) = (events, op, text) {
                 let kind = EventKind::Result {
                     op: op.to_owned(),

@@ -123,26 +123,10 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         .collect();
     let pool = DriverPool::new(arguments, &languages)?;
     let start = Instant::now();
-    let mut runs: Vec<Run<'_>> = scenarios
-        .iter()
-        .flat_map(|scenario| {
-            let applies_to =
-                |language: &&&str| !scenario.skip.iter().any(|name| name == **language);
-            languages
-                .iter()
-                .filter(applies_to)
-                .map(move |language| Run {
-                    scenario,
-                    language,
-                    outcome: None,
-                    inconclusive: false,
-                    reruns: 0,
-                })
-        })
-        .collect();
-    runs.sort_by_key(|run| std::cmp::Reverse(run.scenario.estimated_duration));
+    let mut runs = plan_runs(&scenarios, &languages);
     run_all(&mut runs, &pool, arguments.jobs);
     rerun_inconclusive(&mut runs, &pool);
+
     Ok(report::all(
         &scenarios,
         &languages,
@@ -150,6 +134,27 @@ fn run(arguments: &Arguments) -> Result<bool, String> {
         arguments.verbose,
         start.elapsed(),
     ))
+}
+
+/// Returns a run for each scenario in each language that it does not skip, slowest first.
+fn plan_runs<'a>(scenarios: &'a [Scenario], languages: &[&'a str]) -> Vec<Run<'a>> {
+    let mut runs = Vec::new();
+    for scenario in scenarios {
+        for &language in languages {
+            if !scenario.skip.iter().any(|name| name == language) {
+                runs.push(Run {
+                    scenario,
+                    language,
+                    outcome: None,
+                    inconclusive: false,
+                    reruns: 0,
+                });
+            }
+        }
+    }
+
+    runs.sort_by_key(|run| std::cmp::Reverse(run.scenario.estimated_duration));
+    runs
 }
 
 /// Reruns inconclusive failures one at a time. Once a scenario has failed for good, it is not rerun

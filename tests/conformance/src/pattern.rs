@@ -74,9 +74,10 @@ impl Pattern {
         if words.next().is_some() {
             return false;
         }
-        captures
-            .into_iter()
-            .for_each(|capture| bindings.bind(capture));
+
+        for capture in captures {
+            bindings.bind(capture);
+        }
         true
     }
 }
@@ -99,14 +100,17 @@ impl Field {
             Field::Range(from, to) => word
                 .parse::<f64>()
                 .is_ok_and(|number| (*from..=*to).contains(&number)),
-            Field::AnyTag => tag(word).is_some_and(|(number, attempt)| {
+            Field::AnyTag => {
+                let Some((number, attempt)) = tag(word) else {
+                    return false;
+                };
                 captures.push(Capture::Tag {
                     name: None,
                     number,
                     attempt,
                 });
                 true
-            }),
+            }
             Field::Tag { name, attempt } => {
                 let Some((number, actual)) = tag(word) else {
                     return false;
@@ -122,11 +126,15 @@ impl Field {
                 });
                 consistent && (*attempt == Attempt::Any || *attempt == Attempt::Number(actual))
             }
-            Field::Id(prefix) => word.strip_prefix(prefix.as_str()).is_some_and(|id| {
+            Field::Id(prefix) => {
+                let Some(id) = word.strip_prefix(prefix.as_str()) else {
+                    return false;
+                };
                 captures.push(Capture::Id(id.to_owned()));
+
                 let well_formed = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
                 well_formed && bindings.id.as_ref().is_none_or(|known| known == id)
-            }),
+            }
         }
     }
 }
@@ -197,22 +205,24 @@ impl Bindings {
     pub(crate) fn normalize(&self, line: &str) -> String {
         let words: Vec<String> = line
             .split(' ')
-            .map(|word| {
-                if let Some((number, attempt)) = tag(word) {
-                    let name = self.tags.iter().find(|(_, known)| **known == number);
-                    return match (name, attempt) {
-                        (Some((name, _)), 0) => format!("#{name}"),
-                        (Some((name, _)), attempt) => format!("#{name}.{attempt}"),
-                        (None, _) => word.to_owned(),
-                    };
-                }
-                match (word.strip_prefix("id="), &self.id) {
-                    (Some(id), Some(known)) if id == known => "id=<id>".to_owned(),
-                    _ => word.to_owned(),
-                }
-            })
+            .map(|word| self.normalize_word(word))
             .collect();
         words.join(" ")
+    }
+
+    fn normalize_word(&self, word: &str) -> String {
+        if let Some((number, attempt)) = tag(word) {
+            return match self.tags.iter().find(|(_, known)| **known == number) {
+                Some((name, _)) if attempt == 0 => format!("#{name}"),
+                Some((name, _)) => format!("#{name}.{attempt}"),
+                None => word.to_owned(),
+            };
+        }
+
+        match (word.strip_prefix("id="), &self.id) {
+            (Some(id), Some(known)) if id == known => "id=<id>".to_owned(),
+            _ => word.to_owned(),
+        }
     }
 }
 

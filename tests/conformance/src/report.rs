@@ -16,10 +16,9 @@ pub(crate) fn list(scenarios: &[Scenario]) {
 /// Prints the failure that a rerun is about to replace.
 pub(crate) fn rerun(run: &Run<'_>) {
     if let Some(failure) = run.outcome.as_ref().and_then(|one| one.failure.as_ref()) {
-        let (name, language) = (&run.scenario.name, run.language);
         println!(
-            "rerunning {name} in {language} after a delay: {}",
-            failure.reason
+            "rerunning {} in {} after a delay: {}",
+            run.scenario.name, run.language, failure.reason
         );
     }
 }
@@ -32,7 +31,8 @@ pub(crate) fn all(
     verbose: bool,
     elapsed: Duration,
 ) -> bool {
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for scenario in scenarios {
         let mut reference: Option<(&str, &[String])> = None;
         for run in runs
@@ -61,7 +61,7 @@ pub(crate) fn all(
                             "\n✓ {} ({}) in {}",
                             scenario.name, scenario.covers, run.language
                         );
-                        outcome.log.iter().for_each(|line| println!("    {line}"));
+                        print_log(outcome);
                     }
                 }
             }
@@ -110,12 +110,19 @@ fn print_failure(scenario: &Scenario, language: &str, outcome: &Outcome, failure
         println!("  ✗       (after the last step) {}", failure.reason);
     }
     println!("  log (times in seconds):");
-    outcome.log.iter().for_each(|line| println!("    {line}"));
+    print_log(outcome);
+}
+
+fn print_log(outcome: &Outcome) {
+    for line in &outcome.log {
+        println!("    {line}");
+    }
 }
 
 fn print_diff(one: &[String], other: &[String]) {
     for index in 0..one.len().max(other.len()) {
-        let (left, right) = (one.get(index), other.get(index));
+        let left = one.get(index);
+        let right = other.get(index);
         if left != right {
             let nothing = "(nothing)".to_owned();
             println!("  - {}", left.unwrap_or(&nothing));

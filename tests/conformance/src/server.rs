@@ -145,11 +145,9 @@ impl MockServer {
     }
 
     /// Reconfigures a node, including its existing connections.
-    pub(crate) fn configure(&mut self, node: usize, behaviour: Behaviour) -> io::Result<()> {
+    pub(crate) fn configure(&mut self, index: usize, behaviour: Behaviour) -> io::Result<()> {
         let open = behaviour.listener != ListenerMode::Closed;
-        let shared = self.shared.clone();
-        let node_number = node;
-        let node = &mut self.nodes[node];
+        let node = &mut self.nodes[index];
         *node.behaviour.lock().expect("mutex poisoned") = behaviour;
         if !open && let Some(listener) = node.listener.take() {
             // Wake the accept thread. The port stays reserved.
@@ -160,8 +158,10 @@ impl MockServer {
             listener.bind(&node.address.into())?;
             listener.listen(64)?;
             node.listener = Some(listener.clone());
+
             let behaviour = node.behaviour.clone();
-            thread::spawn(move || accept(node_number, &listener, behaviour, &shared));
+            let shared = self.shared.clone();
+            thread::spawn(move || accept(index, &listener, behaviour, &shared));
         }
         Ok(())
     }
@@ -284,7 +284,8 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
             node,
             connection: Some(connection),
         });
-        let (behaviour, shared) = (behaviour.clone(), shared.clone());
+        let behaviour = behaviour.clone();
+        let shared = shared.clone();
         thread::spawn(move || read(connection, &stream, &behaviour, &shared));
     }
 }
@@ -292,7 +293,8 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
 fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
     if let Err(error) = stream.handshake() {
         let _ = stream.tcp.shutdown(Shutdown::Both);
-        return shared.log_traffic(connection, "TLS handshake failed:", &error.to_string());
+        shared.log_traffic(connection, "TLS handshake failed:", &error.to_string());
+        return;
     }
     let mut pending = Vec::new();
     let mut chunk = [0; 4096];
@@ -301,22 +303,23 @@ fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared
         let length = match stream.read(&mut chunk) {
             Ok(0) => {
                 shared.log_traffic(connection, "closed by client", "");
-                return shared.emit(EventKind::Disconnected {
+                shared.emit(EventKind::Disconnected {
                     connection,
                     reset: false,
                 });
+                return;
             }
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(_) => {
                 shared.log_traffic(connection, "reset by client", "");
-                if behaviour.lock().expect("mutex poisoned").ignore_resets {
-                    return;
+                if !behaviour.lock().expect("mutex poisoned").ignore_resets {
+                    shared.emit(EventKind::Disconnected {
+                        connection,
+                        reset: true,
+                    });
                 }
-                return shared.emit(EventKind::Disconnected {
-                    connection,
-                    reset: true,
-                });
+                return;
             }
         };
         pending.extend_from_slice(&chunk[..length]);
@@ -324,22 +327,22 @@ fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared
             let line = String::from_utf8_lossy(&pending[..end]).into_owned();
             pending.drain(..=end);
             shared.log_traffic(connection, "<", &line);
-            let automatic = auto_reply(&behaviour.lock().expect("mutex poisoned"), &line, first);
-            match automatic {
-                None => shared.emit(EventKind::Line { connection, line }),
-                Some(reply) => {
-                    let refused = reply.as_ref().is_some_and(|reply| reply.starts_with("E "));
-                    if let Some(reply) = reply {
-                        shared.log_traffic(connection, "> (auto)", &reply);
-                        let _ = stream.write_all(format!("{reply}\n").as_bytes());
-                    }
-                    if first {
-                        shared.emit(EventKind::Hello { connection, line });
-                        if refused {
-                            let _ = stream.tcp.shutdown(Shutdown::Both);
-                            return;
-                        }
-                    }
+
+            let handling = handling(&behaviour.lock().expect("mutex poisoned"), &line, first);
+            let mut refused = false;
+            if let Handling::Reply(reply) = &handling {
+                refused = reply.starts_with("E ");
+                shared.log_traffic(connection, "> (auto)", reply);
+                let _ = stream.write_all(format!("{reply}\n").as_bytes());
+            }
+
+            if matches!(handling, Handling::Forward) {
+                shared.emit(EventKind::Line { connection, line });
+            } else if first {
+                shared.emit(EventKind::Hello { connection, line });
+                if refused {
+                    let _ = stream.tcp.shutdown(Shutdown::Both);
+                    return;
                 }
             }
             first = false;
@@ -347,38 +350,62 @@ fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared
     }
 }
 
-/// Returns the automatic reply, `Some(None)` to ignore the request, or `None` to forward it to the
-/// scenario.
-fn auto_reply(behaviour: &Behaviour, line: &str, first: bool) -> Option<Option<String>> {
+/// What the server does with a request.
+enum Handling {
+    /// Sends this reply, and hides the request from the scenario.
+    Reply(String),
+    /// Drops the request.
+    Ignore,
+    /// Leaves the request to the scenario.
+    Forward,
+}
+
+/// Decides how to handle a request. `first` is set for the first line of a connection.
+fn handling(behaviour: &Behaviour, line: &str, first: bool) -> Handling {
     if first && line.starts_with("H ") {
-        return behaviour.hello.clone().map(Some);
+        return behaviour
+            .hello
+            .clone()
+            .map_or(Handling::Forward, Handling::Reply);
     }
+
     let rules = &behaviour.auto_replies;
     let rule = rules.iter().find(|(opcode, _)| line.starts_with(*opcode));
     if rule.is_none() && (line == "P" || line.starts_with("P ")) {
-        return behaviour.pings.then(|| Some(line.to_owned()));
+        return if behaviour.pings {
+            Handling::Reply(line.to_owned())
+        } else {
+            Handling::Forward
+        };
     }
-    if behaviour.verifications
-        && let ["K", key, _, "0.001", tag] = line.split(' ').collect::<Vec<_>>()[..]
-    {
-        return Some(Some(format!("K {key} ok {tag}")));
-    }
-    let (_, rule) = rule?;
+
+    // A verification is a renewal for 1 ms.
     let fields: Vec<&str> = line.split(' ').collect();
-    let (opcode, key) = (fields[0], fields.get(1).unwrap_or(&"-"));
+    if behaviour.verifications
+        && let ["K", key, _, "0.001", tag] = fields[..]
+    {
+        return Handling::Reply(format!("K {key} ok {tag}"));
+    }
+
+    let Some((_, rule)) = rule else {
+        return Handling::Forward;
+    };
+    let opcode = fields[0];
+    let key = fields.get(1).unwrap_or(&"-");
     let tag = fields
         .last()
         .filter(|field| field.starts_with('#'))
         .unwrap_or(&"");
+
     let reply = match rule {
         AutoReply::Status(status) => format!("{opcode} {key} {status} {tag}"),
         AutoReply::Redirect(address) => format!("M {opcode} {key} {address} {tag}"),
         AutoReply::Error(code) => {
             format!("E {opcode} {key} {code} {tag} rejected by the mock server")
         }
-        AutoReply::Ignore => return Some(None),
+        AutoReply::Ignore => return Handling::Ignore,
     };
-    Some(Some(reply.trim_end().to_owned()))
+    Handling::Reply(reply.trim_end().to_owned())
 }
 
 fn reserve_unused_port() -> io::Result<(Socket, SocketAddr)> {

@@ -119,35 +119,12 @@ class Cluster:
     """
 
     def __init__(self, directory, start):
-        self.directory, self.spawn = directory, start
+        self.directory = directory
+        self.spawn = start
         self.pods = {}
         self.ips = {f"fairlock-{ordinal}": loopback() for ordinal in range(4)}
         self.mounts = {}
-        request = [
-            "openssl",
-            "req",
-            "-x509",
-            "-newkey",
-            "ec",
-            "-pkeyopt",
-            "ec_paramgen_curve:P-256",
-            "-noenc",
-        ]
-        succeed(*request, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt", cwd=directory)
-        names = ",".join(f"IP:{ip}" for ip in self.ips.values())
-        request += [
-            "-CA",
-            "ca.crt",
-            "-CAkey",
-            "ca.key",
-            "-addext",
-            "basicConstraints=critical,CA:FALSE",
-        ]
-        request += ["-addext", f"subjectAltName={names}"]
-        succeed(
-            *request, "-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt", cwd=directory
-        )
-        tls = {name: (directory / name).read_text() for name in ["ca.crt", "tls.crt", "tls.key"]}
+        tls = self.issue_certificates()
         self.secrets = {
             "fairlock": {
                 "secret": "s1\n",
@@ -162,6 +139,22 @@ class Cluster:
             "fairlock-ca": {"ca.crt": tls["ca.crt"]},
         }
 
+    def issue_certificates(self):
+        """Create an authority and one certificate for all pods. Return the TLS Secret's files."""
+        request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc".split()
+        authority = ["-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt"]
+        succeed(*request, *authority, cwd=self.directory)
+
+        names = ",".join(f"IP:{ip}" for ip in self.ips.values())
+        request += ["-CA", "ca.crt", "-CAkey", "ca.key"]
+        request += ["-addext", "basicConstraints=critical,CA:FALSE"]
+        request += ["-addext", f"subjectAltName={names}"]
+        node = ["-subj", "/CN=node", "-keyout", "tls.key", "-out", "tls.crt"]
+        succeed(*request, *node, cwd=self.directory)
+
+        files = ["ca.crt", "tls.crt", "tls.key"]
+        return {name: (self.directory / name).read_text() for name in files}
+
     def apply(self, values):
         """Follow the StatefulSet controller. Return the pods that were restarted."""
         self.resources = render(values)
@@ -174,17 +167,20 @@ class Cluster:
         for name in set(names) - set(self.pods):
             self.start(name)
         outdated = [name for name in names if self.pods[name].template != self.template]
-        for name in reversed(names) if outdated else []:
-            if name in outdated:
-                self.stop(name)
-                self.start(name)
-            self.wait_until_ready(name)
+        if outdated:
+            for name in reversed(names):
+                if name in outdated:
+                    self.stop(name)
+                    self.start(name)
+                self.wait_until_ready(name)
         return outdated
 
     def start(self, name):
         arguments, env = self.container(name, self.template["spec"])
-        pod = self.pods[name] = self.spawn(arguments, env)
-        pod.template, pod.env = self.template, env
+        pod = self.spawn(arguments, env)
+        pod.template = self.template
+        pod.env = env
+        self.pods[name] = pod
         pod.wait_until_listening()
 
     def stop(self, name):
@@ -197,11 +193,13 @@ class Cluster:
     def container(self, name, spec):
         """Return the arguments and the environment that the kubelet would give a container."""
         (container,) = spec["containers"]
+
+        # Maps the addresses and paths inside the pod to those on this machine.
         local = {"0.0.0.0": self.ips[name]}
         for (kind, service), item in self.resources.items():
-            if kind == "Service" and (
-                pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name")
-            ):
+            if kind != "Service":
+                continue
+            if pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name"):
                 assert item["spec"]["publishNotReadyAddresses"]
                 local[f"{service}.{NAMESPACE}.svc"] = self.ips[pod]
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
@@ -237,9 +235,9 @@ class Cluster:
                 case {"valueFrom": {"fieldRef": source}}:
                     value = {"metadata.name": name}[source["fieldPath"]]
             env[variable["name"]] = value
-        return [localize(expand(word)) for word in container["args"]], {
-            key: localize(env[key]) for key in env
-        }
+
+        arguments = [localize(expand(word)) for word in container["args"]]
+        return arguments, {key: localize(value) for key, value in env.items()}
 
     def update_secrets(self):
         """Write the Secret volumes as the kubelet does, by replacing the link `..data`."""
@@ -255,9 +253,8 @@ class Cluster:
 
     def address(self, name, port="fairlock"):
         ports = self.template["spec"]["containers"][0]["ports"]
-        return (
-            f"{self.ips[name]}:{next(one['containerPort'] for one in ports if one['name'] == port)}"
-        )
+        number = next(one["containerPort"] for one in ports if one["name"] == port)
+        return f"{self.ips[name]}:{number}"
 
     def probe(self, name, kind):
         get = self.template["spec"]["containers"][0][f"{kind}Probe"]["httpGet"]

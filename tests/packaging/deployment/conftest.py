@@ -62,7 +62,10 @@ def skip(reason):
 
 def require(program):
     """Return the path of a program, or skip the test if it is missing."""
-    return shutil.which(program) or skip(f"{program} not found")
+    path = shutil.which(program)
+    if path is None:
+        skip(f"{program} not found")
+    return path
 
 
 def loopback():
@@ -125,11 +128,12 @@ def wait_for_cluster(servers, env):
     def condition():
         done = run(BINARY, "status", "--json", env=env | {"FAIRLOCK_SERVERS": servers[0]})
         if done.returncode != 0:
-            return None
-        first = [node for node in json.loads(done.stdout)["nodes"] if node["server"] == servers[0]]
-        return (
-            first and first[0]["role"] == "active" and len(first[0]["standbys"]) == len(servers) - 1
-        )
+            return False
+
+        for node in json.loads(done.stdout)["nodes"]:
+            if node["server"] == servers[0]:
+                return node["role"] == "active" and len(node["standbys"]) == len(servers) - 1
+        return False
 
     wait_for(condition, "cluster formation")
 

@@ -131,7 +131,9 @@ impl Attempt {
         };
         // Permits that were held before this call were counted against its limit. Overlapping calls
         // can be admitted in any order, and the last one counted all the others.
-        let (mut earlier, mut all, mut highest) = (weight, weight, limit);
+        let mut earlier = weight;
+        let mut all = weight;
+        let mut highest = limit;
         for holder in holders {
             let Some((weight, limit)) = holder.mode.permits() else {
                 return false;
@@ -471,20 +473,23 @@ impl Checker<'_> {
             lease.valid_until <= lost
                 && self.outage(loser.client, renewed, lost) >= lease.duration / 2
         });
-        if loser
+        let lost_by_client = loser
             .lost
             .as_ref()
-            .is_some_and(|(_, reason)| reason != "taken")
-            || starved
-        {
-            starved.then_some("lost without service")
+            .is_some_and(|(_, reason)| reason != "taken");
+
+        if starved {
+            Some("lost without service")
+        } else if lost_by_client {
+            None
         } else if self.has_rival(loser, lost) {
             Some("lost to a rival")
         } else if self.left_behind(loser) {
             Some("lost with its node")
+        } else if self.has_unused_rival(loser, lost) {
+            Some("lost to an unused grant")
         } else {
-            self.has_unused_rival(loser, lost)
-                .then_some("lost to an unused grant")
+            None
         }
     }
 
@@ -552,59 +557,89 @@ impl Checker<'_> {
     /// Checks the rules that apply to each call in isolation.
     fn check_calls(&mut self) {
         for attempt in self.history {
-            let took = attempt.returned - attempt.invoked;
-            match &attempt.outcome {
-                Outcome::Granted(_) => self.report.grants += 1,
-                Outcome::NotAcquired => self.report.not_acquired += 1,
-                Outcome::Failed(_) if attempt.lost_at().is_some() => {}
-                Outcome::Failed(text) => {
-                    // These calls can end before the client reaches a new active node (Clients 6).
-                    let gave_up = match attempt.wait_ms {
-                        None => self.during_call(attempt).next().is_some(),
-                        Some(wait) => (1..=20).contains(&wait) && took >= wait * MILLISECOND,
-                    };
-                    let outage = self.outage(attempt.client, attempt.invoked, attempt.returned);
-                    let tolerated = (gave_up && text.contains("ConnectionFailed"))
-                        || (outage > 0 && is_unavailable(text));
-                    self.violation("acquire failed", tolerated, || {
-                        format!("{text}: {attempt:?}")
-                    });
-                }
-            }
-            if let Some(wait) = attempt.wait_ms.filter(|wait| *wait > 0) {
-                let wait = wait * MILLISECOND;
-                if attempt.outcome == Outcome::NotAcquired && took < wait {
-                    self.violation("early timeout", false, || format!("{attempt:?}"));
-                }
-                if took > wait + SECOND + SLACK {
-                    self.violation("late timeout", false, || format!("{attempt:?}"));
-                }
-            }
-            if let Some(release) = &attempt.release
-                && let Err(text) = &release.outcome
-            {
-                let outage = self.outage(attempt.client, release.invoked, release.returned);
-                self.violation("release failed", outage > 0 && is_unavailable(text), || {
+            self.check_outcome(attempt);
+            self.check_timeout(attempt);
+            self.check_release(attempt);
+            self.check_loss(attempt);
+        }
+    }
+
+    /// An acquire fails only because of a fault.
+    fn check_outcome(&mut self, attempt: &Attempt) {
+        match &attempt.outcome {
+            Outcome::Granted(_) => self.report.grants += 1,
+            Outcome::NotAcquired => self.report.not_acquired += 1,
+            // `check_loss` covers this failure.
+            Outcome::Failed(_) if attempt.lost_at().is_some() => {}
+            Outcome::Failed(text) => {
+                // These calls can end before the client reaches a new active node (Clients 6).
+                let took = attempt.returned - attempt.invoked;
+                let gave_up = match attempt.wait_ms {
+                    None => self.during_call(attempt).next().is_some(),
+                    Some(wait) => (1..=20).contains(&wait) && took >= wait * MILLISECOND,
+                };
+
+                let outage = self.outage(attempt.client, attempt.invoked, attempt.returned);
+                let tolerated = (gave_up && text.contains("ConnectionFailed"))
+                    || (outage > 0 && is_unavailable(text));
+                self.violation("acquire failed", tolerated, || {
                     format!("{text}: {attempt:?}")
                 });
             }
-            if let Some(lost) = attempt.lost_at() {
-                // A set has an entry for each key, and is lost with any of them.
-                let witness = self
-                    .history
-                    .iter()
-                    .filter(|key| key.client == attempt.client && key.invoked == attempt.invoked)
-                    .find_map(|key| self.witness(key, lost));
-                let rule = witness.unwrap_or("loss without a witness");
-                self.violation(rule, witness.is_some(), || format!("{attempt:?}"));
-            }
         }
+    }
+
+    /// A limited wait does not time out before its limit, and does not last much longer.
+    fn check_timeout(&mut self, attempt: &Attempt) {
+        let Some(wait_ms @ 1..) = attempt.wait_ms else {
+            return;
+        };
+        let wait = wait_ms * MILLISECOND;
+        let took = attempt.returned - attempt.invoked;
+
+        if attempt.outcome == Outcome::NotAcquired && took < wait {
+            self.violation("early timeout", false, || format!("{attempt:?}"));
+        }
+        if took > wait + SECOND + SLACK {
+            self.violation("late timeout", false, || format!("{attempt:?}"));
+        }
+    }
+
+    /// A release fails only during an outage.
+    fn check_release(&mut self, attempt: &Attempt) {
+        if let Some(release) = &attempt.release
+            && let Err(text) = &release.outcome
+        {
+            let outage = self.outage(attempt.client, release.invoked, release.returned);
+            let tolerated = outage > 0 && is_unavailable(text);
+            self.violation("release failed", tolerated, || {
+                format!("{text}: {attempt:?}")
+            });
+        }
+    }
+
+    /// Every lost lock has a witness.
+    fn check_loss(&mut self, attempt: &Attempt) {
+        let Some(lost) = attempt.lost_at() else {
+            return;
+        };
+
+        // A set has an entry for each key, and is lost with any of them.
+        let witness = self
+            .history
+            .iter()
+            .filter(|key| key.client == attempt.client && key.invoked == attempt.invoked)
+            .find_map(|key| self.witness(key, lost));
+        let rule = witness.unwrap_or("loss without a witness");
+        self.violation(rule, witness.is_some(), || format!("{attempt:?}"));
     }
 
     fn check_unique_tokens(&mut self) {
         let mut seen = HashSet::new();
         for attempt in self.history {
-            if attempt.token().is_some_and(|token| !seen.insert(token)) {
+            if let Some(token) = attempt.token()
+                && !seen.insert(token)
+            {
                 self.violation("duplicate token", false, || format!("{attempt:?}"));
             }
         }
@@ -656,7 +691,9 @@ impl Checker<'_> {
     fn check_counter(&mut self, grants: &[&Attempt]) {
         let mut seen = HashSet::new();
         for grant in grants {
-            if grant.wrote.is_some_and(|value| !seen.insert(value)) {
+            if let Some(value) = grant.wrote
+                && !seen.insert(value)
+            {
                 self.violation("lost update", false, || format!("{grant:?}"));
             }
         }
@@ -700,7 +737,8 @@ impl Checker<'_> {
         for queue in clients.values_mut() {
             queue.sort_by_key(|attempt| attempt.invoked);
             for pair in queue.windows(2) {
-                let (first, second) = (pair[0], pair[1]);
+                let first = pair[0];
+                let second = pair[1];
                 let follows = first.sent.is_some_and(|sent| sent <= second.invoked);
                 if follows && first.token() > second.token() {
                     let faults = self.during(first.client, first.invoked, second.invoked);

@@ -46,7 +46,9 @@ impl Recorder {
 
     /// Waits for `count` more grants.
     pub fn wait_for_grants(&self, count: usize) {
-        let (started, before) = (Instant::now(), self.grants());
+        let started = Instant::now();
+        let before = self.grants();
+
         while self.grants() < before + count {
             assert!(
                 started.elapsed() < LOAD_TIMEOUT,
@@ -59,7 +61,8 @@ impl Recorder {
     /// Waits until `clients` clients have each received `count` more grants. Use this between
     /// restarts, so that a client in reconnect backoff does not miss the server's entire uptime.
     pub fn wait_for_grants_per_client(&self, clients: usize, count: usize) {
-        let (started, before) = (Instant::now(), self.grants_per_client());
+        let started = Instant::now();
+        let before = self.grants_per_client();
         let count_for = |grants: &BTreeMap<u64, usize>, client: u64| {
             grants.get(&client).copied().unwrap_or_default()
         };
@@ -215,7 +218,9 @@ impl Worker {
                 2..=4 => Some(20_000),
                 _ => Some(0),
             };
-            let attempt = self.acquire_and_release(key, wait_ms, kind < 5);
+            let keep_alive = kind < 5;
+
+            let attempt = self.acquire_and_release(key, wait_ms, keep_alive);
             self.recorder.add(attempt);
             std::thread::sleep(Duration::from_micros(self.rng.u64(..2000)));
         }
@@ -357,14 +362,17 @@ impl Waiter {
         attempt.complete(outcome(&result));
         // Zero if the callback ran before `submit` returned.
         attempt.sent = Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0);
-        let (recorder, pending) = (self.recorder, self.pending);
+        let Waiter {
+            recorder, pending, ..
+        } = self;
         let finish = move |attempt| {
             recorder.add(attempt);
             *pending.0.lock().expect("mutex is not poisoned") -= 1;
             pending.1.notify_all();
         };
         let Ok(Some(lock)) = result else {
-            return finish(attempt);
+            finish(attempt);
+            return;
         };
         let invoked = now();
         lock.release().submit(move |outcome| {

@@ -54,8 +54,10 @@ impl Network {
     }
 
     fn add_host(&self, index: usize) {
-        let (bridge, namespace) = (&self.name, self.namespace(index));
-        let (outer, inner) = (format!("{namespace}a"), format!("{namespace}b"));
+        let bridge = &self.name;
+        let namespace = self.namespace(index);
+        let outer = format!("{namespace}a");
+        let inner = format!("{namespace}b");
         let address = self.ip(Host::Node(index));
         for step in [
             format!("netns add {namespace}"),

@@ -77,7 +77,8 @@ impl Authority {
 
     /// Writes a new key and its certificate chain.
     pub fn issue(&self, options: CertOptions, certificate: &Path, key: &Path) {
-        let own = KeyPair::generate().unwrap();
+        let key_pair = KeyPair::generate().unwrap();
+
         let mut params = CertificateParams::new(options.names).unwrap();
         params.extended_key_usages = options.purposes;
         if options.expired {
@@ -88,9 +89,9 @@ impl Authority {
         } else {
             params.not_after = date_time_ymd(options.expiry_year, 1, 1);
         }
-        let signed = params.signed_by(&own, &self.issuer).unwrap();
+        let signed = params.signed_by(&key_pair, &self.issuer).unwrap();
         fs::write(certificate, signed.pem() + &self.intermediates).unwrap();
-        fs::write(key, own.serialize_pem()).unwrap();
+        fs::write(key, key_pair.serialize_pem()).unwrap();
     }
 }
 
@@ -118,7 +119,8 @@ pub fn write_rsa(bits: u32, certificate: &Path, key: &Path) {
 /// name), all signed by `ca.pem`, and for `stranger`, signed by `other-ca.pem`.
 pub fn write_all(dir: &Path) {
     let file = |name: &str| dir.join(name);
-    let [ca, other] = [Authority::new("test ca"), Authority::new("other ca")];
+    let ca = Authority::new("test ca");
+    let other = Authority::new("other ca");
     ca.write(&file("ca.pem"));
     other.write(&file("other-ca.pem"));
     let issue = |authority: &Authority, name: &str, options: CertOptions| {

@@ -4,7 +4,7 @@ use crate::{
     Node, RawClient, TempDir, binary, clean_command, field, free_address, serve, wait_for,
 };
 use rustix::process::Signal;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -53,6 +53,7 @@ impl Cluster {
         prefix: impl Fn(usize) -> Vec<String> + Send + Sync + 'static,
     ) -> Cluster {
         let mut arguments = Vec::from_iter(arguments.iter().map(|text| (*text).to_owned()));
+
         // Tests restart nodes whose peers stay down, and the default would outlast their timeouts.
         let option = "--discovery-timeout";
         if !arguments.iter().any(|text| text.starts_with(option)) {
@@ -134,8 +135,8 @@ impl Cluster {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.log_file(index));
-        let log: File = log.expect("create log file");
+            .open(self.log_file(index))
+            .expect("create log file");
         command.stderr(Stdio::from(log));
         self.nodes[index] = Some(Node::spawn(command));
     }

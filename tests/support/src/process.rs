@@ -6,7 +6,7 @@ use rustix::process::{
 };
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
@@ -80,20 +80,20 @@ pub fn outcome(command: Command) -> Outcome {
 /// A child process that is killed on drop. A failed test prints its unread standard error.
 pub struct Process {
     child: Child,
-    lines: Option<Lines>,
-    errors: Option<Lines>,
+    stdout: Option<Lines>,
+    stderr: Option<Lines>,
 }
 
 impl Process {
     /// Spawns `command`, and collects the output that it pipes.
     pub fn start(mut command: Command) -> Process {
         let mut child = command.spawn().expect("spawn");
-        let lines = child.stdout.take().map(lines_of);
-        let errors = child.stderr.take().map(lines_of);
+        let stdout = child.stdout.take().map(lines_of);
+        let stderr = child.stderr.take().map(lines_of);
         Process {
             child,
-            lines,
-            errors,
+            stdout,
+            stderr,
         }
     }
 
@@ -133,7 +133,7 @@ impl Process {
 
     /// The next line of standard output.
     pub fn line(&mut self) -> String {
-        let lines = self.lines.as_ref().expect("piped stdout");
+        let lines = self.stdout.as_ref().expect("piped stdout");
         lines
             .next(Instant::now() + TIMEOUT)
             .expect("a line of output")
@@ -141,11 +141,11 @@ impl Process {
 
     /// Returns the next line of stderr that contains `needle`.
     pub fn wait_for_stderr(&mut self, needle: &str) -> String {
-        let errors = self.errors.as_ref().expect("piped stderr");
-        let end = Instant::now() + TIMEOUT;
+        let lines = self.stderr.as_ref().expect("piped stderr");
+        let deadline = Instant::now() + TIMEOUT;
         let mut seen = String::new();
         loop {
-            match errors.next(end) {
+            match lines.next(deadline) {
                 Some(line) if line.contains(needle) => return line,
                 Some(line) => seen = seen + &line + "\n",
                 None => panic!("{needle:?} not found in stderr: {seen}"),
@@ -171,8 +171,8 @@ impl Process {
         let rest = |lines: Option<Lines>| lines.map_or_else(String::new, |one| one.rest(TIMEOUT));
         Outcome {
             code: code(status),
-            out: rest(self.lines.take()),
-            err: rest(self.errors.take()),
+            out: rest(self.stdout.take()),
+            err: rest(self.stderr.take()),
         }
     }
 
@@ -231,6 +231,8 @@ impl Process {
         let stat = self.proc("stat");
         let (_, fields) = stat.rsplit_once(')').expect("command name in parentheses");
         let fields: Vec<&str> = fields.split_whitespace().collect();
+        // Fields 14 and 15 of proc_pid_stat(5) are `utime` and `stime`, in ticks of 10 ms.
+        // `fields` starts at field 3.
         [11, 12].map(|index| {
             let ticks: u64 = fields[index].parse().expect("a number");
             Duration::from_millis(ticks * 10)
@@ -247,9 +249,11 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        if let Some(errors) = self.errors.as_ref().filter(|_| std::thread::panicking()) {
+        if std::thread::panicking()
+            && let Some(stderr) = &self.stderr
+        {
             // A descendant may keep the pipe open, so do not wait for its end.
-            eprint!("{}", errors.rest(Duration::from_millis(100)));
+            eprint!("{}", stderr.rest(Duration::from_millis(100)));
         }
     }
 }
@@ -291,7 +295,6 @@ fn lines_of(stream: impl Read + Send + 'static) -> Lines {
 }
 
 fn code(status: ExitStatus) -> i32 {
-    use std::os::unix::process::ExitStatusExt;
     status
         .code()
         .unwrap_or_else(|| -status.signal().expect("exit code or signal"))
@@ -308,11 +311,11 @@ pub fn pid(number: u32) -> Pid {
 /// Whether the process exists and is not a zombie.
 pub fn is_alive(process: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero()));
-    let state = stat.ok().and_then(|stat| {
+    let is_dead = stat.ok().and_then(|stat| {
         stat.rsplit_once(") ")
             .map(|(_, rest)| rest.starts_with(['Z', 'X']))
     });
-    test_kill_process(process).is_ok() && state == Some(false)
+    test_kill_process(process).is_ok() && is_dead == Some(false)
 }
 
 /// Whether every thread of the process has stopped.

@@ -11,8 +11,8 @@ pub fn skip(reason: &str) {
             .create(true)
             .append(true)
             .open(path);
-        let written = file.and_then(|mut file| file.write_all(format!("{reason}\n").as_bytes()));
-        written.expect("record the skipped test");
+        file.and_then(|mut file| file.write_all(format!("{reason}\n").as_bytes()))
+            .expect("record the skipped test");
     }
 }
 

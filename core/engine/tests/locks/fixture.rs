@@ -35,14 +35,15 @@ pub(crate) fn setup_with<const N: usize>(
 ) -> (Fixture, [ConnectionId; N]) {
     let mut config = EngineConfig::default();
     configure(&mut config);
-    let mut f = Fixture {
+    let mut fixture = Fixture {
         engine: Engine::new(config, 1),
         now: Time(86_400_000_000),
     };
     // A restart at this instant would extend the grants that tests merge.
-    f.promote(Leases::Exact);
-    let connections = std::array::from_fn(|index| f.connect(index as u8 + 1));
-    (f, connections)
+    fixture.promote(Leases::Exact);
+
+    let connections = std::array::from_fn(|index| fixture.connect(index as u8 + 1));
+    (fixture, connections)
 }
 
 impl Fixture {
@@ -77,7 +78,8 @@ impl Fixture {
 
     pub(crate) fn connect(&mut self, client: u8) -> ConnectionId {
         let connection = self.engine.connect(&format!("host:{client}"));
-        let (id, name) = (ClientId([client; 16]), NameRef::parse(b"worker").unwrap());
+        let id = ClientId([client; 16]);
+        let name = NameRef::parse(b"worker").unwrap();
         assert!(self.engine.hello(connection, Some(id), login(client), name));
         connection
     }

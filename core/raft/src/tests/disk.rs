@@ -23,7 +23,8 @@ struct Inode {
 
 impl Inode {
     fn after_power_loss(&self, rng: &mut Rng) -> Vec<u8> {
-        let (start, mut data) = (self.synced.len(), self.data.clone());
+        let start = self.synced.len();
+        let mut data = self.data.clone();
         match rng.u8(..4) {
             0 => data.clone_from(&self.synced),
             1 => data.truncate(rng.usize(start..=data.len())),
@@ -148,7 +149,10 @@ impl RaftDisk for MemoryDisk {
             });
             Ok(state.inodes.len() - 1)
         })?;
-        Ok(Box::new(MemoryFile(self.clone(), inode)))
+        Ok(Box::new(MemoryFile {
+            disk: self.clone(),
+            inode,
+        }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -160,7 +164,10 @@ impl RaftDisk for MemoryDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.execute(|state| Ok(state.names.remove(name))).map(drop)
+        self.execute(|state| {
+            state.names.remove(name);
+            Ok(())
+        })
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -182,29 +189,33 @@ impl RaftDisk for MemoryDisk {
     }
 }
 
-struct MemoryFile(MemoryDisk, usize);
+struct MemoryFile {
+    disk: MemoryDisk,
+    inode: usize,
+}
 
 impl File for MemoryFile {
     /// Takes two operations, so that a process can be killed in the middle of a write.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        bytes.chunks(bytes.len() / 2 + 1).try_for_each(|half| {
-            self.0.execute(|state| {
-                state.inodes[self.1].data.extend_from_slice(half);
+        for half in bytes.chunks(bytes.len() / 2 + 1) {
+            self.disk.execute(|state| {
+                state.inodes[self.inode].data.extend_from_slice(half);
                 Ok(())
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
     fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.execute(|state| {
-            state.inodes[self.1].data.copy_from_slice(bytes);
+        self.disk.execute(|state| {
+            state.inodes[self.inode].data.copy_from_slice(bytes);
             Ok(())
         })
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.0.execute(|state| {
-            let inode = &mut state.inodes[self.1];
+        self.disk.execute(|state| {
+            let inode = &mut state.inodes[self.inode];
             let failing = state.failing_file;
             if failing.is_some_and(|name| inode.name.starts_with(name)) {
                 return Err(io::Error::other("disk is full"));

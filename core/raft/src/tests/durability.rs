@@ -27,7 +27,8 @@ pub(super) struct Durable {
 
 impl Durable {
     pub(super) fn read(disk: &MemoryDisk) -> io::Result<Self> {
-        let (files, mut log) = (Files::new(disk.synced_copy()), LogContents::default());
+        let files = Files::new(disk.synced_copy());
+        let mut log = LogContents::default();
         files.read_log(None, |write| log.apply(write))?;
         let snapshot = RecoveredMachine::read(&files, &log)?.snapshot;
         let snapshot = snapshot.and_then(|(_, snapshot)| snapshot.meta.last_log_id);

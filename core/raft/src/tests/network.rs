@@ -23,11 +23,15 @@ fn connection(stream: DuplexStream) -> PeerConnection {
 /// Sends a request over a link that carries 1 kB/s, and that stalls after `limit` bytes.
 async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
     // As with a real socket, the sender's write completes long before the data arrives.
-    let ((client, near), (far, server)) = (duplex(1 << 20), duplex(1 << 20));
-    let ((near_in, mut near_out), (mut far_in, mut far_out)) = (split(near), split(far));
+    let (client, near) = duplex(1 << 20);
+    let (far, server) = duplex(1 << 20);
+    let (near_in, mut near_out) = split(near);
+    let (mut far_in, mut far_out) = split(far);
+
     tokio::spawn(async move { copy(&mut far_in, &mut near_out).await });
     tokio::spawn(async move {
-        let (mut input, mut buffer) = (near_in.take(limit), [0; 1000]);
+        let mut input = near_in.take(limit);
+        let mut buffer = [0; 1000];
         while let Ok(len @ 1..) = input.read(&mut buffer).await {
             sleep(Duration::from_secs(1)).await;
             far_out.write_all(&buffer[..len]).await.unwrap();

@@ -10,7 +10,7 @@ use crate::*;
 use bytes::Bytes;
 use fairlock_engine::cluster::{ChangeError, HandoffError};
 use fairlock_engine::raft::{MembershipChange, RaftEvent, RaftRequest, RaftStatus};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -63,14 +63,14 @@ impl Digest {
 
 #[derive(Default)]
 pub(super) struct Network {
-    listeners: std::collections::BTreeMap<usize, (mpsc::Sender<Connecting>, Arc<MemoryDisk>)>,
+    listeners: BTreeMap<usize, (mpsc::Sender<Connecting>, Arc<MemoryDisk>)>,
     /// The directions in which bytes are held back.
     pub(super) cut: BTreeSet<(usize, usize)>,
     /// Selects the packets of node 0 that are held back, with the rest of their connection.
     pub(super) filter: Option<fn(Packet) -> bool>,
     pub(super) chunks_sent: usize,
     /// How long it takes each node to open a connection.
-    pub(super) dial_times: std::collections::BTreeMap<usize, Duration>,
+    pub(super) dial_times: BTreeMap<usize, Duration>,
     digest: Digest,
     /// The first violation of the durability rule.
     violation: Arc<OnceLock<io::Error>>,
@@ -131,18 +131,23 @@ impl TestHost {
 
 impl Host for TestHost {
     fn connect(&self, address: &str) -> Connecting {
-        let (host, target) = (self.clone(), address.parse().unwrap());
+        let host = self.clone();
+        let target = address.parse().unwrap();
         Box::pin(async move {
             let dial_time = lock(&host.network).dial_times.get(&host.index).copied();
             if let Some(time) = dial_time {
                 sleep(time).await;
             }
-            let ((client, near), (far, server)) = (duplex(4096), duplex(4096));
+
+            let (client, near) = duplex(4096);
+            let (far, server) = duplex(4096);
             let sent = lock(&host.network).accept(target, server);
             sent.ok_or(io::ErrorKind::ConnectionRefused)?;
-            let (near, far) = (split(near), split(far));
-            tokio::spawn(host.clone().relay((host.index, target), near.0, far.1));
-            tokio::spawn(host.clone().relay((target, host.index), far.0, near.1));
+
+            let (near_in, near_out) = split(near);
+            let (far_in, far_out) = split(far);
+            tokio::spawn(host.clone().relay((host.index, target), near_in, far_out));
+            tokio::spawn(host.clone().relay((target, host.index), far_in, near_out));
             Ok(Box::pin(client) as Stream)
         })
     }
@@ -244,13 +249,17 @@ impl World {
             compaction_bytes: 5000,
             preempt_delay: Some(Duration::from_secs(2)),
         };
-        (0..size).for_each(|_| world.add_node());
+        for _ in 0..size {
+            world.add_node();
+        }
         world
     }
 
     pub(super) async fn running(size: usize, seed: u64) -> Self {
         let mut world = Self::new(size, seed);
-        (0..size).for_each(|index| world.start(index));
+        for index in 0..size {
+            world.start(index);
+        }
         world.settle(0, size).await;
         world
     }
@@ -289,22 +298,22 @@ impl World {
             latency: Duration::from_millis(self.rng.u64(10..50)),
             network: self.network.clone(),
         };
-        let (requests, events, inbound) = (
-            mpsc::unbounded_channel(),
-            mpsc::channel(64),
-            mpsc::channel(64),
-        );
+
+        let (requests_tx, requests_rx) = mpsc::unbounded_channel();
+        let (events_tx, events_rx) = mpsc::channel(64);
+        let (inbound_tx, inbound_rx) = mpsc::channel(64);
         lock(&self.network)
             .listeners
-            .insert(index, (inbound.0, node.files.clone()));
+            .insert(index, (inbound_tx, node.files.clone()));
         let channels = ReplicaChannels {
-            requests: requests.1,
-            events: events.0,
-            inbound: inbound.1,
+            requests: requests_rx,
+            events: events_tx,
+            inbound: inbound_rx,
         };
+
         node.process = Some(Process {
-            requests: requests.0,
-            events: events.1,
+            requests: requests_tx,
+            events: events_rx,
             task: spawn(config, storage.unwrap(), Arc::new(host), channels),
         });
     }
@@ -398,7 +407,8 @@ impl World {
     pub(super) async fn hand_off(&mut self, to: usize) -> Option<Result<(), HandoffError>> {
         let leader = self.leader().unwrap();
         let app = &self.nodes[leader].app;
-        let (epoch, target) = (app.epoch.unwrap(), app.status.members[to].id);
+        let epoch = app.epoch.unwrap();
+        let target = app.status.members[to].id;
         self.request(leader, RaftRequest::Handoff { epoch, target });
         self.until(|world| {
             let app = &world.nodes[leader].app;
@@ -473,9 +483,10 @@ impl Node {
 
     /// Handles events, and checks that all nodes see prefixes of one committed list.
     fn step(&mut self, committed: &mut Vec<u64>, digest: &mut Digest) {
-        let (Some(process), app) = (&mut self.process, &mut self.app) else {
+        let Some(process) = &mut self.process else {
             return;
         };
+        let app = &mut self.app;
         if app.stalled {
             return;
         }
@@ -488,7 +499,8 @@ impl Node {
             );
             match update {
                 Update::Reset(history) => {
-                    (app.list, app.resets) = (restore(&history), app.resets + 1)
+                    app.list = restore(&history);
+                    app.resets += 1;
                 }
                 Update::Apply(payloads) => apply(&mut app.list, &payloads),
                 Update::Event(event) => {
@@ -507,7 +519,10 @@ impl Node {
             app.barriers.clear();
         }
         let has_work = !app.idle || app.padding > 0 || app.freezing;
-        if let Some(epoch) = app.epoch.filter(|_| has_work && !app.proposing) {
+        if has_work
+            && !app.proposing
+            && let Some(epoch) = app.epoch
+        {
             app.proposing = true;
             let request = if app.freezing {
                 RaftRequest::Frozen { epoch }

@@ -79,7 +79,7 @@ impl Harness {
         let mut config = default_config(servers);
         configure(&mut config);
         let now = Timestamp(1_000 * SECOND);
-        let mut h = Harness {
+        let mut harness = Harness {
             session: Session::new(config, now),
             now,
             sockets: BTreeMap::new(),
@@ -90,22 +90,22 @@ impl Harness {
             resets: 0,
             finished: false,
         };
-        h.pump();
-        h
+        harness.pump();
+        harness
     }
 
     /// Creates a session with all connections established.
     fn connected(servers: &[&str]) -> Harness {
-        let mut h = Harness::new(servers);
-        h.accept_all();
-        h
+        let mut harness = Harness::new(servers);
+        harness.accept_all();
+        harness
     }
 
     /// Like `connected`, with `retry_for = 0`.
     fn impatient(servers: &[&str]) -> Harness {
-        let mut h = Harness::with(servers, |config| config.retry_for = Duration::ZERO);
-        h.accept_all();
-        h
+        let mut harness = Harness::with(servers, |config| config.retry_for = Duration::ZERO);
+        harness.accept_all();
+        harness
     }
 
     /// Collects the session's events and requests.
@@ -169,7 +169,9 @@ impl Harness {
             for slot in self.sockets.keys().copied().collect::<Vec<_>>() {
                 let lines = &mut self.sockets.get_mut(&slot).expect("open").lines;
                 let pings: Vec<_> = lines.extract_if(.., |line| line.starts_with('P')).collect();
-                pings.iter().for_each(|ping| self.reply(slot, ping));
+                for ping in &pings {
+                    self.reply(slot, ping);
+                }
             }
         }
     }

@@ -88,7 +88,8 @@ impl Model {
         for (key, lock) in &mut self.keys {
             for waiter in lock.queue.drain(..) {
                 if let Some(socket) = waiter.socket {
-                    let (key, tag) = (String::from_utf8_lossy(key), format_tag(waiter.tag));
+                    let key = String::from_utf8_lossy(key);
+                    let tag = format_tag(waiter.tag);
                     let reply = format!("E A {key} unavailable {tag} stopping\n");
                     self.replies.push((socket, reply));
                 }

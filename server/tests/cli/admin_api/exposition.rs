@@ -204,10 +204,11 @@ fn check_labels(labels: &str) {
             }
         }
         rest = &after[end.unwrap_or_else(|| panic!("{labels}")) + 1..];
-        match rest.strip_prefix(',') {
-            Some(more) => rest = more,
-            None => return assert_eq!(rest, "}", "{labels}"),
-        }
+        let Some(more) = rest.strip_prefix(',') else {
+            assert_eq!(rest, "}", "{labels}");
+            return;
+        };
+        rest = more;
     }
 }
 

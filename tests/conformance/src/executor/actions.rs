@@ -55,7 +55,7 @@ impl Executor<'_> {
         let role = setting("role", "active");
         let cluster = node.settings.get("cluster");
         let cluster = cluster.map_or_else(String::new, |id| format!(" cluster={id:0>16}"));
-        let hello = format!(
+        let accepting_hello = format!(
             "H 1 role={role} node={} active={} peers={} server=test{cluster}",
             self.expand_addresses(&own_address),
             setting("active", if role == "active" { &own_address } else { "-" }),
@@ -64,7 +64,7 @@ impl Executor<'_> {
         let hello = match node.settings.get("hello").map(String::as_str) {
             Some("manual") => None,
             Some(code) => Some(format!("E H - {code} rejected by the mock server")),
-            None => Some(hello),
+            None => Some(accepting_hello),
         };
         let is_manual = |key| {
             node.settings
@@ -163,9 +163,14 @@ impl Executor<'_> {
         ));
         let opened = Pattern::parse("open").expect("valid pattern");
         self.expect_result("c", &opened, Instant::now() + STEP_TIMEOUT)?;
-        if !wait {
-            return Ok(());
+        if wait {
+            self.wait_for_handshakes(&nodes)?;
         }
+        Ok(())
+    }
+
+    /// Waits until the client has connected to each of `nodes` that is up.
+    fn wait_for_handshakes(&mut self, nodes: &[&str]) -> Result<(), StepError> {
         let connections_per_node = if nodes.len() == 1 { 2 } else { 1 };
         let deadline = Instant::now() + STEP_TIMEOUT + self.slack;
         let missing = |this: &Self| {
@@ -222,7 +227,7 @@ impl Executor<'_> {
 
     pub(super) fn disconnect(&mut self, to: &Selector, mode: CloseMode) -> Result<(), StepError> {
         let connections = if to.is_wildcard() {
-            while self.recv_event(Instant::now())? {}
+            self.recv_ready_events()?;
             let mut all = self.candidates(to)?;
             all.retain(|index| !self.connections[*index].closed_by_server);
             all

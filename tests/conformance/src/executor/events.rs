@@ -67,6 +67,14 @@ impl Executor<'_> {
         Ok(true)
     }
 
+    /// Queues the events that have already arrived.
+    pub(super) fn recv_ready_events(&mut self) -> Result<(), StepError> {
+        while self.recv_event(Instant::now())? {}
+        Ok(())
+    }
+
+    /// Returns a connection's state. Events can mention connections out of order, so this also
+    /// creates the state of all those with a lower index.
     pub(super) fn connection_mut(&mut self, connection: usize) -> &mut ConnectionState {
         while self.connections.len() <= connection {
             self.connections.push(ConnectionState {

@@ -102,10 +102,10 @@ impl Executor<'_> {
     ) -> Result<Instant, StepError> {
         loop {
             if let Some((at, text)) = self.results.get_mut(op).and_then(VecDeque::pop_front) {
-                return match pattern.matches(&text, &mut self.bindings) {
-                    true => Ok(at),
-                    false => Err(Failed(format!("unexpected result: {text}"))),
-                };
+                if !pattern.matches(&text, &mut self.bindings) {
+                    return Err(Failed(format!("unexpected result: {text}")));
+                }
+                return Ok(at);
             }
             if !self.recv_event(deadline)? {
                 return Err(Failed(format!(
@@ -156,16 +156,15 @@ impl Executor<'_> {
     }
 
     pub(super) fn expect_accepted(&mut self, node: &str, count: usize) -> Result<(), StepError> {
-        while self.recv_event(Instant::now())? {}
-        let node = self.node(node)?;
-        match self.nodes[node].accepted {
-            actual if actual == count => {
-                self.trace
-                    .push(format!("{} accepted {count}", self.nodes[node].name));
-                Ok(())
-            }
-            actual => Err(Failed(format!("accepted {actual} connections"))),
+        self.recv_ready_events()?;
+
+        let node = &self.nodes[self.node(node)?];
+        if node.accepted != count {
+            return Err(Failed(format!("accepted {} connections", node.accepted)));
         }
+
+        self.trace.push(format!("{} accepted {count}", node.name));
+        Ok(())
     }
 
     pub(super) fn expect_quiet(&mut self, time: Duration) -> Result<(), StepError> {

@@ -15,6 +15,7 @@ use crate::pattern::Bindings;
 use crate::scenario::{Action, Scenario, Step, Window};
 use crate::server::{Event, MockServer};
 use crate::stream::Certificates;
+use StepError::{Failed, Late};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -72,8 +73,6 @@ enum StepError {
     Failed(String),
     Late(String),
 }
-
-use StepError::{Failed, Late};
 
 struct Executor<'a> {
     driver: &'a dyn Driver,
@@ -153,7 +152,8 @@ pub(crate) fn execute(
     if !driver.attach(run_id, sender) {
         executor.driver_exit = Some("before the run started".to_owned());
     }
-    let (mut failure, mut lagged) = (None, false);
+    let mut failure = None;
+    let mut lagged = false;
     for (index, step) in scenario.steps.iter().enumerate() {
         executor.server.log_line(&format!("-- {}", step.text));
         let due = executor.due(step);
@@ -203,7 +203,7 @@ impl Executor<'_> {
                 .ok_or_else(|| Failed(format!("unknown mark {mark}")))?,
         };
         let deadline = self.deadline(start, step.when);
-        let matched = match &step.action {
+        let (at, text) = match &step.action {
             Action::Mark { name } => {
                 self.marks.insert(name.clone(), self.last);
                 return Ok(());
@@ -261,7 +261,6 @@ impl Executor<'_> {
                 (at, format!("{node} connects"))
             }
         };
-        let (at, text) = matched;
         self.check_time(start, step.when, at)?;
         self.last = at;
         self.trace.push(text);
@@ -274,14 +273,14 @@ impl Executor<'_> {
             let mark = step.since.as_ref().and_then(|mark| self.marks.get(mark));
             return *mark.unwrap_or(&self.last) + window.from;
         }
-        Instant::now()
-            + match step.action {
-                Action::Quiet { time }
-                | Action::Sleep { time }
-                | Action::NoConnect { time, .. } => time,
-                Action::Open { wait: true, .. } => HANDSHAKE_DELAY,
-                _ => Duration::ZERO,
+        let duration = match step.action {
+            Action::Quiet { time } | Action::Sleep { time } | Action::NoConnect { time, .. } => {
+                time
             }
+            Action::Open { wait: true, .. } => HANDSHAKE_DELAY,
+            _ => Duration::ZERO,
+        };
+        Instant::now() + duration
     }
 
     /// Returns when to stop waiting for an expected event.

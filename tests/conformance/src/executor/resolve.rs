@@ -3,7 +3,6 @@
 use super::StepError::Failed;
 use super::{Executor, StepError};
 use crate::scenario::Selector;
-use std::time::Instant;
 
 /// A capitalized name is a variable, which stands for the first node that it matches.
 fn is_variable(name: &str) -> bool {
@@ -27,9 +26,12 @@ impl Executor<'_> {
         }
         let bound = |node: &usize| self.variables.values().any(|other| other == node);
         (0..self.nodes.len())
-            .filter(|node| match is_variable(name) {
-                true => !bound(node),
-                false => self.nodes[*node].name == name,
+            .filter(|node| {
+                if is_variable(name) {
+                    !bound(node)
+                } else {
+                    self.nodes[*node].name == name
+                }
             })
             .collect()
     }
@@ -54,11 +56,10 @@ impl Executor<'_> {
             Selector::Node { node } | Selector::Labelled { node, .. } => self.matching_nodes(node),
             Selector::All => (0..self.nodes.len()).collect(),
             Selector::Last => {
-                let last = self.last_connection;
-                return last.map_or_else(
-                    || Err(Failed("`last` used before any request".to_owned())),
-                    |last| Ok(vec![last]),
-                );
+                let Some(last) = self.last_connection else {
+                    return Err(Failed("`last` used before any request".to_owned()));
+                };
+                return Ok(vec![last]);
             }
         };
         let all = (0..self.connections.len())
@@ -77,24 +78,21 @@ impl Executor<'_> {
 
     /// Resolves `selector` to exactly one connection, binding its label if necessary.
     pub(super) fn resolve_connection(&mut self, selector: &Selector) -> Result<usize, StepError> {
-        while self.recv_event(Instant::now())? {}
+        self.recv_ready_events()?;
         if let Some(name) = selector.node() {
+            // Fail if the node is unknown or ambiguous.
             self.node(name)?;
         }
-        let open = |index: &usize| !self.connections[*index].closed_by_server;
-        let candidates = self.candidates(selector)?;
+
+        let mut candidates = self.candidates(selector)?;
         let named = |index: &&usize| self.connections[**index].label.is_some();
         if let Some(found) = candidates.iter().find(named) {
             return Ok(*found);
         }
-        match candidates
-            .into_iter()
-            .filter(open)
-            .collect::<Vec<_>>()
-            .as_slice()
-        {
+
+        candidates.retain(|index| !self.connections[*index].closed_by_server);
+        match candidates[..] {
             [found] => {
-                let found = *found;
                 self.bind(selector, found);
                 Ok(found)
             }

@@ -100,19 +100,21 @@ fn mark_cancellable(steps: &mut [Step]) {
 }
 
 fn step(line: usize, content: &str) -> Result<Step, String> {
-    let (when, since, rest) = match content.strip_prefix('+') {
-        Some(timed) => {
-            let (time, rest) = timed
-                .split_once(' ')
-                .ok_or("expected a step after the time window")?;
-            let (time, mark) = match time.split_once('@') {
-                Some((time, mark)) => (time, Some(mark.to_owned())),
-                None => (time, None),
-            };
-            (Some(window(time)?), mark, rest.trim_start())
+    let mut when = None;
+    let mut since = None;
+    let mut rest = content;
+    if let Some(timed) = content.strip_prefix('+') {
+        let (mut time, after) = timed
+            .split_once(' ')
+            .ok_or("expected a step after the time window")?;
+        if let Some((before, mark)) = time.split_once('@') {
+            time = before;
+            since = Some(mark.to_owned());
         }
-        None => (None, None, content),
-    };
+        when = Some(window(time)?);
+        rest = after.trim_start();
+    }
+
     let action = action(rest)?;
     let expects_event = matches!(
         action,
@@ -277,17 +279,12 @@ fn window(text: &str) -> Result<Window, String> {
 }
 
 fn time(text: &str) -> Result<Duration, String> {
+    let invalid = || format!("invalid duration: {text}");
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 0.001),
-        None => (
-            text.strip_suffix('s')
-                .ok_or_else(|| format!("invalid duration: {text}"))?,
-            1.0,
-        ),
+        None => (text.strip_suffix('s').ok_or_else(invalid)?, 1.0),
     };
-    let number: f64 = number
-        .parse()
-        .map_err(|_| format!("invalid duration: {text}"))?;
+    let number: f64 = number.parse().map_err(|_| invalid())?;
     Ok(Duration::from_secs_f64(number * unit))
 }
 

@@ -64,7 +64,9 @@ impl Harness {
     /// Returns an idle node that holds keys `0..keys`, all of them in its snapshot.
     fn with_keys(durability: Durability, keys: u32) -> Self {
         let mut harness = Self::new(config(durability));
-        (0..keys).for_each(|key| harness.toggle(key));
+        for key in 0..keys {
+            harness.toggle(key);
+        }
         harness.settle();
         harness
     }
@@ -79,7 +81,9 @@ impl Harness {
         harness.journal.persist_term(1);
         harness.settle();
         // Each entry takes more than 50 bytes.
-        (0..COMPACTION_BYTES as u32 / 50).for_each(|key| harness.toggle(key));
+        for key in 0..COMPACTION_BYTES as u32 / 50 {
+            harness.toggle(key);
+        }
         let append = harness.poll_job().unwrap();
         harness.submit(append);
         harness
@@ -111,7 +115,8 @@ impl Harness {
 
     /// Acquires the key if it is free, and releases it otherwise.
     fn toggle(&mut self, key: u32) {
-        let (now, key) = (self.now.time, format!("key-{key}"));
+        let now = self.now.time;
+        let key = format!("key-{key}");
         let key = KeyRef::parse(key.as_bytes()).unwrap();
         let connection = self.engine.connect("client");
         if let Some(token) = self.engine.table().inspect(now, key).map(|row| row.token) {
@@ -130,7 +135,9 @@ impl Harness {
         other.position.term = self.position.term;
         other.engine.demote();
         other.promote();
-        (0..keys).for_each(|key| other.toggle(key));
+        for key in 0..keys {
+            other.toggle(key);
+        }
         self.engine = other.engine;
         self.position = other.position;
         self.history

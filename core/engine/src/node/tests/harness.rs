@@ -85,7 +85,8 @@ impl Harness {
     }
 
     pub(super) fn connect_from(&mut self, remote: &str) -> SocketId {
-        let [remote, local] = [remote, "10.0.0.1:7420"].map(|text| text.parse().expect("address"));
+        let remote = remote.parse().expect("address");
+        let local = "10.0.0.1:7420".parse().expect("address");
         let socket = self.node.accept(self.now, remote, local).expect("accepted");
         self.sockets.entry(socket).or_default();
         self.input(Input::Connected(socket));
@@ -274,30 +275,44 @@ impl<const N: usize> Group<N> {
     }
 
     pub(super) fn run(&mut self, millis: u64) {
-        for from in (0..millis).flat_map(|_| 0..N) {
-            while let Some((socket, address)) = self.nodes[from].dials.pop() {
-                let to = ADDRESSES.iter().position(|a| *a == address).expect("peer");
-                if self.nodes[to].exit.is_none() {
-                    let (near, far) = ((from, socket), (to, self.nodes[to].connect()));
-                    self.links.extend([[near, far], [far, near]]);
-                    self.nodes[from].input(Input::Connected(socket));
-                }
+        for _ in 0..millis {
+            for node in 0..N {
+                self.complete_dials(node);
+                self.deliver_from(node);
+                self.nodes[node].advance(1);
             }
-            for &[(sender, near), (to, socket)] in &self.links {
-                if sender != from
-                    || self.blocked.contains(&(from, to))
-                    || self.nodes[to].socket(socket).closed
-                {
-                    continue;
-                }
-                let data = &self.nodes[from].take_sent(near);
-                if !data.is_empty() {
-                    self.nodes[to].input(Input::Received { socket, data });
-                } else if self.nodes[from].socket(near).closed {
-                    self.nodes[to].input(Input::Eof(socket));
-                }
+        }
+    }
+
+    /// Connects a node to the peers that it has dialed. A dial to an exited peer never completes.
+    fn complete_dials(&mut self, from: usize) {
+        while let Some((socket, address)) = self.nodes[from].dials.pop() {
+            let to = ADDRESSES.iter().position(|a| *a == address).expect("peer");
+            if self.nodes[to].exit.is_none() {
+                let near = (from, socket);
+                let far = (to, self.nodes[to].connect());
+                self.links.extend([[near, far], [far, near]]);
+                self.nodes[from].input(Input::Connected(socket));
             }
-            self.nodes[from].advance(1);
+        }
+    }
+
+    /// Passes the bytes that a node has sent, or the end of its stream, to its peers.
+    fn deliver_from(&mut self, from: usize) {
+        for &[(sender, near), (to, socket)] in &self.links {
+            if sender != from
+                || self.blocked.contains(&(from, to))
+                || self.nodes[to].socket(socket).closed
+            {
+                continue;
+            }
+
+            let data = &self.nodes[from].take_sent(near);
+            if !data.is_empty() {
+                self.nodes[to].input(Input::Received { socket, data });
+            } else if self.nodes[from].socket(near).closed {
+                self.nodes[to].input(Input::Eof(socket));
+            }
         }
     }
 }

@@ -53,14 +53,20 @@ impl State {
                 self.progress.insert(worker, started);
                 None
             }
-            Message::Read { token } => (token >= self.highest_token).then(|| {
+            Message::Read { token } => {
+                if token < self.highest_token {
+                    return None;
+                }
                 self.highest_token = token;
-                self.counter
-            }),
-            Message::Write { token, value } => (token == self.highest_token).then(|| {
+                Some(self.counter)
+            }
+            Message::Write { token, value } => {
+                if token != self.highest_token {
+                    return None;
+                }
                 self.counter = value;
-                value
-            }),
+                Some(value)
+            }
         }
     }
 

@@ -41,7 +41,7 @@ impl Guest {
                     && !result.starts_with("lost ")
                 {
                     let caller = pending.lock().expect("not poisoned").remove(op);
-                    drop(caller.expect("a pending call").send(result.to_owned()));
+                    let _ = caller.expect("a pending call").send(result.to_owned());
                 }
             }
             // Fail the calls that will get no result.
@@ -84,7 +84,8 @@ impl Guest {
             Mode::Shared => " shared".to_owned(),
             Mode::Permit { weight, limit } => format!(" weight={weight} limit={limit}"),
         };
-        let (list, lease) = (keys.join(","), SHORT_LEASE.as_millis());
+        let list = keys.join(",");
+        let lease = SHORT_LEASE.as_millis();
         let arguments = format!("{list} lease={lease} keep_alive{mode}");
         let result = self.call(verb, &worker.to_string(), &arguments);
         if !result.starts_with("granted ") {

@@ -79,7 +79,8 @@ fn main() {
         exit(101);
     }));
     if let Some(index) = options.client {
-        return workload::run(index, options.seed, &options.guests);
+        workload::run(index, options.seed, &options.guests);
+        return;
     }
     if let Some(fault) = options.first.iter().find(|fault| fault.changes_members()) {
         assert!(

@@ -98,10 +98,9 @@ pub(crate) struct Nemesis {
 
 impl Nemesis {
     pub(crate) fn start(options: &Options) -> Nemesis {
-        let (size, is_raft) = (
-            usize::from(options.nodes),
-            options.mode == ClusterMode::Raft,
-        );
+        let size = usize::from(options.nodes);
+        let is_raft = options.mode == ClusterMode::Raft;
+
         let mut faults = Fault::value_variants().to_vec();
         faults.retain(|fault| options.faults.is_empty() || options.faults.contains(fault));
         faults.retain(|fault| is_raft || !fault.changes_members());
@@ -110,7 +109,9 @@ impl Nemesis {
         let network = Network::create(size + CLIENTS).expect("create the network");
         // `Cluster` would shorten the default timeout.
         let mut arguments = vec!["--insecure", "--discovery-timeout=30"];
-        arguments.extend(is_raft.then_some("--cluster-mode=raft"));
+        if is_raft {
+            arguments.push("--cluster-mode=raft");
+        }
         let cluster = Cluster::at(
             network.addresses()[..size].to_vec(),
             &arguments,
@@ -141,7 +142,9 @@ impl Nemesis {
 
     /// Injects the `first` faults, then random ones until `end`. Fails unless the system recovers.
     pub(crate) fn run(&mut self, first: &[Fault], end: Instant) -> Result<(), String> {
-        (0..self.size).for_each(|index| self.cluster.start_node(index));
+        for index in 0..self.size {
+            self.cluster.start_node(index);
+        }
         let started = self.converge().and_then(|()| self.wait_for_progress());
         self.windows
             .push(FaultWindow::new(Effect::Outage, 0, now()));
@@ -234,8 +237,11 @@ impl Nemesis {
             self.log(&format!("repair host {host}"));
             if faults.iter().any(|fault| fault.is_partition()) {
                 self.network.heal_node(host);
-                if host < self.size && *first_healed.get_or_insert_with(now) + SECOND / 2 < now() {
-                    self.round.delay_merge();
+                if host < self.size {
+                    let first_healed = *first_healed.get_or_insert_with(now);
+                    if first_healed + SECOND / 2 < now() {
+                        self.round.delay_merge();
+                    }
                 }
             }
             if self.paused.remove(&host) {
@@ -271,7 +277,8 @@ impl Nemesis {
         self.log(&format!("{fault:?}: nodes {nodes:?}, active {active:?}"));
         *self.injected.entry(fault).or_default() += 1;
         match fault {
-            Fault::Kill | Fault::Stop => self.terminate(target, fault == Fault::Stop),
+            Fault::Kill => self.kill(target),
+            Fault::Stop => self.stop(target),
             Fault::Pause => {
                 self.cluster.node(target).pause();
                 self.paused.insert(target);
@@ -321,7 +328,7 @@ impl Nemesis {
                     ClusterMode::Raft => self.size / 2 + 1,
                 };
                 for node in &nodes[..self.size - survivors] {
-                    self.terminate(*node, false);
+                    self.kill(*node);
                 }
                 self.wait_for_progress()?;
             }
@@ -347,7 +354,9 @@ impl Nemesis {
         self.network.block_all(from, to);
         for &source in from {
             for &destination in to {
-                let (node, client) = (source.min(destination), source.max(destination));
+                // The nodes have the lower host numbers.
+                let node = source.min(destination);
+                let client = source.max(destination);
                 if node < self.size && client >= self.size {
                     self.cut_client(client - self.size, Some(node));
                 }
@@ -361,16 +370,23 @@ impl Nemesis {
         }
     }
 
-    fn terminate(&mut self, node: usize, graceful: bool) {
-        if !self.paused.remove(&node) && graceful {
-            self.log(&format!("stop node {node}"));
-            self.cluster.stop(node);
-            self.round.cut(None, Some(node));
-        } else {
-            self.log(&format!("kill node {node}"));
-            self.cluster.kill(node);
-            self.round.crash(node);
+    /// Stops a node gracefully. A paused node cannot handle the signal, so it is killed.
+    fn stop(&mut self, node: usize) {
+        if self.paused.contains(&node) {
+            self.kill(node);
+            return;
         }
+
+        self.log(&format!("stop node {node}"));
+        self.cluster.stop(node);
+        self.round.cut(None, Some(node));
+    }
+
+    fn kill(&mut self, node: usize) {
+        self.paused.remove(&node);
+        self.log(&format!("kill node {node}"));
+        self.cluster.kill(node);
+        self.round.crash(node);
     }
 
     fn restart(&mut self, nodes: &[usize]) {
@@ -378,7 +394,11 @@ impl Nemesis {
         let spread = [0, 1000][self.rng.usize(..2)];
         for node in nodes {
             if self.cluster.is_started(*node) {
-                self.terminate(*node, graceful);
+                if graceful {
+                    self.stop(*node);
+                } else {
+                    self.kill(*node);
+                }
             }
             self.sleep_up_to(spread);
         }
@@ -391,7 +411,7 @@ impl Nemesis {
     }
 
     fn replace_disk(&mut self, node: usize) {
-        self.terminate(node, false);
+        self.kill(node);
         std::fs::remove_dir_all(self.cluster.data_dir(node)).expect("remove the data directory");
         self.cluster.start_node(node);
     }
@@ -423,30 +443,40 @@ impl Nemesis {
         if let Some(node) = self.removed.take() {
             retry(|| self.change_member("add", node))?;
         }
+
         retry(|| {
             let statuses: Vec<String> = (0..self.size)
                 .filter_map(|node| self.request(node, "S"))
                 .collect();
-            let leads_all = |active: &String| {
-                let follows = |status: &&String| {
-                    field(status, "role") == "standby"
-                        && field(status, "active") == field(active, "node")
-                };
-                field(active, "role") == "active"
-                    && field(active, "standbys") != "-"
-                    && field(active, "standbys").split(',').count() == self.size - 1
-                    && statuses.iter().filter(follows).count() == self.size - 1
-                    && (self.mode == ClusterMode::Priority
-                        || field(active, "voters") == self.size.to_string())
-            };
-            if statuses.iter().any(leads_all) {
+            if statuses
+                .iter()
+                .any(|status| self.leads_all(status, &statuses))
+            {
                 Ok(())
             } else {
                 Err(format!("no convergence: {statuses:#?}"))
             }
         })?;
+
         self.log("converged");
         Ok(())
+    }
+
+    /// Returns whether the node with the status `active` has all other nodes as synced standbys.
+    fn leads_all(&self, active: &str, statuses: &[String]) -> bool {
+        if field(active, "role") != "active" {
+            return false;
+        }
+
+        let standbys = field(active, "standbys");
+        let follows = |status: &&String| {
+            field(status, "role") == "standby" && field(status, "active") == field(active, "node")
+        };
+        standbys != "-"
+            && standbys.split(',').count() == self.size - 1
+            && statuses.iter().filter(follows).count() == self.size - 1
+            && (self.mode == ClusterMode::Priority
+                || field(active, "voters") == self.size.to_string())
     }
 
     fn wait_for_progress(&self) -> Result<(), String> {
@@ -490,11 +520,17 @@ impl Nemesis {
     /// Returns `None` if the attempt proves nothing.
     fn disconnect_holder(&self) -> Option<Result<(), String>> {
         const DELAY: Duration = Duration::from_millis(200);
+
         let node = *self.active_nodes().first()?;
         let term = || Some(field(&self.request(node, "S")?, "term").to_owned());
-        let (term_before, key) = (term()?, format!("disconnected-{}", now()));
-        let (id, delay) = (now(), DELAY.as_secs_f64());
+        let term_before = term()?;
+
+        let key = format!("disconnected-{}", now());
+        let id = now();
+        let delay = DELAY.as_secs_f64();
         let lines = format!("H 1 id={id:032x}\nA {key} 600 0 release_after_disconnect={delay}");
+
+        // Each exchange closes its connection.
         let start = Instant::now();
         let held = self.exchange(node, &lines, RECOVERY_TIMEOUT);
         let disconnected_after = start.elapsed();
@@ -503,7 +539,9 @@ impl Nemesis {
         self.log(&format!(
             "holder {held:?} after {disconnected_after:?}, then {next:?} after {elapsed:?}"
         ));
-        let (held, next) = (held?, next?);
+
+        let held = held?;
+        let next = next?;
         if !held.starts_with("A ") {
             return None;
         }
@@ -584,8 +622,11 @@ impl Nemesis {
     /// Logs an event with both the history's clock and the time of day, which the nodes log.
     fn log(&self, event: &str) {
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let (seconds, millis) = (time.as_secs(), time.subsec_millis());
-        let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+        let hour = time.as_secs() / 3600 % 24;
+        let minute = time.as_secs() / 60 % 60;
+        let second = time.as_secs() % 60;
+        let millis = time.subsec_millis();
+
         let time = format!("{hour:02}:{minute:02}:{second:02}.{millis:03}");
         writeln!(&self.log, "{} {time} {event}", now()).expect("write the log");
     }

@@ -118,21 +118,17 @@ impl Round {
         if is_split {
             add(Effect::SplitBrain, None, replicated, converged);
         }
-        for cut in self.cuts.iter().filter(|_| !self.spares_clients()) {
-            if is_split && cut.from > self.start {
-                add(
-                    Effect::ChangedSides(cut.from),
-                    cut.client,
-                    replicated,
-                    converged,
-                );
-            } else if is_split {
-                add(
-                    Effect::LeftNode(cut.node),
-                    cut.client,
-                    replicated,
-                    converged,
-                );
+        if self.spares_clients() {
+            return windows;
+        }
+        for cut in &self.cuts {
+            if is_split {
+                let effect = if cut.from > self.start {
+                    Effect::ChangedSides(cut.from)
+                } else {
+                    Effect::LeftNode(cut.node)
+                };
+                add(effect, cut.client, replicated, converged);
             } else if cut.node.is_some() && (self.has_crash || is_combined) {
                 add(Effect::LeftNode(cut.node), None, replicated, cut.to);
             }

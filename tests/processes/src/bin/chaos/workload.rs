@@ -190,6 +190,7 @@ impl Worker {
         };
         let mut hold = Hold::new(attempt, request.block())?;
         hold.attempt.lease.as_mut()?.duration = reliable_for.as_nanos() as u64;
+
         let end = now() + self.rng.u64(..25 * SECOND);
         while now() < end && is_running() && hold.record_lease() {
             sleep(POLL_INTERVAL);
@@ -214,16 +215,18 @@ impl Worker {
         let waiters = [Mode::Exclusive, Mode::Shared].map(|mode| {
             let (mut attempt, request) = self.request(&[&key], mode);
             let sender = sender.clone();
-            let handle = request.submit(move |result| drop(sender.send((mode, result))));
+            let handle = request.submit(move |result| {
+                let _ = sender.send((mode, result));
+            });
             attempt.sent = Some(now());
             (attempt, handle)
         });
         drop(sender);
-        let [(writer, head), (reader, _)] = waiters;
+        let [(writer, writer_handle), (reader, _)] = waiters;
         holder.hold_for(2 * self.delay());
         let cancel = self.rng.bool();
         if cancel {
-            head.cancel();
+            writer_handle.cancel();
         } else {
             drop(holder);
         }
@@ -256,10 +259,8 @@ impl Worker {
             mode,
             ..Attempt::start(self.id, keys[0], Some(0))
         };
-        (
-            attempt,
-            request.lease(SHORT_LEASE).keep_alive().wait(Duration::MAX),
-        )
+        let request = request.lease(SHORT_LEASE).keep_alive().wait(Duration::MAX);
+        (attempt, request)
     }
 
     fn request_with_timeout(&mut self, key: &str) -> (Attempt, Acquire) {
@@ -351,8 +352,11 @@ impl Hold {
     /// Records how long the lease is valid (Leases 5), and returns whether the lock is held.
     fn record_lease(&mut self) -> bool {
         // Reading the clock first keeps the result conservative if the process is paused here.
-        let (at, remaining) = (now(), self.lock.remaining().as_nanos() as u64);
-        if let Some(lease) = self.attempt.lease.as_mut().filter(|_| remaining > 0) {
+        let at = now();
+        let remaining = self.lock.remaining().as_nanos() as u64;
+        if remaining > 0
+            && let Some(lease) = &mut self.attempt.lease
+        {
             lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
             lease.last_held = at;
         }

@@ -81,7 +81,8 @@ pub(super) fn check(root: &World, budget: Budget) {
         usize::MAX
     };
     let ordered = budget.reorderings.is_some();
-    let (mut visited, mut converging) = (HashSet::new(), HashSet::new());
+    let mut visited = HashSet::new();
+    let mut converging = HashSet::new();
     let mut unused = budget;
     let mut tree = SearchTree {
         root,
@@ -95,6 +96,7 @@ pub(super) fn check(root: &World, budget: Budget) {
         {
             tree.fail(state, &error);
         }
+        // Every ready step but the oldest overtakes another.
         let ready = ready
             .into_iter()
             .enumerate()
@@ -171,7 +173,8 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
         add(healthy, Step::Node(FailDisk, index));
         add(!healthy, Step::RepairDisk(index));
         for to in world.others(index) {
-            let (link, reverse) = (world.link(index, to), world.link(to, index));
+            let link = world.link(index, to);
+            let reverse = world.link(to, index);
             let connected = link.state.connection.or(reverse.state.connection).is_some();
             let has_message = matches!(link.packets.first(), Some((_, Packet::Election(_))));
             add(!link.state.blocked, Step::Link(Block, index, to));

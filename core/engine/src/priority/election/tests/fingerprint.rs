@@ -21,7 +21,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
     let last_rounds: Vec<u64> = (0..world.nodes.len()).map(last_round).collect();
     let mut order = Vec::new();
     for from in 0..world.nodes.len() {
-        let n = Normalizer {
+        let normalizer = Normalizer {
             now: world.now,
             timing: world.timing,
             own: id(from),
@@ -29,10 +29,10 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
         };
         let mut node = world.node(from).cloned();
         if let Some(node) = &mut node {
-            node.election.normalize(&n);
-            n.deadlines(&mut node.sync_retry);
-            n.ages(&mut node.paused_at, world.timing.failure_timeout);
-            n.ages(&mut node.rejected_at, world.timing.discovery_timeout);
+            node.election.normalize(&normalizer);
+            normalizer.deadlines(&mut node.sync_retry);
+            normalizer.ages(&mut node.paused_at, world.timing.failure_timeout);
+            normalizer.ages(&mut node.rejected_at, world.timing.discovery_timeout);
             for (sequence, _) in &mut node.writes {
                 order.push((std::mem::take(sequence), from, from));
             }
@@ -43,7 +43,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             (link.state, link.packets.len()).hash(&mut hasher);
             for &(sequence, mut packet) in &link.packets {
                 if let Packet::Election(message) = &mut packet {
-                    normalize_round(message, id(to), &n);
+                    normalize_round(message, id(to), &normalizer);
                 }
                 packet.hash(&mut hasher);
                 order.push((sequence, from, to));
@@ -85,7 +85,9 @@ impl Hasher for WordHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u8(*byte));
+        for &byte in bytes {
+            self.write_u8(byte);
+        }
     }
 
     #[inline]

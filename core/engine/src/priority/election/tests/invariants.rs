@@ -117,7 +117,10 @@ fn check_replica(before: &World, after: &World, new: &NewTerm) -> Result<(), Str
 fn check_not_rejected(after: &World, new: &NewTerm) -> Result<(), String> {
     let node = new.node;
     let rejected_at = after.node(node).and_then(|node| node.rejected_at);
-    if let Some(at) = rejected_at.filter(|_| after.journals && !new.replica.synced) {
+    if after.journals
+        && !new.replica.synced
+        && let Some(at) = rejected_at
+    {
         ensure!(
             after.now >= at.after(after.timing.discovery_timeout),
             "node {node} is promoted soon after a rejection"

@@ -32,20 +32,22 @@ impl Scenario {
 
     /// Node 0 is active, and the others are synced.
     pub(super) fn converged(size: usize) -> Self {
-        let mut s = Self::new(size);
-        (0..size).for_each(|node| s.node(Start, node));
-        s.run(3000);
-        assert!(s.world.has_converged(), "{}", s.world);
-        s
+        let mut scenario = Self::new(size);
+        for node in 0..size {
+            scenario.node(Start, node);
+        }
+        scenario.run(3000);
+        assert!(scenario.world.has_converged(), "{}", scenario.world);
+        scenario
     }
 
     /// Node 0 is isolated, and both it and node 1 are active.
     pub(super) fn split(size: usize) -> Self {
-        let mut s = Self::converged(size);
-        s.node(Isolate, 0);
-        s.run(3000);
-        assert_eq!(s.world.serving(), [0, 1]);
-        s
+        let mut scenario = Self::converged(size);
+        scenario.node(Isolate, 0);
+        scenario.run(3000);
+        assert_eq!(scenario.world.serving(), [0, 1]);
+        scenario
     }
 
     pub(super) fn step(&mut self, step: Step) {
