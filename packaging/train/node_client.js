@@ -18,10 +18,13 @@ async function work(client, key, rounds) {
 async function main() {
   const server = await Server.start({ listen: '127.0.0.1:0' })
   const client = new Client(server.address)
+
   await work(client, 'single', ROUNDS)
+
   // Two tasks contend for each key.
   const tasks = Array.from({ length: 64 }, (_, n) => work(client, `k:${n >> 1}`, ROUNDS / 16))
   await Promise.all(tasks)
+
   await client.close()
   await server.stop()
 }

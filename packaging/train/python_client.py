@@ -12,6 +12,7 @@ def work(client, key, rounds):
     for _ in range(rounds):
         with client.lock(key) as lock:
             assert lock.token
+
         lock = client.acquire(key, lease=30, wait=60)
         lock.renew()
         lock.release()
@@ -21,6 +22,7 @@ async def work_async(client, key, rounds):
     for _ in range(rounds):
         async with client.lock(key) as lock:
             assert lock.token
+
         lock = await client.acquire(key, lease=30, wait=60)
         await lock.renew()
         await lock.release()
@@ -29,6 +31,7 @@ async def work_async(client, key, rounds):
 async def train_asyncio(address):
     async with fairlock.AsyncClient(address) as client:
         await work_async(client, "single", ROUNDS)
+
         # Two tasks contend for each key.
         await asyncio.gather(*(work_async(client, f"k:{n // 2}", ROUNDS // 32) for n in range(64)))
 

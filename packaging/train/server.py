@@ -71,6 +71,7 @@ def cluster(addresses, mode):
     with contextlib.ExitStack() as stack:
         for address in addresses:
             stack.enter_context(node(address, "--node", address, *options))
+
         # In priority mode, another node can be active until the first one preempts it.
         candidates = addresses if mode == "raft" else addresses[:1]
         yield wait_for_active(candidates, standbys=len(addresses) - 1)
@@ -114,11 +115,14 @@ def use_every_mode(address, rounds):
     """Acquires, renews, inspects and releases locks, as a client library does."""
     with connect(address) as exchange:
         exchange([f"H 1 id={os.urandom(16).hex()} name=training"])
+
         for number in range(rounds):
             mode = MODES[number % len(MODES)]
             holders = 8 if "shared" in mode or "limit" in mode else 1
             ids = range(number * 64, number * 64 + 64)
             grants = exchange([f"A key:{n // holders} 30 0{mode} #{FIRST_TAG + n}" for n in ids])
+
+            # The fields of a grant are `A`, the key, the token and the tag.
             for request in ["K {1} {2} 30 {3}", "I {1} {3}", "R {1} {2} {3}"]:
                 exchange([request.format(*grant.split()) for grant in grants])
 
@@ -136,6 +140,7 @@ def train_tls_and_passwords():
     request = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=training"
     extensions = ["-addext=subjectAltName=IP:127.0.0.1", "-addext=basicConstraints=CA:FALSE"]
     subprocess.run(["openssl", *request.split(), *extensions], check=True, capture_output=True)
+
     password = os.urandom(16).hex()
     user = '[[user]]\nname = "u"\nkey_prefixes = [""]\n'
     Path("users").write_text(user + fairlock("hash-secret", input=password))
@@ -153,9 +158,11 @@ def train_cluster(mode):
     with cluster(addresses, mode) as address:
         bench(address, "--workload=single,connections,pipelined,hot-key")
         use_every_mode(address, 200)
+
         with connect(address) as exchange:
             for batch in range(100):
                 exchange([f"A held:{batch}:{number} 600 0" for number in range(500)])
+
     # The held locks are recovered from the journal, and sent to the standbys.
     with cluster(addresses, mode):
         pass

@@ -60,6 +60,7 @@ class Sandbox:
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             reserved.bind(("127.0.0.1", 0))
             self.ports[port] = reserved.getsockname()[1]
+
         (home / "fairlock").symlink_to(Path(os.environ["FAIRLOCK_BIN"]).resolve())
         self.env = {
             "HOME": str(home),

@@ -51,12 +51,15 @@ def pytest_generate_tests(metafunc):
     """Run a test with each worker if it uses `worker`, and on each database if it uses `db`."""
     marker = metafunc.definition.get_closest_marker("dialects")
     dialects = [name for name in ALL if not marker or DATABASES[name].dialect in marker.args]
+
+    # The arguments that the test parametrizes itself are left alone.
     own = set()
     for mark in metafunc.definition.iter_markers("parametrize"):
         names = mark.args[0]
         own.update(names.replace(",", " ").split() if isinstance(names, str) else names)
     if "dialect" not in metafunc.fixturenames or "dialect" in own:
         return
+
     if "language" in metafunc.fixturenames and "language" not in own:
         pairs = [(name, d) for name in WORKERS for d in WORKERS[name] if d in dialects]
         metafunc.parametrize(("language", "dialect"), pairs)
@@ -232,6 +235,7 @@ def workers(request, running, db, server):
 
     failures = request.session.testsfailed
     yield get
+
     # A failed test may leave a worker inside a transaction.
     if request.session.testsfailed > failures:
         for entry in used & running.keys():
@@ -256,6 +260,7 @@ def commit_gate(db):
 
     if db.dialect == "mysql":
         return lambda: gate("FLUSH TABLES WITH READ LOCK", "UNLOCK TABLES")
+
     if not db.sql("SELECT to_regproc('gate')"):
         db.sql("""
             CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql

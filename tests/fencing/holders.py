@@ -85,6 +85,7 @@ class Worker(Holder):
         self.process.stdin.write(f"{command}\n".encode())
         reply = self.receive()
         print(f"{command} -> {reply}")
+
         status, _, value = reply.partition(" ")
         if status == "stale":
             raise Stale(value)

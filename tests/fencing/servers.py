@@ -56,6 +56,7 @@ def start_nodes(cleanup, count):
             --ephemeral --peers {",".join(peers)} --node {peer} --listen {address}
             --advertise {address} --discovery-timeout 0.1 --failure-timeout 30 --log-level error
         """
+
         command = [os.environ["FAIRLOCK_BIN"], "serve", *options.split()]
         process = spawn(cleanup, command, stdout=subprocess.PIPE)
         assert "listening on" in process.stdout.readline()
@@ -96,6 +97,7 @@ class Database:
         self.admin = wait_for(self.connect, self.dialect, timeout=120, ignore=ERRORS)
         cleanup.callback(self.admin.close)
         self.sql = self.admin.sql
+
         self.sql(table_sql(self.dialect))
         self.sql("CREATE TABLE account (id integer PRIMARY KEY, balance integer NOT NULL)")
         self.sql("CREATE TABLE ledger (amount integer NOT NULL)")
@@ -125,8 +127,10 @@ class PostgreSQL(Database):
         user = "postgres" if IS_ROOT else None  # PostgreSQL refuses to run as root.
         shutil.chown(self.directory, user or os.geteuid())
         options = {"user": user, "cwd": self.directory, "stdout": subprocess.DEVNULL}
+
         initdb = "-D . --no-sync --auth=trust --username=postgres --encoding=UTF8 --no-locale"
         subprocess.run([programs / "initdb", *initdb.split()], check=True, **options)
+
         port = reserve_port(cleanup)
         self.url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
         settings = f"-D . -h 127.0.0.1 -p {port} -k {self.directory} --fsync={fsync}"
@@ -200,6 +204,7 @@ class MySQL(MariaDB):
         """
         command = [os.environ["FENCING_MYSQLD"], *settings.split()]
         subprocess.run([*command, "--initialize-insecure"], check=True)
+
         settings = f"""
             --socket={self.directory}/socket --bind-address=127.0.0.1 --port={self.port}
             --mysqlx=off --init-file={self.directory}/init.sql

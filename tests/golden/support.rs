@@ -52,6 +52,7 @@ pub(crate) fn directories(name: &str, create: impl FnOnce() -> Tree) -> Vec<Tree
             write(&directory.join(file), &bytes);
         }
     }
+
     let read = |version| {
         let mut tree = Tree::new();
         read_tree(&path(version, name), "", &mut tree);
@@ -109,6 +110,7 @@ impl Samples {
         if let Some(path) = path_to_create(name) {
             write(&path, (self.0.join("\n") + "\n").as_bytes());
         }
+
         for version in FORMATS.lowest..=FORMATS.highest {
             let path = path(version, name);
             let text =

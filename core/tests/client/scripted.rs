@@ -7,12 +7,15 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+/// Each request, with the connection on which to reply.
 type Lines = Receiver<(TcpStream, String)>;
 
+/// Starts a server that accepts every hello, and passes all other requests to the test.
 fn scripted() -> (SocketAddr, Lines) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (tx, lines) = channel();
+
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();

@@ -81,6 +81,7 @@ impl Cluster {
             settings.ephemeral = true;
         }
         configure(&mut settings);
+
         Server::builder().settings(settings).start_blocking()
     }
 

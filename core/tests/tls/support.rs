@@ -13,6 +13,7 @@ use std::time::Duration;
 
 type TlsStream = rustls::StreamOwned<rustls::ClientConnection, TcpStream>;
 
+/// A temporary directory with the files of [`certificates::write_all`].
 pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
 }
@@ -21,6 +22,7 @@ impl Fixture {
     pub(crate) fn new() -> Fixture {
         // The `ring` feature may be off. This fails if another test has installed the provider.
         let _ = CryptoProvider::clone(&provider()).install_default();
+
         let dir = TempDir::new("tls");
         certificates::write_all(dir.path());
         Fixture { dir }
@@ -34,6 +36,7 @@ impl Fixture {
             .tls(certificate, key)
     }
 
+    /// Returns the paths of a certificate and its key.
     pub(crate) fn identity(&self, name: &str) -> [std::path::PathBuf; 2] {
         [
             self.dir.join(&format!("{name}.pem")),
@@ -56,6 +59,7 @@ impl Fixture {
         self.options(server).build().unwrap()
     }
 
+    /// Completes a TLS handshake, trusting the authority in the file `ca`.
     pub(crate) fn peer(&self, server: &Server, ca: &str) -> std::io::Result<RawClient<TlsStream>> {
         let mut stream = self.dial(server, ca, None)?;
         while stream.conn.is_handshaking() {
@@ -89,6 +93,7 @@ impl Fixture {
             .with_single_cert(chain, key)
             .unwrap();
         let config = Arc::new(config);
+
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         std::thread::spawn(move || {
@@ -111,6 +116,7 @@ impl Fixture {
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(self.dir.join(ca)).unwrap();
         roots.add(ca).unwrap();
+
         let config = rustls::ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -119,6 +125,7 @@ impl Fixture {
             Some((chain, key)) => config.with_client_auth_cert(chain, key).unwrap(),
             None => config.with_no_client_auth(),
         };
+
         let name = ServerName::try_from("localhost").unwrap();
         let connection = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
         let socket = TcpStream::connect(server.address())?;
@@ -136,6 +143,7 @@ pub(crate) fn start(builder: ServerBuilder) -> Result<Server, ServerError> {
     builder.start_blocking()
 }
 
+/// Returns the error with which a client fails to connect.
 pub(crate) fn refused(client: ClientBuilder) -> Error {
     let client = client.retry_for(Duration::ZERO).build().unwrap();
     client.connected().block().unwrap_err()

@@ -39,6 +39,7 @@ pub(crate) struct DriverProcess {
 struct Shared {
     /// The event channel of each run. `None` after the process has exited.
     runs: Mutex<Option<HashMap<u64, Sender<Event>>>>,
+    /// Set when the driver prints `ready` or exits.
     ready: (Mutex<bool>, Condvar),
     stderr: Mutex<String>,
 }
@@ -54,16 +55,20 @@ impl DriverProcess {
         let input = child.stdin.take().expect("stdio is piped");
         let output = child.stdout.take().expect("stdio is piped");
         let stderr = child.stderr.take().expect("stdio is piped");
+
         let shared = Arc::new(Shared::default());
         *shared.runs.lock().expect("mutex poisoned") = Some(HashMap::new());
+
         let reader = shared.clone();
         let collector = thread::spawn(move || reader.collect_stderr(stderr));
         let reader = shared.clone();
         thread::spawn(move || {
             reader.route_results(BufReader::new(output));
+            // `notify_exit` reports the whole of stderr.
             let _ = collector.join();
             reader.notify_exit();
         });
+
         shared.wait_until_ready();
         Ok(DriverProcess {
             child: Mutex::new(child),
@@ -127,6 +132,7 @@ impl Shared {
         changed.notify_all();
     }
 
+    /// Forwards each line `RUN_ID OP TEXT` to its run, until the driver closes its stdout.
     fn route_results(&self, output: impl BufRead) {
         for line in output.lines().map_while(Result::ok) {
             let at = Instant::now();
@@ -134,6 +140,7 @@ impl Shared {
                 self.set_ready();
                 continue;
             }
+
             let runs = self.runs.lock().expect("mutex poisoned");
             let mut words = line.splitn(3, ' ');
             let run_id: Option<u64> = words.next().and_then(|word| word.parse().ok());
@@ -162,6 +169,7 @@ impl Shared {
     /// Sends the exited driver's stderr to every attached run.
     fn notify_exit(&self) {
         self.set_ready();
+
         let runs = self.runs.lock().expect("mutex poisoned").take();
         let reason = self.stderr.lock().expect("mutex poisoned").clone();
         for events in runs.into_iter().flat_map(HashMap::into_values) {

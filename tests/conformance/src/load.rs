@@ -30,6 +30,7 @@ impl LoadMonitor {
                 }
             }
         });
+
         monitor
     }
 

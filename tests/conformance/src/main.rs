@@ -107,23 +107,28 @@ fn main() -> ExitCode {
     }
 }
 
+/// Returns whether the scenarios passed.
 fn run(arguments: &Arguments) -> Result<bool, String> {
     let mut scenarios = read_scenarios(&arguments.directory)?;
     scenarios.retain(|scenario| {
         scenario.name.contains(&arguments.scenario) || scenario.covers.contains(&arguments.scenario)
     });
+
     if arguments.list {
         report::list(&scenarios);
         return Ok(true);
     }
+
     let languages: Vec<&str> = LANGUAGES
         .into_iter()
         .filter(|name| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name))
         .filter(|name| !arguments.without.iter().any(|without| without == name))
         .collect();
     let pool = DriverPool::new(arguments, &languages)?;
+
     let start = Instant::now();
     let mut runs = plan_runs(&scenarios, &languages);
+
     run_all(&mut runs, &pool, arguments.jobs);
     rerun_inconclusive(&mut runs, &pool);
 
@@ -170,6 +175,7 @@ fn rerun_inconclusive(runs: &mut [Run<'_>], pool: &DriverPool) {
                 run.execute(pool);
             }
         }
+
         if run
             .outcome
             .as_ref()
@@ -192,12 +198,14 @@ fn read_scenarios(directory: &Path) -> Result<Vec<Scenario>, String> {
             .is_some_and(|extension| extension == "scenario")
     });
     files.sort();
+
     let mut scenarios = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).map_err(with_context)?;
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         scenarios.extend(scenario::parse(&name, &text)?);
     }
+
     let mut names: Vec<&str> = scenarios
         .iter()
         .map(|scenario| scenario.name.as_str())
@@ -229,11 +237,13 @@ impl DriverPool {
             let words = command.lines().map(str::to_owned).collect();
             commands.insert(language.to_owned(), words);
         }
+
         if let Some(missing) = languages.iter().find(|name| !commands.contains_key(**name)) {
             return Err(format!(
                 "no driver for {missing}: build its binding, or skip it with --without {missing}"
             ));
         }
+
         Ok(DriverPool {
             commands,
             running: Mutex::default(),
@@ -260,6 +270,7 @@ impl DriverPool {
         }
     }
 
+    /// Returns the language's shared driver, or a new one if the scenario needs its own process.
     fn driver(&self, scenario: &Scenario, language: &str) -> Result<Arc<DriverProcess>, String> {
         let command = &self.commands[language];
         // Blocking Python calls are cancelled by SIGINT, which interrupts only the main thread.
@@ -267,18 +278,21 @@ impl DriverPool {
         if self.isolated || is_interrupted || scenario.needs_own_process() {
             return DriverProcess::start(command).map(Arc::new);
         }
+
         let mut running = self.running.lock().expect("mutex poisoned");
         if let Some(driver) = running.get(language)
             && driver.is_alive()
         {
             return Ok(driver.clone());
         }
+
         let driver = Arc::new(DriverProcess::start(command)?);
         running.insert(language.to_owned(), driver.clone());
         Ok(driver)
     }
 }
 
+/// Executes the runs in order, on `jobs` threads.
 fn run_all(runs: &mut [Run<'_>], pool: &DriverPool, jobs: usize) {
     let next = AtomicUsize::new(0);
     let slots: Vec<Mutex<&mut Run<'_>>> = runs.iter_mut().map(Mutex::new).collect();

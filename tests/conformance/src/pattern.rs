@@ -82,6 +82,7 @@ impl Pattern {
     }
 }
 
+/// A value to bind if the whole line matches.
 enum Capture {
     Tag {
         name: Option<String>,
@@ -115,6 +116,8 @@ impl Field {
                 let Some((number, actual)) = tag(word) else {
                     return false;
                 };
+
+                // A variable keeps its number, and no two variables share one.
                 let consistent = match bindings.tags.get(name) {
                     Some(known) => *known == number,
                     None => !bindings.tags.values().any(|other| *other == number),
@@ -124,6 +127,7 @@ impl Field {
                     number,
                     attempt: actual,
                 });
+
                 consistent && (*attempt == Attempt::Any || *attempt == Attempt::Number(actual))
             }
             Field::Id(prefix) => {
@@ -173,6 +177,7 @@ impl Bindings {
             }
             rest = &rest[end..];
         }
+
         out.push_str(rest);
         Ok(out)
     }
@@ -187,6 +192,7 @@ impl Bindings {
                 .clone()
                 .ok_or_else(|| "no tag has been matched yet".to_owned());
         }
+
         let (name, attempt) = name.split_once('.').unwrap_or((name, "0"));
         let number = self
             .tags
@@ -198,6 +204,7 @@ impl Bindings {
                 .parse()
                 .map_err(|_| format!("invalid attempt number: {attempt}"))?,
         };
+
         Ok(format_tag(*number, attempt))
     }
 
@@ -233,6 +240,7 @@ fn format_tag(number: u64, attempt: u32) -> String {
     }
 }
 
+/// Parses `#NUMBER` or `#NUMBER.ATTEMPT`.
 fn tag(word: &str) -> Option<(u64, u32)> {
     let text = word.strip_prefix('#')?;
     match text.split_once('.') {
@@ -254,6 +262,7 @@ fn field(text: &str) -> Result<Field, String> {
     if text == "*" {
         return Ok(Field::Any);
     }
+
     if let Some(tag) = text.strip_prefix('#').filter(|tag| is_tag_name(tag)) {
         if tag == "?" {
             return Ok(Field::AnyTag);
@@ -268,14 +277,17 @@ fn field(text: &str) -> Result<Field, String> {
             attempt,
         });
     }
+
     if let Some(prefix) = text.strip_suffix("<id>") {
         return Ok(Field::Id(prefix.to_owned()));
     }
+
     if let Some((from, to)) = text.split_once("..")
         && let (Ok(from), Ok(to)) = (from.parse(), to.parse())
     {
         return Ok(Field::Range(from, to));
     }
+
     Ok(Field::Literal(text.to_owned()))
 }
 

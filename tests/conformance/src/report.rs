@@ -34,6 +34,7 @@ pub(crate) fn all(
     let mut passed = 0;
     let mut failed = 0;
     for scenario in scenarios {
+        // The first language that passed, and its trace, which all others must match.
         let mut reference: Option<(&str, &[String])> = None;
         for run in runs
             .iter()
@@ -67,12 +68,14 @@ pub(crate) fn all(
             }
         }
     }
+
     println!();
     for language in languages {
         let language_runs = runs.iter().filter(|run| run.language == *language);
         let passing = language_runs.clone().filter(|run| has_passed(run)).count();
         println!("{language:<16} {passing} of {}", language_runs.count());
     }
+
     println!(
         "{} scenarios, {} languages, {:.1} s",
         scenarios.len(),
@@ -84,6 +87,7 @@ pub(crate) fn all(
         runs.iter().map(|run| run.reruns).sum::<usize>()
     );
     println!("conformance: {passed} passed, {failed} failed");
+
     failed == 0 && passed > 0
 }
 
@@ -95,6 +99,7 @@ fn has_passed(run: &Run<'_>) -> bool {
 
 fn print_failure(scenario: &Scenario, language: &str, outcome: &Outcome, failure: &Failure) {
     println!("\n✗ {} ({}) in {language}", scenario.name, scenario.covers);
+
     for (index, step) in scenario.steps.iter().enumerate() {
         let marker = match index.cmp(&failure.step) {
             std::cmp::Ordering::Less => "  ",
@@ -109,6 +114,7 @@ fn print_failure(scenario: &Scenario, language: &str, outcome: &Outcome, failure
     if failure.step >= scenario.steps.len() {
         println!("  ✗       (after the last step) {}", failure.reason);
     }
+
     println!("  log (times in seconds):");
     print_log(outcome);
 }

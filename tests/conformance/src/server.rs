@@ -104,6 +104,7 @@ struct Node {
 
 #[derive(Debug)]
 struct Shared {
+    /// Indexed by connection. An entry is `None` once the server has closed it.
     connections: Mutex<Vec<Option<Arc<Stream>>>>,
     events: Sender<Event>,
     log: Mutex<Vec<String>>,
@@ -149,10 +150,12 @@ impl MockServer {
         let open = behaviour.listener != ListenerMode::Closed;
         let node = &mut self.nodes[index];
         *node.behaviour.lock().expect("mutex poisoned") = behaviour;
+
         if !open && let Some(listener) = node.listener.take() {
             // Wake the accept thread. The port stays reserved.
             let _ = listener.shutdown(Shutdown::Both);
         }
+
         if open && node.listener.is_none() {
             let listener = Arc::new(reusable_socket()?);
             listener.bind(&node.address.into())?;
@@ -163,6 +166,7 @@ impl MockServer {
             let shared = self.shared.clone();
             thread::spawn(move || accept(index, &listener, behaviour, &shared));
         }
+
         Ok(())
     }
 
@@ -225,6 +229,7 @@ impl Drop for MockServer {
                 let _ = listener.shutdown(Shutdown::Both);
             }
         }
+
         for stream in self.shared.streams().drain(..).flatten() {
             reset(&stream.tcp);
         }
@@ -258,6 +263,7 @@ impl Shared {
     }
 }
 
+/// Accepts a node's connections until its listener is shut down.
 fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shared: &Arc<Shared>) {
     while let Ok((socket, _)) = listener.accept() {
         let stream = TcpStream::from(socket);
@@ -271,6 +277,7 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
             });
             continue;
         }
+
         let _ = stream.set_nodelay(true);
         let tls = behaviour.lock().expect("mutex poisoned").tls.clone();
         let stream = Arc::new(Stream::new(stream, tls));
@@ -284,18 +291,21 @@ fn accept(node: usize, listener: &Socket, behaviour: Arc<Mutex<Behaviour>>, shar
             node,
             connection: Some(connection),
         });
+
         let behaviour = behaviour.clone();
         let shared = shared.clone();
         thread::spawn(move || read(connection, &stream, &behaviour, &shared));
     }
 }
 
+/// Answers or forwards the requests of a connection until it ends.
 fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared: &Shared) {
     if let Err(error) = stream.handshake() {
         let _ = stream.tcp.shutdown(Shutdown::Both);
         shared.log_traffic(connection, "TLS handshake failed:", &error.to_string());
         return;
     }
+
     let mut pending = Vec::new();
     let mut chunk = [0; 4096];
     let mut first = true;
@@ -322,6 +332,7 @@ fn read(connection: usize, stream: &Stream, behaviour: &Mutex<Behaviour>, shared
                 return;
             }
         };
+
         pending.extend_from_slice(&chunk[..length]);
         while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
             let line = String::from_utf8_lossy(&pending[..end]).into_owned();
@@ -413,6 +424,7 @@ fn reserve_unused_port() -> io::Result<(Socket, SocketAddr)> {
         let socket = reusable_socket()?;
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
         let address = socket.local_addr()?.as_socket().expect("an IP address");
+
         let mut used = USED_PORTS.lock().expect("mutex poisoned");
         if used.insert(address.port()) {
             return Ok((socket, address));

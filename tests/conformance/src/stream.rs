@@ -27,6 +27,7 @@ impl Certificates {
         let file = |extension| self.directory().join(name).with_extension(extension);
         let certificate = CertificateDer::from_pem_file(file("pem")).expect("a known certificate");
         let key = PrivateKeyDer::from_pem_file(file("key")).expect("a key");
+
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let builder = ServerConfig::builder().with_no_client_auth();
         let config = builder.with_single_cert(vec![certificate], key);
@@ -67,6 +68,7 @@ impl Stream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,
             }
+
             // Wait for data without the mutex, which writers need.
             self.tcp.peek(&mut [0])?;
             let mut tls = tls.lock().expect("mutex poisoned");
@@ -79,6 +81,7 @@ impl Stream {
         let Some(tls) = &self.tls else {
             return (&self.tcp).write_all(bytes);
         };
+
         let mut tls = tls.lock().expect("mutex poisoned");
         tls.writer().write_all(bytes)?;
         while tls.wants_write() {

@@ -79,11 +79,13 @@ def api_server(resources):
             pages["/apis"]["groups"].append(
                 {"name": version[:-3], "versions": [entry], "preferredVersion": entry}
             )
+
         types = [
             {"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]}
             for kind in kinds
         ]
         pages[base] = {"groupVersion": version, "resources": types}
+
         for (kind, name), item in resources.items():
             if kind in kinds:
                 header = {"apiVersion": version, "kind": kind, "metadata": {"name": name}}
@@ -162,10 +164,12 @@ class Cluster:
         assert spec["podManagementPolicy"] == "Parallel"
         self.template = spec["template"]
         names = list(self.ips)[: spec["replicas"]]
+
         for name in set(self.pods) - set(names):
             self.stop(name)
         for name in set(names) - set(self.pods):
             self.start(name)
+
         outdated = [name for name in names if self.pods[name].template != self.template]
         if outdated:
             for name in reversed(names):
@@ -202,6 +206,7 @@ class Cluster:
             if pod := item["spec"]["selector"].get("statefulset.kubernetes.io/pod-name"):
                 assert item["spec"]["publishNotReadyAddresses"]
                 local[f"{service}.{NAMESPACE}.svc"] = self.ips[pod]
+
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for mount in container["volumeMounts"]:
             assert "subPath" not in mount, "the kubelet would not update it"
@@ -213,6 +218,7 @@ class Cluster:
                 self.mounts[path] = volume["secret"]
             else:
                 path = self.directory / volume["persistentVolumeClaim"]["claimName"]
+
             if not path.exists():
                 path.mkdir()
                 self.update_secrets()
@@ -248,6 +254,7 @@ class Cluster:
                 (version / item["path"]).chmod(source["defaultMode"])
                 if not (path / item["path"]).is_symlink():
                     (path / item["path"]).symlink_to(f"..data/{item['path']}")
+
             (path / "..next").symlink_to(version.name)
             (path / "..next").replace(path / "..data")
 

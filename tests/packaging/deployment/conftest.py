@@ -94,6 +94,7 @@ class Node:
             self.log.append(line)
             if line.startswith("listening on "):
                 self.listening.set()
+        # The process has exited, so do not let a waiter run into its timeout.
         self.listening.set()
 
     def wait_until_listening(self):
@@ -156,6 +157,7 @@ def dockerfile():
     text = re.sub(r"^#.*\n", "", text, flags=re.M).replace("\\\n", " ")
     stage = text[text.rindex("\nFROM ") :].strip().splitlines()
     instructions = [line.split(None, 1) for line in stage if line.strip()]
+
     env = {}
     for word, rest in instructions:
         if word == "ENV":

@@ -58,6 +58,7 @@ def check_pip_install(*arguments, interpreter=sys.executable):
     scripts = Path("venv", "Scripts" if WINDOWS else "bin").absolute()
     python = scripts / f"python{EXE}"
     run(sys.executable, "-m", "pip", "--python", python, "install", *arguments)
+
     smoke(scripts / f"fairlock{EXE}", "python", python)
     assert run(python, "-m", "fairlock", "--version").startswith("fairlock ")
     run(python, "-m", "fairlock", "--no-such-option", code=64)

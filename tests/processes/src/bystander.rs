@@ -60,6 +60,7 @@ impl Bystander {
         self.stop.store(true, Ordering::Relaxed);
         let mut latencies = self.thread.join().expect("bystander thread");
         latencies.sort_unstable();
+
         let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
         let latencies = Latencies {
             pairs: latencies.len(),
@@ -67,6 +68,7 @@ impl Bystander {
             p99: percentile(99),
             max: percentile(100),
         };
+
         println!("{label}: bystander {latencies:?}");
         latencies
     }

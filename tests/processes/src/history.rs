@@ -122,6 +122,7 @@ pub struct Release {
 }
 
 impl Attempt {
+    /// Returns whether this call may hold its key together with `holders`.
     fn is_compatible(&self, holders: &[&Attempt]) -> bool {
         let Some((weight, limit)) = self.mode.permits() else {
             let is_reader = |attempt: &Attempt| attempt.mode == Mode::Shared;
@@ -129,6 +130,7 @@ impl Attempt {
                 .iter()
                 .all(|holder| is_reader(holder) && is_reader(self));
         };
+
         // Permits that were held before this call were counted against its limit. Overlapping calls
         // can be admitted in any order, and the last one counted all the others.
         let mut earlier = weight;
@@ -145,6 +147,7 @@ impl Attempt {
                 highest = highest.max(limit);
             }
         }
+
         earlier <= limit && all <= highest
     }
 
@@ -365,9 +368,11 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
             ..Report::default()
         },
     };
+
     checker.check_calls();
     checker.check_unique_tokens();
     checker.check_token_order();
+
     let mut keys: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for attempt in history.iter().filter(|attempt| attempt.token().is_some()) {
         keys.entry(&attempt.key).or_default().push(attempt);
@@ -377,6 +382,7 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
         checker.check_counter(grants);
         checker.check_fifo(grants);
     }
+
     let mut times: Vec<Timestamp> = history
         .iter()
         .filter(|attempt| attempt.token().is_some())
@@ -385,6 +391,7 @@ pub fn check(history: &[Attempt], windows: &[FaultWindow]) -> Report {
     times.sort_unstable();
     let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
     checker.report.longest_gap = gaps.max().unwrap_or(0);
+
     checker.report
 }
 
@@ -433,6 +440,7 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// Counts an anomaly if it is `tolerated`, and otherwise reports it with `text`.
     fn violation(&mut self, rule: &'static str, tolerated: bool, text: impl FnOnce() -> String) {
         if tolerated {
             *self.report.tolerated.entry(rule).or_default() += 1;
@@ -473,6 +481,7 @@ impl Checker<'_> {
             lease.valid_until <= lost
                 && self.outage(loser.client, renewed, lost) >= lease.duration / 2
         });
+
         let lost_by_client = loser
             .lost
             .as_ref()
@@ -499,6 +508,7 @@ impl Checker<'_> {
             .release
             .as_ref()
             .map_or(grant.returned, |release| release.returned);
+
         self.during(grant.client, grant.invoked, end).any(|window| {
             let is_recent = window.from <= grant.returned;
             match window.effect {
@@ -543,6 +553,7 @@ impl Checker<'_> {
             .map(|(_, call)| call)
             .filter(|call| !call.release.as_ref().is_some_and(is_earlier))
             .collect();
+
         !loser.is_compatible(&rivals)
     }
 
@@ -662,6 +673,7 @@ impl Checker<'_> {
                     let delayed = next.token() < holder.token() && self.left_behind(next);
                     !delayed && !self.left_behind(holder)
                 });
+
                 let made_next = |division: &Division| division.made(next, division.window.to);
                 let tolerated = next.is_compatible(&known) || self.divisions.iter().any(made_next);
                 let text = || format!("{holders:?}\n  and {next:?}");
@@ -670,6 +682,7 @@ impl Checker<'_> {
                     self.violation("lasting overlap", false, text);
                 }
             }
+
             holders.push(next);
         }
     }
@@ -682,6 +695,7 @@ impl Checker<'_> {
             .filter(|window| window.from <= next.returned);
         let repaired = causes.map(|window| window.repaired).max().unwrap_or(0);
         let deadline = next.returned.max(repaired + RECOVERY);
+
         let mut holders = holders.to_vec();
         holders.retain(|holder| holder.is_held_after(deadline));
         next.is_held_after(deadline) && !next.is_compatible(&holders)
@@ -707,16 +721,19 @@ impl Checker<'_> {
             .filter(|attempt| attempt.token().is_some())
             .collect();
         grants.sort_by_key(|attempt| attempt.invoked);
+
         let mut returned: Vec<&Attempt> = grants.to_vec();
         returned.sort_by_key(|attempt| attempt.returned);
         let mut earlier = returned.into_iter().peekable();
         let mut highest: Option<&Attempt> = None;
+
         for attempt in grants.iter() {
             while let Some(before) = earlier.next_if(|before| before.returned < attempt.invoked) {
                 if highest.is_none_or(|highest| highest.token() < before.token()) {
                     highest = Some(before);
                 }
             }
+
             if let Some(before) = highest.filter(|before| before.token() > attempt.token()) {
                 let tolerated = self
                     .during_call(attempt)
@@ -734,6 +751,7 @@ impl Checker<'_> {
         for attempt in grants.iter().filter(|attempt| attempt.sent.is_some()) {
             clients.entry(attempt.client).or_default().push(attempt);
         }
+
         for queue in clients.values_mut() {
             queue.sort_by_key(|attempt| attempt.invoked);
             for pair in queue.windows(2) {

@@ -17,8 +17,10 @@ pub fn event_loop_time(node: &Node) -> Duration {
     let thread = threads.map(|thread| thread.path()).find(|thread| {
         fs::read_to_string(thread.join("comm")).is_ok_and(|name| name == "fairlock-node\n")
     });
+
     let path = thread.expect("the event loop's thread").join("schedstat");
     let statistics = fs::read_to_string(path).expect("read the statistics");
+
     let nanos = statistics
         .split(' ')
         .next()

@@ -66,6 +66,7 @@ impl Recorder {
         let count_for = |grants: &BTreeMap<u64, usize>, client: u64| {
             grants.get(&client).copied().unwrap_or_default()
         };
+
         loop {
             let now = self.grants_per_client();
             let served = now
@@ -74,6 +75,7 @@ impl Recorder {
             if served.count() >= clients {
                 return;
             }
+
             assert!(
                 started.elapsed() < LOAD_TIMEOUT,
                 "timed out waiting for grants to every client"
@@ -134,6 +136,7 @@ impl Load {
             retry_for,
             python: None,
         };
+
         for number in 0..clients {
             // Give each client a different first server.
             let mut servers = servers.to_vec();
@@ -148,6 +151,7 @@ impl Load {
     pub fn add_client(&mut self, client: &Client, threads: usize) {
         // A short wait would fail if it expired before the first connection was established.
         client.connected().block().expect("server is reachable");
+
         let id = next_client_id();
         for thread in 0..threads {
             let worker = Worker {
@@ -188,6 +192,7 @@ impl Load {
             }
             thread.join().expect("client thread");
         }
+
         let mut history = self.recorder.take();
         if let Some(python) = self.python.take() {
             history.extend(python.finish());
@@ -218,6 +223,7 @@ impl Worker {
                 2..=4 => Some(20_000),
                 _ => Some(0),
             };
+
             let keep_alive = kind < 5;
 
             let attempt = self.acquire_and_release(key, wait_ms, keep_alive);
@@ -244,6 +250,7 @@ impl Worker {
                 acquire.wait(wait).block().map(Some)
             }
         };
+
         attempt.complete(outcome(&lock));
         if let Ok(Some(lock)) = lock {
             std::thread::sleep(Duration::from_micros(self.rng.u64(..1500)));
@@ -279,6 +286,7 @@ pub struct LockQueue {
     holder: Lock,
     held: Attempt,
     recorder: Recorder,
+    /// The number of waiters that have not finished.
     pending: Arc<(Mutex<usize>, Condvar)>,
 }
 
@@ -303,6 +311,7 @@ impl LockQueue {
         let acquire = client.acquire(key).lease(lease).keep_alive();
         let holder = acquire.block().expect("the key is free");
         held.complete(Outcome::Granted(holder.token().get()));
+
         LockQueue {
             client,
             id,
@@ -318,6 +327,7 @@ impl LockQueue {
     pub fn enqueue(&self, count: usize) {
         for _ in 0..count {
             *self.pending.0.lock().expect("mutex is not poisoned") += 1;
+
             let sent = Arc::new(AtomicU64::new(0));
             let waiter = Waiter {
                 attempt: Attempt::start(self.id, &self.key, Some(0)),
@@ -325,6 +335,7 @@ impl LockQueue {
                 recorder: self.recorder.clone(),
                 pending: self.pending.clone(),
             };
+
             let acquire = self.client.acquire(&self.key).lease(LEASE);
             acquire.submit(move |result| waiter.complete(result));
             sent.store(now(), Ordering::Relaxed);
@@ -335,12 +346,14 @@ impl LockQueue {
     #[must_use]
     pub fn finish(mut self) -> Vec<Attempt> {
         release(&self.holder, &mut self.held);
+
         let (pending, done) = &*self.pending;
         let remaining = pending.lock().expect("mutex is not poisoned");
         let (remaining, waited) = done
             .wait_timeout_while(remaining, LOAD_TIMEOUT, |remaining| *remaining > 0)
             .expect("mutex is not poisoned");
         assert!(!waited.timed_out(), "{remaining} requests are stuck");
+
         let mut history = self.recorder.take();
         history.push(self.held);
         history
@@ -350,6 +363,7 @@ impl LockQueue {
 /// A queued request.
 struct Waiter {
     attempt: Attempt,
+    /// When `submit` returned, or zero until then.
     sent: Arc<AtomicU64>,
     recorder: Recorder,
     pending: Arc<(Mutex<usize>, Condvar)>,
@@ -362,6 +376,7 @@ impl Waiter {
         attempt.complete(outcome(&result));
         // Zero if the callback ran before `submit` returned.
         attempt.sent = Some(self.sent.load(Ordering::Relaxed)).filter(|sent| *sent > 0);
+
         let Waiter {
             recorder, pending, ..
         } = self;
@@ -370,10 +385,12 @@ impl Waiter {
             *pending.0.lock().expect("mutex is not poisoned") -= 1;
             pending.1.notify_all();
         };
+
         let Ok(Some(lock)) = result else {
             finish(attempt);
             return;
         };
+
         let invoked = now();
         lock.release().submit(move |outcome| {
             let release = Release {
@@ -402,6 +419,7 @@ impl Python {
         let configured = std::env::var_os("FAIRLOCK_TEST_PYTHON").map(PathBuf::from);
         let required = configured.is_some();
         let python = configured.or_else(default_interpreter)?;
+
         let works = Command::new(&python)
             .args(["-c", "import fairlock"])
             .stderr(Stdio::null())
@@ -414,6 +432,7 @@ impl Python {
             );
             return None;
         }
+
         let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("python/load.py");
         let mut process = Command::new(python)
             .arg(script)
@@ -423,6 +442,7 @@ impl Python {
             .stdout(Stdio::piped())
             .spawn()
             .expect("spawn Python");
+
         let mut output = BufReader::new(process.stdout.take().expect("piped stream"));
         let mut line = String::new();
         output.read_line(&mut line).expect("read stdout");
@@ -433,11 +453,13 @@ impl Python {
     fn finish(mut self) -> Vec<Attempt> {
         let mut input = self.process.stdin.take().expect("piped stream");
         input.write_all(b"stop\n").expect("process is running");
+
         let history = self.output.by_ref().lines().map(|line| {
             let line = line.expect("read stdout");
             serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error} in {line}"))
         });
         let history: Vec<Attempt> = history.collect();
+
         let started = Instant::now();
         let status = loop {
             if let Some(status) = self.process.try_wait().expect("child process") {
@@ -449,6 +471,7 @@ impl Python {
             );
             std::thread::sleep(Duration::from_millis(2));
         };
+
         assert!(status.success(), "{status}");
         history
     }

@@ -30,12 +30,14 @@ impl Network {
     #[must_use]
     pub fn create(size: usize) -> Option<Network> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        // Tests run in parallel, so derive the name and the subnet from the process ID.
         let number = std::process::id() * 8 + NEXT.fetch_add(1, Ordering::Relaxed);
         let network = Network {
             name: format!("flk{}", number % 1_000_000),
             subnet: [180 + (number % 60) as u8, (number / 60 % 250) as u8],
             size,
         };
+
         let bridge = &network.name;
         let own = format!("{}/24", network.ip(Host::Clients));
         let steps = [
@@ -47,6 +49,7 @@ impl Network {
             skip("partitions: network namespaces and nft need root");
             return None;
         }
+
         for index in 0..size {
             network.add_host(index);
         }
@@ -59,6 +62,7 @@ impl Network {
         let outer = format!("{namespace}a");
         let inner = format!("{namespace}b");
         let address = self.ip(Host::Node(index));
+
         for step in [
             format!("netns add {namespace}"),
             format!("link add {outer} type veth peer name {inner} netns {namespace}"),
@@ -69,6 +73,7 @@ impl Network {
         ] {
             assert!(run_quietly("ip", &step), "ip {step}");
         }
+
         for step in [
             "add table inet faults",
             "add chain inet faults in { type filter hook input priority 0 ; }",

@@ -49,6 +49,7 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let params = authority_params(name);
         let pem = params.self_signed(&key).unwrap().pem();
+
         Authority {
             issuer: Issuer::new(params, key),
             pem,
@@ -63,6 +64,7 @@ impl Authority {
         let mut params = authority_params(name);
         params.not_after = date_time_ymd(expiry_year, 1, 1);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
+
         Authority {
             issuer: Issuer::new(params, key),
             intermediates: pem.clone() + &self.intermediates,
@@ -89,6 +91,7 @@ impl Authority {
         } else {
             params.not_after = date_time_ymd(options.expiry_year, 1, 1);
         }
+
         let signed = params.signed_by(&key_pair, &self.issuer).unwrap();
         fs::write(certificate, signed.pem() + &self.intermediates).unwrap();
         fs::write(key, key_pair.serialize_pem()).unwrap();
@@ -111,6 +114,7 @@ pub fn write_rsa(bits: u32, certificate: &Path, key: &Path) {
     command.args(["-addext", "basicConstraints=CA:FALSE"]);
     command.args(["-addext", "subjectAltName=IP:127.0.0.1"]);
     command.arg("-out").arg(certificate).arg("-keyout").arg(key);
+
     let output = command.output().expect("run openssl");
     assert!(output.status.success(), "{output:?}");
 }
@@ -123,10 +127,12 @@ pub fn write_all(dir: &Path) {
     let other = Authority::new("other ca");
     ca.write(&file("ca.pem"));
     other.write(&file("other-ca.pem"));
+
     let issue = |authority: &Authority, name: &str, options: CertOptions| {
         let key = file(&format!("{name}.key"));
         authority.issue(options, &file(&format!("{name}.pem")), &key);
     };
+
     issue(&ca, "server", CertOptions::default());
     issue(
         &ca,

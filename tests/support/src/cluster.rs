@@ -59,6 +59,7 @@ impl Cluster {
         if !arguments.iter().any(|text| text.starts_with(option)) {
             arguments.push(format!("{option}=3"));
         }
+
         Cluster {
             nodes: addresses.iter().map(|_| None).collect(),
             addresses,
@@ -115,6 +116,7 @@ impl Cluster {
                 command
             }
         };
+
         command
             .args(["--peers", &self.list()])
             .args(["--node", &self.addresses[index].to_string()])
@@ -137,6 +139,7 @@ impl Cluster {
             .append(true)
             .open(self.log_file(index))
             .expect("create log file");
+
         command.stderr(Stdio::from(log));
         self.nodes[index] = Some(Node::spawn(command));
     }
@@ -152,6 +155,7 @@ impl Cluster {
         let started = Instant::now();
         node.signal(Signal::TERM);
         let status = node.status();
+
         assert!(status.success(), "{status}");
         started.elapsed()
     }
@@ -172,6 +176,7 @@ impl Cluster {
             let log = self.log(index);
             let mut lines = log.split_inclusive('\n');
             let line = lines.find(|line| line.contains(text))?;
+            // A line without a newline is still being written.
             line.strip_suffix('\n').map(str::to_owned)
         })
     }
@@ -197,6 +202,7 @@ impl Cluster {
         let others: Vec<usize> = (0..self.nodes.len())
             .filter(|index| *index != active && included(*index) && self.nodes[*index].is_some())
             .collect();
+
         self.until(active, |status| {
             let standbys = field(status, "standbys");
             field(status, "role") == "active"
@@ -205,6 +211,7 @@ impl Cluster {
                     standbys.split(',').any(|standby| standby == address)
                 })
         });
+
         let address = self.addresses[active].to_string();
         for index in others {
             self.until(index, |status| {

@@ -12,11 +12,13 @@ pub fn forked(child: impl FnOnce()) {
     // SAFETY: glibc's allocator works in a forked child, and the rest is the code under test.
     let process = unsafe { libc::fork() };
     assert!(process >= 0, "fork failed");
+
     if process == 0 {
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(child));
         // SAFETY: a system call with valid arguments.
         unsafe { libc::_exit(i32::from(ended.is_err())) };
     }
+
     assert_exits_cleanly(process);
 }
 
@@ -28,9 +30,11 @@ pub fn assert_exits_cleanly(process: libc::pid_t) {
         let done = unsafe { libc::waitpid(process, &raw mut status, libc::WNOHANG) };
         (done == process).then_some(status).ok_or("the child hangs")
     });
+
     if status.is_err() {
         // SAFETY: a system call with valid arguments.
         unsafe { libc::kill(process, libc::SIGKILL) };
     }
+
     assert_eq!(status, Ok(0), "child failed");
 }

@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, channel};
 pub fn free_address() -> SocketAddr {
     let (socket, address) = bind_any_port();
     if can_reserve_ports() {
+        // Leak the socket, so that the port stays bound.
         std::mem::forget(socket);
     }
     address
@@ -35,6 +36,7 @@ fn bind_any_port() -> (Socket, SocketAddr) {
     socket.set_reuse_address(true).expect("set socket option");
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     socket.bind(&any_port.into()).expect("a free port");
+
     let address = socket.local_addr().expect("local address");
     (socket, address.as_socket().expect("an IP address"))
 }
@@ -52,8 +54,10 @@ impl Proxy {
     pub fn start(target: SocketAddr) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("local address");
+
         let (accepted, clients) = channel();
         let clone = |socket: &TcpStream| socket.try_clone().expect("clone socket");
+
         let (started, running) = channel();
         std::thread::spawn(move || {
             let _ = started.send(());
@@ -61,6 +65,7 @@ impl Proxy {
                 if accepted.send(clone(&client)).is_err() {
                     return;
                 }
+
                 if let Ok(server) = TcpStream::connect(target) {
                     forward(clone(&client), clone(&server));
                     forward(server, client);
@@ -69,6 +74,7 @@ impl Proxy {
                 }
             }
         });
+
         // A child that is forked while a thread starts can hang.
         running.recv().expect("the proxy's thread");
         Proxy { address, clients }
@@ -87,6 +93,7 @@ impl Proxy {
     }
 }
 
+/// Copies one direction of a connection on a new thread.
 fn forward(mut from: TcpStream, mut to: TcpStream) {
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut from, &mut to);

@@ -14,6 +14,7 @@ pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("FAIRLOCK_BIN") {
         return PathBuf::from(path);
     }
+
     let test = std::env::current_exe().expect("test executable path");
     let built = test.ancestors().nth(2).map(|dir| dir.join("fairlock"));
     built.filter(|path| path.exists()).unwrap_or_else(|| {
@@ -68,6 +69,7 @@ impl Node {
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut process = Process::start(command);
         let address = process.line_after("listening on ");
+
         Node {
             process,
             address: address.parse().expect("an address"),
@@ -98,11 +100,14 @@ impl Node {
     pub fn metric(&self, series: &str) -> u64 {
         let admin = self.admin.as_ref().expect("metrics are enabled");
         let mut socket = TcpStream::connect(admin).expect("connect");
+
         let request =
             format!("GET /metrics HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
         socket.write_all(request.as_bytes()).expect("send request");
+
         let mut response = String::new();
         socket.read_to_string(&mut response).expect("read response");
+
         let value = response.lines().find_map(|line| line.strip_prefix(series));
         let value = value.and_then(|value| value.trim().parse().ok());
         value.unwrap_or_else(|| panic!("no {series} in {response}"))

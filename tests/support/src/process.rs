@@ -21,11 +21,13 @@ pub fn clean_command<S: AsRef<OsStr>>(
 ) -> Command {
     let mut command = Command::new(program);
     command.args(arguments);
+
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("FAIRLOCK_") {
             command.env_remove(name);
         }
     }
+
     restore_signals(&mut command);
     command
         .stdin(Stdio::null())
@@ -56,6 +58,7 @@ pub fn allow_open_files(count: u64) {
         limit.maximum.is_none_or(|maximum| maximum >= count),
         "this test needs {count} open files, which is more than `ulimit -Hn`"
     );
+
     // Tests share the process, so a smaller request must not lower the limit again.
     let current = limit.maximum;
     setrlimit(Resource::Nofile, Rlimit { current, ..limit }).expect("raise the limit");
@@ -144,6 +147,7 @@ impl Process {
         let lines = self.stderr.as_ref().expect("piped stderr");
         let deadline = Instant::now() + TIMEOUT;
         let mut seen = String::new();
+
         loop {
             match lines.next(deadline) {
                 Some(line) if line.contains(needle) => return line,
@@ -231,6 +235,7 @@ impl Process {
         let stat = self.proc("stat");
         let (_, fields) = stat.rsplit_once(')').expect("command name in parentheses");
         let fields: Vec<&str> = fields.split_whitespace().collect();
+
         // Fields 14 and 15 of proc_pid_stat(5) are `utime` and `stime`, in ticks of 10 ms.
         // `fields` starts at field 3.
         [11, 12].map(|index| {
@@ -249,6 +254,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+
         if std::thread::panicking()
             && let Some(stderr) = &self.stderr
         {
@@ -274,6 +280,7 @@ impl Lines {
     }
 }
 
+/// Reads `stream` on a new thread, so that a full pipe never blocks the child.
 fn lines_of(stream: impl Read + Send + 'static) -> Lines {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
@@ -291,9 +298,11 @@ fn lines_of(stream: impl Read + Send + 'static) -> Lines {
             }
         }
     });
+
     Lines(Mutex::new(receiver))
 }
 
+/// Returns the exit code, or the negated signal number.
 fn code(status: ExitStatus) -> i32 {
     status
         .code()

@@ -6,6 +6,7 @@ use std::io::Write;
 pub fn skip(reason: &str) {
     // The test harness would capture the output of `eprintln!`.
     writeln!(std::io::stderr(), "SKIPPED: {reason}").expect("write to stderr");
+
     if let Some(path) = std::env::var_os("FAIRLOCK_SKIPPED") {
         let file = std::fs::OpenOptions::new()
             .create(true)
@@ -25,5 +26,6 @@ pub fn skip_without(program: &str) -> bool {
         let test = thread.name().unwrap_or("a test");
         skip(&format!("{test} needs the program `{program}`"));
     }
+
     is_missing
 }

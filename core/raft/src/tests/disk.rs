@@ -111,6 +111,7 @@ impl MemoryDisk {
         let state = lock(&self.0);
         let mut files = Contents::new();
         for name in state.names.keys().chain(state.synced_names.keys()) {
+            // Each directory entry independently has its current or its synced state.
             match [&state.names, &state.synced_names][rng.usize(..2)].get(name) {
                 Some(inode) => {
                     files.insert(name.clone(), state.inodes[*inode].after_power_loss(rng))
@@ -142,6 +143,7 @@ impl RaftDisk for MemoryDisk {
             if state.uncreatable_file == Some(name) {
                 return Err(io::Error::other("disk is full"));
             }
+
             state.names.insert(name.to_owned(), state.inodes.len());
             state.inodes.push(Inode {
                 name: name.to_owned(),
@@ -220,6 +222,7 @@ impl File for MemoryFile {
             if failing.is_some_and(|name| inode.name.starts_with(name)) {
                 return Err(io::Error::other("disk is full"));
             }
+
             inode.synced.clone_from(&inode.data);
             Ok(())
         })

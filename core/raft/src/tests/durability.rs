@@ -58,6 +58,7 @@ struct Acknowledgement {
 }
 
 impl Acknowledgement {
+    /// Returns `None` if the response promises nothing.
     fn parse(request: &[u8], response: &[u8]) -> io::Result<Option<Self>> {
         let PeerMessage::Call(_, call) = decode(request)? else {
             return Ok(None);
@@ -141,6 +142,7 @@ impl CheckedStream {
                 "the first write of a response is not one whole frame",
             ));
         };
+
         match Acknowledgement::parse(request, response)? {
             Some(acknowledgement) => acknowledgement.check(&Durable::read(&self.disk)?),
             None => Ok(()),
@@ -168,6 +170,7 @@ impl AsyncWrite for CheckedStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.stream).poll_write(cx, bytes);
+
         // Either sign of a response suffices, so that no change of framing can disable the check.
         let follows_request = !self.request.is_empty() && bytes != [PROGRESS];
         if poll.is_ready()
@@ -176,6 +179,7 @@ impl AsyncWrite for CheckedStream {
         {
             let _ = self.violation.set(error);
         }
+
         poll
     }
 

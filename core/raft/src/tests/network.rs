@@ -42,6 +42,7 @@ async fn call_over_slow_link(bytes: usize, limit: u64) -> io::Result<Vec<u8>> {
         let request = server.read().await?;
         server.write(&encode(&request.len())).await
     });
+
     connection(client).exchange(&vec![0; bytes], TIMEOUT).await
 }
 

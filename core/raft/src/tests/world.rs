@@ -106,6 +106,7 @@ pub(super) struct TestHost {
 }
 
 impl TestHost {
+    /// Carries one direction of a connection, with the host's latency and the network's faults.
     async fn relay(
         self,
         direction: (usize, usize),
@@ -118,10 +119,12 @@ impl TestHost {
                 .digest
                 .record((direction, &buffer[..len]));
             sleep(self.latency).await;
+
             let is_request = direction.0 == self.index;
             while lock(&self.network).holds_back(direction, Packet { is_request, len }) {
                 sleep(Duration::from_millis(200)).await;
             }
+
             lock(&self.network).chunks_sent += usize::from(buffer[..len].ends_with(CHUNK_MARKER));
             let _ = to.write_all(&buffer[..len]).await;
         }
@@ -292,6 +295,7 @@ impl World {
         if node.process.is_some() {
             return;
         }
+
         let storage = Storage::recover(node.files.clone(), &config.address, self.rng.u64(..));
         let host = TestHost {
             index,
@@ -322,12 +326,14 @@ impl World {
     pub(super) async fn kill(&mut self, index: usize) {
         lock(&self.network).listeners.remove(&index);
         self.nodes[index].app = Application::default();
+
         // No write of this process may remain when the next one starts.
         let fsync_time = self.nodes[index].files.set_fsync_time(Duration::ZERO);
         if let Some(process) = self.nodes[index].process.take() {
             drop(process.events);
             process.task.await.unwrap().unwrap();
         }
+
         // Virtual time advances only after the pending writes.
         sleep(Duration::from_millis(1)).await;
         self.nodes[index].files.set_fsync_time(fsync_time);
@@ -347,14 +353,17 @@ impl World {
             let task = node.process.take().map(|process| process.task);
             stopping.push((index, task, fsync_time));
         }
+
         // Virtual time advances only after the pending writes.
         sleep(Duration::from_millis(1)).await;
+
         for (index, task, fsync_time) in stopping {
             if let Some(task) = task
                 && let Err(error) = task.await.unwrap()
             {
                 assert!(error.to_string().starts_with("cannot write"), "{error}");
             }
+
             let files = &mut self.nodes[index].files;
             *files = files.after_power_loss(&mut self.rng);
             files.set_fsync_time(fsync_time);
@@ -410,6 +419,7 @@ impl World {
         let epoch = app.epoch.unwrap();
         let target = app.status.members[to].id;
         self.request(leader, RaftRequest::Handoff { epoch, target });
+
         self.until(|world| {
             let app = &world.nodes[leader].app;
             app.handoff.is_some() || app.epoch != Some(epoch)
@@ -463,10 +473,12 @@ impl World {
             }
             let statuses = || Vec::from_iter(self.nodes.iter().map(|node| &node.app.status));
             assert!(Instant::now() < deadline, "timed out: {:?}", statuses());
+
             sleep(Duration::from_millis(40)).await;
             if let Some(violation) = lock(&self.network).violation.get() {
                 panic!("{violation}");
             }
+
             for node in &mut self.nodes {
                 node.step(&mut self.committed, &mut lock(&self.network).digest);
             }
@@ -490,6 +502,7 @@ impl Node {
         if app.stalled {
             return;
         }
+
         while let Ok(update) = process.events.try_recv() {
             let is_committed = matches!(
                 update,
@@ -509,15 +522,18 @@ impl Node {
                 }
                 Update::Barrier(barrier) => app.barriers.push(barrier),
             }
+
             if is_committed {
                 let common = committed.len().min(app.list.len());
                 assert_eq!(committed[..common], app.list[..common]);
                 committed.extend(&app.list[common..]);
             }
         }
+
         if !app.busy {
             app.barriers.clear();
         }
+
         let has_work = !app.idle || app.padding > 0 || app.freezing;
         if has_work
             && !app.proposing

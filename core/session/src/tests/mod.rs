@@ -78,6 +78,7 @@ impl Harness {
     fn with(servers: &[&str], configure: impl FnOnce(&mut SessionConfig)) -> Harness {
         let mut config = default_config(servers);
         configure(&mut config);
+
         let now = Timestamp(1_000 * SECOND);
         let mut harness = Harness {
             session: Session::new(config, now),
@@ -141,6 +142,7 @@ impl Harness {
                 ClientEvent::Finished => self.finished = true,
             }
         }
+
         for socket in self.sockets.values_mut() {
             socket
                 .lines
@@ -308,6 +310,7 @@ impl Harness {
         if let Command::Acquire { options, .. } = &mut command {
             options.renewal = keep_alive.into();
         }
+
         let call = self.submit(command);
         let (slot, line) = self.all_lines().pop().expect("an acquire");
         self.reply(slot, &format!("A {key} 100 {}", tag(&line)));

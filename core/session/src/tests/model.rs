@@ -101,6 +101,7 @@ impl Model {
         let Some(client) = self.clients.get(&socket).copied() else {
             return;
         };
+
         match Request::parse(text.as_bytes()).expect("a valid request") {
             Request::Acquire {
                 key,
@@ -144,6 +145,7 @@ impl Model {
             Request::Cancel { key, tag } => {
                 let seen = self.attempts.entry((client, tag.number)).or_default();
                 *seen = tag.attempt.max(*seen);
+
                 let lock = self.keys.entry(key.decode()).or_default();
                 let mine = |owner: usize, number: u64| owner == client && number == tag.number;
                 let before = lock.queue.len();
@@ -158,6 +160,7 @@ impl Model {
                     lock.holder = None;
                     found = true;
                 }
+
                 self.serve(&key.bytes(), now);
                 self.reply(socket, &Reply::Cancelled { key, found, tag });
             }
@@ -185,7 +188,9 @@ impl Model {
             return;
         }
         *seen = tag.attempt;
+
         let lock = self.keys.entry(key.to_vec()).or_default();
+        // A retry of a request that holds the key receives the same token.
         if let Some(holder) = &mut lock.holder
             && holder.client == client
             && holder.tag == tag.number
@@ -200,6 +205,8 @@ impl Model {
             self.replies.push((socket, text));
             return;
         }
+
+        // A retry of a queued request keeps its place.
         let again = lock
             .queue
             .iter_mut()
@@ -209,6 +216,7 @@ impl Model {
             waiter.tag = tag;
             return;
         }
+
         let until = match wait {
             Wait::No => Some(now),
             Wait::For(time) => Some(now + time.0 * MS),
@@ -232,11 +240,13 @@ impl Model {
         }
     }
 
+    /// Expires the key's lease, grants the key if it is free, and removes waiters that have ended.
     fn serve(&mut self, key: &[u8], now: Timestamp) {
         let text = String::from_utf8_lossy(key).into_owned();
         let Some(lock) = self.keys.get_mut(key) else {
             return;
         };
+
         if lock
             .holder
             .as_ref()
@@ -244,6 +254,7 @@ impl Model {
         {
             lock.holder = None;
         }
+
         while lock.holder.is_none()
             && let Some(head) = lock.queue.first()
         {
@@ -268,6 +279,7 @@ impl Model {
                 None => break,
             }
         }
+
         let mut ended = Vec::new();
         lock.queue.retain(|waiter| {
             let late = waiter.until.is_some_and(|until| until <= now);
@@ -278,6 +290,7 @@ impl Model {
             !late && !gone
         });
         self.replies.extend(ended);
+
         if lock.holder.is_none() && lock.queue.is_empty() {
             self.keys.remove(key);
         }

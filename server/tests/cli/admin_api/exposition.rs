@@ -23,6 +23,7 @@ impl Scrape {
     pub(super) fn read(text: &str) -> Scrape {
         let mut scrape = Scrape::default();
         let body = text.strip_suffix("# EOF\n").expect("EOF marker");
+        // The family that the latest metadata line described.
         let mut open: Option<String> = None;
         for line in body.lines() {
             assert!(!line.is_empty(), "an empty line");
@@ -31,6 +32,7 @@ impl Scrape {
                 None => scrape.sample(line, open.as_deref()),
             }
         }
+
         scrape.check();
         scrape
     }
@@ -44,16 +46,19 @@ impl Scrape {
         let (word, rest) = line.split_once(' ').expect("a word");
         let (name, value) = rest.split_once(' ').expect("a name and a value");
         assert!(is_name(name), "{name}");
+
         if open.as_deref() != Some(name) {
             let before = self.families.insert(name.to_owned(), Family::default());
             assert!(before.is_none(), "{name} is described in two places");
             *open = Some(name.to_owned());
         }
+
         let family = self.families.get_mut(name).expect("exists");
         assert!(
             family.series.is_empty(),
             "{name} is described after its samples"
         );
+
         let field = match word {
             "HELP" => &mut family.help,
             "TYPE" => &mut family.kind,
@@ -74,6 +79,7 @@ impl Scrape {
         {
             check_labels(labels);
         }
+
         let family = self.families.get_mut(open).expect("current family");
         let suffix = name
             .strip_prefix(open)
@@ -86,6 +92,7 @@ impl Scrape {
         };
         assert!(allowed.contains(&suffix), "{name} in a {}", family.kind);
         family.series.insert(name.to_owned());
+
         let value: f64 = value.parse().unwrap_or_else(|_| panic!("{line}"));
         assert!(value.is_finite() && value >= 0.0, "{line}");
         let before = self.samples.insert(series.to_owned(), value);
@@ -100,6 +107,7 @@ impl Scrape {
                 family.help
             );
             assert!(!family.help.ends_with(".."), "the help of {name}");
+
             if !family.unit.is_empty() {
                 assert!(
                     name.ends_with(&format!("_{}", family.unit)),
@@ -107,10 +115,12 @@ impl Scrape {
                     family.unit
                 );
             }
+
             let unit = ["_seconds", "_bytes"]
                 .into_iter()
                 .find(|unit| name.ends_with(unit));
             assert_eq!(unit.map_or("", |unit| &unit[1..]), family.unit, "{name}");
+
             if family.kind == "histogram" {
                 self.check_histogram(name);
             }
@@ -134,6 +144,7 @@ impl Scrape {
             })
             .collect();
         buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
+
         assert!(buckets.len() > 3, "{name} has {} buckets", buckets.len());
         assert!(
             buckets
@@ -141,12 +152,14 @@ impl Scrape {
                 .all(|two| two[0].0 < two[1].0 && two[0].1 <= two[1].1),
             "{name}: {buckets:?}"
         );
+
         let (end, all) = buckets[buckets.len() - 1];
         assert_eq!(
             (end, all),
             (f64::INFINITY, self.value(&format!("{name}_count"))),
             "{name}"
         );
+        // This panics if the sum is missing.
         self.value(&format!("{name}_sum"));
     }
 
@@ -162,6 +175,7 @@ impl Scrape {
             if now.kind == "gauge" {
                 continue;
             }
+
             for series in &before.series {
                 for (sample, value) in earlier.samples.range(series.clone()..) {
                     if !sample.starts_with(series.as_str()) {
@@ -187,6 +201,7 @@ fn check_labels(labels: &str) {
     loop {
         let (name, after) = rest.split_once("=\"").unwrap_or_else(|| panic!("{labels}"));
         assert!(is_name(name), "{labels}");
+
         let mut end = None;
         let mut escaped = false;
         for (at, ch) in after.char_indices() {
@@ -203,6 +218,7 @@ fn check_labels(labels: &str) {
                 _ => {}
             }
         }
+
         rest = &after[end.unwrap_or_else(|| panic!("{labels}")) + 1..];
         let Some(more) = rest.strip_prefix(',') else {
             assert_eq!(rest, "}", "{labels}");

@@ -47,6 +47,7 @@ pub(super) fn exchange(address: &str, head: &str) -> Response {
 pub(super) fn read_response(socket: &mut TcpStream) -> Response {
     let mut bytes = Vec::new();
     socket.read_to_end(&mut bytes).expect("read response");
+
     let end = bytes
         .windows(4)
         .position(|four| four == b"\r\n\r\n")
@@ -58,6 +59,7 @@ pub(super) fn read_response(socket: &mut TcpStream) -> Response {
         let (name, value) = line.split_once(": ").expect("a header");
         (name.to_ascii_lowercase(), value.to_owned())
     });
+
     Response {
         status: status
             .and_then(|status| status.parse().ok())

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Instant;
 
 impl Executor<'_> {
+    /// Creates the node if it is new, and adds `settings` to its earlier ones.
     pub(super) fn set_node(
         &mut self,
         name: &str,
@@ -36,21 +37,25 @@ impl Executor<'_> {
                 self.nodes.len() - 1
             }
         };
+
         self.nodes[node].settings.extend(settings.clone());
         let behaviour = self.behaviour(node)?;
         self.server
             .configure(node, behaviour)
             .map_err(|error| Failed(format!("node {name}: {error}")))?;
+
         self.last = Instant::now();
         Ok(())
     }
 
+    /// Translates a node's settings for the mock server.
     pub(super) fn behaviour(&self, node: usize) -> Result<Behaviour, StepError> {
         let node = &self.nodes[node];
         let setting = |key: &str, default: &str| {
             let value = node.settings.get(key).map_or(default, String::as_str);
             self.expand_addresses(value)
         };
+
         let own_address = format!("{{{}}}", node.name);
         let role = setting("role", "active");
         let cluster = node.settings.get("cluster");
@@ -61,11 +66,13 @@ impl Executor<'_> {
             setting("active", if role == "active" { &own_address } else { "-" }),
             setting("peers", &own_address),
         );
+
         let hello = match node.settings.get("hello").map(String::as_str) {
             Some("manual") => None,
             Some(code) => Some(format!("E H - {code} rejected by the mock server")),
             None => Some(accepting_hello),
         };
+
         let is_manual = |key| {
             node.settings
                 .get(key)
@@ -77,6 +84,7 @@ impl Executor<'_> {
             Some("closed") => ListenerMode::Closed,
             Some(other) => return Err(Failed(format!("unknown listener mode {other}"))),
         };
+
         Ok(Behaviour {
             listener,
             tls: node
@@ -129,10 +137,12 @@ impl Executor<'_> {
             }
             rest = after;
         }
+
         out.push_str(rest);
         out
     }
 
+    /// Creates the client. If `wait` is set, also waits for its handshakes with `nodes`.
     pub(super) fn open(
         &mut self,
         nodes: &[String],
@@ -143,11 +153,13 @@ impl Executor<'_> {
             .iter()
             .map(|name| self.server_address(name))
             .collect::<Result<_, _>>()?;
+
         // Strip the host from `localhost:a`.
         let nodes: Vec<&str> = nodes
             .iter()
             .map(|name| name.rsplit(':').next().unwrap_or(name))
             .collect();
+
         let mut options = options.join(" ");
         if options.contains("ca_file=") {
             let directory = self.certificates().directory().display();
@@ -156,6 +168,7 @@ impl Executor<'_> {
         if !options.contains("name=") {
             options.push_str(" name=conformance");
         }
+
         self.send_command(&format!(
             "open c servers={} {}",
             servers.join(","),
@@ -163,6 +176,7 @@ impl Executor<'_> {
         ));
         let opened = Pattern::parse("open").expect("valid pattern");
         self.expect_result("c", &opened, Instant::now() + STEP_TIMEOUT)?;
+
         if wait {
             self.wait_for_handshakes(&nodes)?;
         }
@@ -184,11 +198,13 @@ impl Executor<'_> {
                 return Err(Failed("timed out waiting for handshakes".to_owned()));
             }
         }
+
         // Keep the connect events of discovered peers, because the scenario may expect them.
         for name in nodes {
             let node = self.node(name)?;
             self.nodes[node].connects.clear();
         }
+
         thread::sleep(HANDSHAKE_DELAY);
         self.last = Instant::now();
         Ok(())
@@ -220,6 +236,7 @@ impl Executor<'_> {
             .bindings
             .substitute(&self.expand_addresses(text))
             .map_err(Failed)?;
+
         self.server.send(connection, &scenario::bytes(&text));
         self.last = Instant::now();
         Ok(())
@@ -234,6 +251,7 @@ impl Executor<'_> {
         } else {
             vec![self.resolve_connection(to)?]
         };
+
         for connection in connections {
             match mode {
                 CloseMode::Close => self.server.close(connection),
@@ -242,6 +260,7 @@ impl Executor<'_> {
             }
             self.connections[connection].closed_by_server |= mode != CloseMode::HalfClose;
         }
+
         self.last = Instant::now();
         Ok(())
     }

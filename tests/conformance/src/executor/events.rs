@@ -14,6 +14,7 @@ impl Executor<'_> {
         if let Some(reason) = &self.driver_exit {
             return Err(Failed(format!("driver exited: {reason}")));
         }
+
         let event = match self
             .events
             .recv_timeout(deadline.saturating_duration_since(Instant::now()))
@@ -25,6 +26,7 @@ impl Executor<'_> {
             }
         };
         self.first_event.get_or_insert_with(Instant::now);
+
         match event.kind {
             EventKind::Connected { node, connection } => {
                 self.nodes[node].accepted += 1;
@@ -38,6 +40,7 @@ impl Executor<'_> {
                 if !expected.matches(&line, &mut self.bindings) {
                     return Err(Failed(format!("malformed handshake: {line}")));
                 }
+
                 let node = self.connection_mut(connection).node;
                 self.nodes[node].handshakes += 1;
             }
@@ -64,6 +67,7 @@ impl Executor<'_> {
             EventKind::DriverExited { .. } if self.expects_exit => {}
             EventKind::DriverExited { reason } => self.driver_exit = Some(reason),
         }
+
         Ok(true)
     }
 
@@ -105,11 +109,13 @@ impl Executor<'_> {
                 unconsumed.push(format!("{node}.{label} {}", self.describe(item)));
             }
         }
+
         for (op, queue) in &self.results {
             for (_, text) in queue {
                 unconsumed.push(format!("result {op} {text}"));
             }
         }
+
         if unconsumed.is_empty() {
             "no unconsumed events".to_owned()
         } else {

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 impl Executor<'_> {
+    /// Waits for a matching request, and returns when it arrived. Unless `unordered` is set, it
+    /// must be the next event on its connection.
     pub(super) fn expect_request(
         &mut self,
         selector: &Selector,
@@ -25,10 +27,12 @@ impl Executor<'_> {
                 if let Some(position) = found {
                     return Ok(self.take(selector, index, position));
                 }
+
                 if !unordered {
                     self.reject_unexpected(selector, index)?;
                 }
             }
+
             if !self.recv_event(deadline)? {
                 return Err(Failed(format!(
                     "no matching request; {}",
@@ -58,6 +62,7 @@ impl Executor<'_> {
                     _ => self.reject_unexpected(selector, index)?,
                 }
             }
+
             if !self.recv_event(deadline)? {
                 return Err(Failed(format!(
                     "connection is still open; {}",
@@ -67,6 +72,7 @@ impl Executor<'_> {
         }
     }
 
+    /// Consumes a queued event, binds the names in `selector`, and returns when the event arrived.
     pub(super) fn take(
         &mut self,
         selector: &Selector,
@@ -107,6 +113,7 @@ impl Executor<'_> {
                 }
                 return Ok(at);
             }
+
             if !self.recv_event(deadline)? {
                 return Err(Failed(format!(
                     "timed out waiting for a result; {}",
@@ -148,6 +155,7 @@ impl Executor<'_> {
                 let after = at.saturating_duration_since(start).as_millis();
                 return Err(Failed(format!("unexpected connection after {after} ms")));
             }
+
             if !more {
                 self.last = Instant::now();
                 return Ok(());
@@ -171,12 +179,14 @@ impl Executor<'_> {
         let deadline = Instant::now() + time;
         loop {
             let more = self.recv_event(deadline)?;
+
             if self.has_pending() {
                 return Err(Failed(format!(
                     "expected no events; {}",
                     self.describe_pending()
                 )));
             }
+
             if !more {
                 self.last = Instant::now();
                 return Ok(());

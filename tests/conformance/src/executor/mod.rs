@@ -74,21 +74,27 @@ enum StepError {
     Late(String),
 }
 
+/// The state of one run.
 struct Executor<'a> {
     driver: &'a dyn Driver,
     run_id: u64,
+    /// Extends the end of every time window.
     slack: Duration,
     events: Receiver<Event>,
     server: MockServer,
     nodes: Vec<Node>,
     connections: Vec<ConnectionState>,
+    /// The unconsumed results of each operation.
     results: HashMap<String, VecDeque<(Instant, String)>>,
     bindings: Bindings,
     /// The node bound to each upper-case name.
     variables: HashMap<String, usize>,
+    /// The connection that [`Selector::Last`](crate::scenario::Selector::Last) selects.
     last_connection: Option<usize>,
+    /// The time of the previous step, from which a time window counts by default.
     last: Instant,
     marks: HashMap<String, Instant>,
+    /// Why the driver exited, if it did so unexpectedly.
     driver_exit: Option<String>,
     /// Whether the scenario has told the driver to exit.
     expects_exit: bool,
@@ -105,16 +111,19 @@ struct Node {
     settings: BTreeMap<String, String>,
     accepted: usize,
     handshakes: usize,
+    /// The times of the connections that no step has consumed.
     connects: VecDeque<Instant>,
 }
 
 struct ConnectionState {
     node: usize,
+    /// The `x` of `a.x`, once a step has bound it.
     label: Option<String>,
     queue: VecDeque<(Instant, Item)>,
     closed_by_server: bool,
 }
 
+/// An unconsumed event on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Item {
     Line(String),
@@ -152,6 +161,7 @@ pub(crate) fn execute(
     if !driver.attach(run_id, sender) {
         executor.driver_exit = Some("before the run started".to_owned());
     }
+
     let mut failure = None;
     let mut lagged = false;
     for (index, step) in scenario.steps.iter().enumerate() {
@@ -159,22 +169,26 @@ pub(crate) fn execute(
         let due = executor.due(step);
         executor.first_event = None;
         let result = executor.step(step);
+
         // Time spent waiting for an event that never comes is no sign of a slow machine.
         let finished = match result {
             Ok(()) => Some(Instant::now()),
             Err(_) => executor.first_event,
         };
         lagged |= finished.is_some_and(|at| at > due + EARLY_TOLERANCE);
+
         if let Err(error) = result {
             failure = Some(fail(index, error));
             break;
         }
     }
+
     if failure.is_none()
         && let Err(error) = executor.expect_quiet(FINAL_QUIET_PERIOD)
     {
         failure = Some(fail(scenario.steps.len(), error));
     }
+
     driver.detach(run_id);
     Outcome {
         log: executor.server.log(),
@@ -203,6 +217,7 @@ impl Executor<'_> {
                 .ok_or_else(|| Failed(format!("unknown mark {mark}")))?,
         };
         let deadline = self.deadline(start, step.when);
+
         let (at, text) = match &step.action {
             Action::Mark { name } => {
                 self.marks.insert(name.clone(), self.last);
@@ -261,6 +276,7 @@ impl Executor<'_> {
                 (at, format!("{node} connects"))
             }
         };
+
         self.check_time(start, step.when, at)?;
         self.last = at;
         self.trace.push(text);
@@ -273,6 +289,7 @@ impl Executor<'_> {
             let mark = step.since.as_ref().and_then(|mark| self.marks.get(mark));
             return *mark.unwrap_or(&self.last) + window.from;
         }
+
         let duration = match step.action {
             Action::Quiet { time } | Action::Sleep { time } | Action::NoConnect { time, .. } => {
                 time
@@ -300,6 +317,7 @@ impl Executor<'_> {
     ) -> Result<(), StepError> {
         let Some(window) = when else { return Ok(()) };
         let elapsed = at.saturating_duration_since(start);
+
         if elapsed + EARLY_TOLERANCE < window.from {
             return Err(Failed(format!(
                 "arrived too early, after {} ms",
@@ -312,6 +330,7 @@ impl Executor<'_> {
                 elapsed.as_millis()
             )));
         }
+
         Ok(())
     }
 

@@ -24,6 +24,7 @@ impl Executor<'_> {
         if let Some(node) = self.variables.get(name) {
             return vec![*node];
         }
+
         let bound = |node: &usize| self.variables.values().any(|other| other == node);
         (0..self.nodes.len())
             .filter(|node| {
@@ -39,6 +40,7 @@ impl Executor<'_> {
     /// Binds the names in `selector` to this connection and its node.
     pub(super) fn bind(&mut self, selector: &Selector, connection: usize) {
         self.last_connection = Some(connection);
+
         let state = &mut self.connections[connection];
         if let Selector::Labelled { label, .. } = selector {
             state.label.get_or_insert_with(|| label.clone());
@@ -62,15 +64,18 @@ impl Executor<'_> {
                 return Ok(vec![last]);
             }
         };
+
         let all = (0..self.connections.len())
             .filter(|index| nodes.contains(&self.connections[*index].node));
         let Selector::Labelled { label, .. } = selector else {
             return Ok(all.collect());
         };
+
         let named = |index: &usize| self.connections[*index].label.as_ref() == Some(label);
         if let Some(index) = all.clone().find(named) {
             return Ok(vec![index]);
         }
+
         Ok(all
             .filter(|index| self.connections[*index].label.is_none())
             .collect())

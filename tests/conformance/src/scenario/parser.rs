@@ -17,6 +17,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
         if content.is_empty() || content.starts_with('#') {
             continue;
         }
+
         if let Some(name) = content.strip_prefix("== ") {
             scenarios.push(Scenario {
                 name: name.trim().to_owned(),
@@ -27,6 +28,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             });
             continue;
         }
+
         let scenario = scenarios
             .last_mut()
             .ok_or_else(|| with_context("step before the first `== name`".to_owned()))?;
@@ -34,6 +36,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             covers.trim().clone_into(&mut scenario.covers);
             continue;
         }
+
         if content == "skip-bindings" {
             let bindings = LANGUAGES
                 .into_iter()
@@ -41,6 +44,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
             scenario.skip.extend(bindings.map(str::to_owned));
             continue;
         }
+
         if let Some(skip) = content.strip_prefix("skip ") {
             // The reason after the colon is required, but only as documentation.
             let (languages, _) = skip
@@ -51,10 +55,12 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>, String> {
                 .extend(languages.split_whitespace().map(str::to_owned));
             continue;
         }
+
         scenario
             .steps
             .push(step(number, content).map_err(with_context)?);
     }
+
     for scenario in &mut scenarios {
         if scenario.covers.is_empty() {
             return Err(format!("{file}: {} has no `covers` line", scenario.name));
@@ -86,6 +92,7 @@ fn mark_cancellable(steps: &mut [Step]) {
             _ => {}
         }
     }
+
     for step in steps {
         if let Action::Do {
             op,
@@ -99,6 +106,7 @@ fn mark_cancellable(steps: &mut [Step]) {
     }
 }
 
+/// Parses an action with an optional time window before it, such as `+1s..2s@mark a connects`.
 fn step(line: usize, content: &str) -> Result<Step, String> {
     let mut when = None;
     let mut since = None;
@@ -126,6 +134,7 @@ fn step(line: usize, content: &str) -> Result<Step, String> {
     if when.is_some() && !expects_event {
         return Err("only an expected event can have a time window".to_owned());
     }
+
     Ok(Step {
         line,
         text: content.to_owned(),
@@ -298,6 +307,7 @@ fn unescape(text: &str) -> Result<String, String> {
             out.push(character);
             continue;
         }
+
         match rest.next() {
             Some('n') => out.push('\n'),
             Some('r') => out.push('\r'),
@@ -324,6 +334,7 @@ fn unescape(text: &str) -> Result<String, String> {
     Ok(out)
 }
 
+/// The start of the private-use characters that stand for raw bytes.
 const RAW_BYTE: u32 = 0xF700;
 
 /// Converts the output of [`unescape`] to raw bytes.

@@ -26,6 +26,7 @@ fn assert_memory_released(node: &Node, label: &str, before: u64, peak: u64, slac
         std::thread::sleep(Duration::from_millis(20));
         after = node.rss();
     }
+
     let mib = |bytes: u64| bytes as f64 / MIB as f64;
     println!(
         "{label}: {:.1} MiB before, {:.1} at peak, {:.1} after",

@@ -42,6 +42,7 @@ struct Harness {
     engine: Engine,
     /// Always increases, because every restart and replacement starts a term.
     position: Position,
+    /// The grants at each position, with which a recovered table is compared.
     history: BTreeMap<Position, BTreeMap<Token, Key>>,
 }
 
@@ -57,6 +58,7 @@ impl Harness {
             position: Position::default(),
             history: BTreeMap::from([Default::default()]),
         };
+
         harness.promote();
         harness
     }
@@ -80,6 +82,7 @@ impl Harness {
         });
         harness.journal.persist_term(1);
         harness.settle();
+
         // Each entry takes more than 50 bytes.
         for key in 0..COMPACTION_BYTES as u32 / 50 {
             harness.toggle(key);
@@ -96,18 +99,21 @@ impl Harness {
             node: 0,
             first_counter: 0,
         };
+
         self.engine
             .promote(self.now.time, term, Leases::Restart, Millis(0))
             .unwrap();
         self.seal();
     }
 
+    /// Appends the engine's pending records to the journal, as one entry.
     fn seal(&mut self) {
         self.position.index += 1;
         let entry = LogEntry {
             position: self.position,
             payload: self.engine.take_records().unwrap(),
         };
+
         self.history
             .insert(self.position, grants(self.engine.table()));
         self.journal.append(self.now, &entry);
@@ -119,6 +125,7 @@ impl Harness {
         let key = format!("key-{key}");
         let key = KeyRef::parse(key.as_bytes()).unwrap();
         let connection = self.engine.connect("client");
+
         if let Some(token) = self.engine.table().inspect(now, key).map(|row| row.token) {
             self.engine.release(now, connection, key, token);
         } else {
@@ -126,6 +133,7 @@ impl Harness {
                 .acquire(now, connection, key, LEASE, Wait::No, None);
             self.journal.request_sync(self.position.index + 1);
         }
+
         self.seal();
     }
 
@@ -138,6 +146,7 @@ impl Harness {
         for key in 0..keys {
             other.toggle(key);
         }
+
         self.engine = other.engine;
         self.position = other.position;
         self.history

@@ -57,6 +57,7 @@ impl Harness {
             ..JournalConfig::default()
         };
         let recovered = journal::recover(journal, now, &disk.files()).expect("valid files");
+
         Self {
             node: Node::new(config, now, recovered, [seed; 32]),
             now,
@@ -144,6 +145,7 @@ impl Harness {
         let end = self.now.time.after(Millis(millis));
         for _ in 0..100_000 {
             self.drain_outputs();
+
             let mut queues = DiskQueue::BACKGROUND
                 .into_iter()
                 .filter(|&queue| Some(queue) != self.stalled);
@@ -205,12 +207,14 @@ impl Harness {
         }
     }
 
+    /// Moves as many unsent bytes as the window allows, and reports them to the node.
     fn write(&mut self, socket: SocketId) {
         let state = self.sockets.entry(socket).or_default();
         assert!(!state.write_closed && !state.closed, "write after close");
         let len = state.unsent.len().min(state.window.unwrap_or(usize::MAX));
         state.window = state.window.map(|window| window - len);
         state.sent.extend(state.unsent.drain(..len));
+
         self.node.handle(self.now, Input::Sent { socket, len });
         if !state.unsent.is_empty() {
             self.node.handle(self.now, Input::WriteBlocked(socket));
@@ -248,6 +252,7 @@ impl<const N: usize> Group<N> {
             harness.advance(0);
             harness
         });
+
         Self {
             nodes,
             blocked: Vec::new(),
@@ -267,6 +272,7 @@ impl<const N: usize> Group<N> {
         };
         let (reset, kept): (Vec<_>, _) = self.links.iter().copied().partition(between);
         self.links = kept;
+
         for [(node, socket), _] in reset {
             if !self.nodes[node].socket(socket).closed {
                 self.nodes[node].input(Input::Closed(socket));

@@ -66,6 +66,7 @@ impl Host {
         self.seal();
     }
 
+    /// Appends the engine's pending records to the log, as one entry.
     fn seal(&mut self) -> LogEntry {
         let position = Position {
             term: self.engine.term(),
@@ -90,6 +91,7 @@ impl Host {
             Wait::No,
             None,
         );
+
         let AcquireResult::Granted(grant) = result else {
             panic!("{result:?}")
         };

@@ -32,11 +32,14 @@ pub(crate) enum Message {
     Write { token: u64, value: u64 },
 }
 
+/// The state that the threads serving the clients share.
 struct State {
     history: Vec<Attempt>,
     file: File,
+    /// When each worker's last successful round started.
     progress: BTreeMap<String, Timestamp>,
     counter: u64,
+    /// The highest token that has read the counter. Only that token may write it.
     highest_token: u64,
     stopping: bool,
 }
@@ -81,6 +84,7 @@ pub(crate) fn write_json(output: &mut impl Write, value: &impl Serialize) {
     output.write_all(line.as_bytes()).expect("write JSON");
 }
 
+/// The client processes, each of which runs [`workload::run`](crate::workload::run).
 pub(crate) struct Clients {
     processes: Vec<Child>,
     reporting_workers: usize,
@@ -105,6 +109,7 @@ impl Clients {
             highest_token: 0,
             stopping: false,
         }));
+
         let spawn = |index: usize| {
             let prefix = prefix(index);
             let mut process = Command::new(&prefix[0])
@@ -124,6 +129,7 @@ impl Clients {
                 .stderr(create(&format!("client-{index}.log")))
                 .spawn()
                 .expect("spawn a client");
+
             let mut replies = process.stdin.take().expect("piped stream");
             let requests = BufReader::new(process.stdout.take().expect("piped stream"));
             let state = state.clone();
@@ -136,6 +142,7 @@ impl Clients {
             });
             process
         };
+
         Clients {
             processes: (0..CLIENTS).map(spawn).collect(),
             reporting_workers: reporting_workers(guests.len()),
@@ -169,6 +176,7 @@ impl Clients {
                 progress.keys()
             ));
         }
+
         match progress.iter().find(|(_, started)| **started < since) {
             Some((worker, _)) => Err(format!("no progress: {worker}")),
             None => Ok(()),

@@ -32,6 +32,7 @@ impl Guest {
             input: Mutex::new(driver.stdin.take().expect("piped stream")),
             pending: Arc::default(),
         });
+
         let output = BufReader::new(driver.stdout.take().expect("piped stream"));
         let pending = guest.pending.clone();
         std::thread::spawn(move || {
@@ -48,22 +49,26 @@ impl Guest {
             pending.lock().expect("not poisoned").clear();
             driver.wait().expect("a child process");
         });
+
         let servers = std::env::var("FAIRLOCK_SERVERS").expect("the servers");
         let opened = guest.call("open", "c", &format!("servers={servers} name={name}"));
         assert_eq!(opened, "open");
         guest
     }
 
+    /// Sends a command to the driver, and waits for the result of operation `op`.
     fn call(&self, verb: &str, op: &str, arguments: &str) -> String {
         let (sender, result) = mpsc::channel();
         self.pending
             .lock()
             .expect("not poisoned")
             .insert(op.to_owned(), sender);
+
         let line = format!("1 {verb} {op} {arguments}\n");
         let mut input = self.input.lock().expect("not poisoned");
         input.write_all(line.as_bytes()).expect("a running driver");
         drop(input);
+
         result.recv().expect("the driver has exited")
     }
 
@@ -84,6 +89,7 @@ impl Guest {
             Mode::Shared => " shared".to_owned(),
             Mode::Permit { weight, limit } => format!(" weight={weight} limit={limit}"),
         };
+
         let list = keys.join(",");
         let lease = SHORT_LEASE.as_millis();
         let arguments = format!("{list} lease={lease} keep_alive{mode}");
@@ -91,6 +97,7 @@ impl Guest {
         if !result.starts_with("granted ") {
             return Err(Outcome::Failed(rust_spelling(&result)));
         }
+
         let mut lock = GuestLock {
             guest: self.clone(),
             worker,
@@ -100,6 +107,7 @@ impl Guest {
             let token = last_number(&lock.call("token", &format!(" {key}")));
             lock.tokens.push(((*key).to_owned(), token));
         }
+
         Ok(Box::new(lock))
     }
 }

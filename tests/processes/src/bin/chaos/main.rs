@@ -78,10 +78,12 @@ fn main() {
         eprintln!("{panic}");
         exit(101);
     }));
+
     if let Some(index) = options.client {
         workload::run(index, options.seed, &options.guests);
         return;
     }
+
     if let Some(fault) = options.first.iter().find(|fault| fault.changes_members()) {
         assert!(
             options.mode == ClusterMode::Raft,
@@ -97,6 +99,7 @@ fn main() {
         1,
         "use tests/processes/chaos to run this program"
     );
+
     std::thread::spawn(move || {
         std::thread::sleep(options.duration + OVERRUN);
         panic!("the run did not finish in time");
@@ -108,13 +111,16 @@ fn main() {
     if options.strict || options.mode == ClusterMode::Raft {
         windows.retain(|window| window.effect == Effect::Outage);
     }
+
     let json = serde_json::to_vec_pretty(&windows).expect("encode the windows");
     std::fs::write(std::env::temp_dir().join("windows.json"), json).expect("write the windows");
+
     println!(
         "faults: {:?}; machine stalls: {}",
         nemesis.injected(),
         nemesis.stalls().len()
     );
+
     let is_valid = report(&nemesis.history(), &windows, result.err());
     exit(i32::from(!is_valid));
 }
@@ -131,6 +137,7 @@ fn report(history: &[Attempt], windows: &[FaultWindow], error: Option<String>) -
             println!("{violation}");
         }
     }
+
     let overlaps =
         |counts: &BTreeMap<&str, usize>| *counts.get("overlapping holders").unwrap_or(&0);
     let increments = history.iter().filter(|attempt| attempt.wrote.is_some());
@@ -142,5 +149,6 @@ fn report(history: &[Attempt], windows: &[FaultWindow], error: Option<String>) -
         overlaps(&violations)
     );
     println!("violations: {violations:?}");
+
     violations.is_empty()
 }

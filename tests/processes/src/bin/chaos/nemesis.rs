@@ -117,6 +117,7 @@ impl Nemesis {
             &arguments,
             network.prefix(),
         );
+
         let prefix = network.prefix();
         Nemesis {
             clients: Clients::start(&cluster.list(), options.seed, &options.guests, |index| {
@@ -155,13 +156,16 @@ impl Nemesis {
         for fault in first {
             self.round(&[*fault], Target::Active)?;
         }
+
         let mut remaining = Vec::new();
         while Instant::now() < end {
             if remaining.is_empty() {
                 remaining.clone_from(&self.faults);
                 schedule.shuffle(&mut remaining);
             }
+
             let mut faults = Vec::from_iter(remaining.pop());
+            // Each further fault joins the round with a chance of 40%.
             while faults.len() < 3 && schedule.u8(..5) < 2 {
                 let fault = self.faults[schedule.usize(..self.faults.len())];
                 // These need a healthy cluster, so they only start a round.
@@ -169,9 +173,11 @@ impl Nemesis {
                     faults.push(fault);
                 }
             }
+
             self.rng = schedule.fork();
             self.round(&faults, Target::Random)?;
         }
+
         retry(|| self.clients.stop())?;
         self.check_keys_are_free()?;
         match (0..self.size).find(|index| self.cluster.log(*index).contains("panicked")) {
@@ -208,16 +214,21 @@ impl Nemesis {
         self.acquire_canaries();
         sleep(Duration::from_nanos(REPLICATION_LAG));
         self.sleep_up_to(1000);
+
         self.round = Round::start(faults, &self.active_nodes());
+        // The round's windows are recorded even if a step fails, so errors are returned last.
         let result = self.inject_and_repair(faults, target);
         let repaired = now();
         let result = result.and_then(|()| self.converge());
         let converged = now();
+
         for (from, to) in self.stalls() {
             self.round.stall(from, to);
         }
+
         let result = result.and_then(|()| self.wait_for_progress());
         self.windows.extend(self.round.finish(repaired, converged));
+
         result?;
         self.release_canaries();
         self.check_release_after_disconnect()
@@ -230,6 +241,7 @@ impl Nemesis {
             self.acquire_canaries();
             self.round.next_step();
         }
+
         // Each host recovers separately, so links heal in one direction first.
         let spread = [0, 400][self.rng.usize(..2)];
         let mut first_healed = None;
@@ -244,6 +256,7 @@ impl Nemesis {
                     }
                 }
             }
+
             if self.paused.remove(&host) {
                 self.cluster.node(host).resume();
             } else if host < self.size && !self.cluster.is_started(host) {
@@ -251,6 +264,7 @@ impl Nemesis {
             }
             self.sleep_up_to(spread);
         }
+
         Ok(())
     }
 
@@ -269,13 +283,16 @@ impl Nemesis {
                 !(prefer_active && active.contains(node)),
             )
         });
+
         let target = nodes[0];
         if !self.is_running(target) {
             return Ok(());
         }
+
         let clients = self.shuffled(self.size..self.size + CLIENTS);
         self.log(&format!("{fault:?}: nodes {nodes:?}, active {active:?}"));
         *self.injected.entry(fault).or_default() += 1;
+
         match fault {
             Fault::Kill => self.kill(target),
             Fault::Stop => self.stop(target),
@@ -346,6 +363,7 @@ impl Nemesis {
                 self.start_adding(target);
             }
         }
+
         Ok(())
     }
 
@@ -364,6 +382,7 @@ impl Nemesis {
         }
     }
 
+    /// Records that a client process, with its guests, cannot reach a node, or any if `None`.
     fn cut_client(&mut self, client: usize, node: Option<usize>) {
         for id in guest_ids(client, self.guests).chain([client as u64]) {
             self.round.cut(Some(id), node);
@@ -402,6 +421,7 @@ impl Nemesis {
             }
             self.sleep_up_to(spread);
         }
+
         for (position, node) in self.shuffled(0..self.size).into_iter().enumerate() {
             self.log(&format!("start node {node}"));
             self.cluster.start_node(node);
@@ -545,19 +565,23 @@ impl Nemesis {
         if !held.starts_with("A ") {
             return None;
         }
+
         let is_granted = next.starts_with("A ");
         if is_granted && elapsed < DELAY {
             return Some(Err(format!("early release: {key} after {elapsed:?}")));
         }
+
         // After a preemption in between, the lease applies.
         if term()? != term_before {
             return None;
         }
+
         if next == format!("T {key}") {
             return Some(Err(format!(
                 "stuck key: {key} outlived its disconnected holder"
             )));
         }
+
         // A slow first grant would hide an early release.
         (is_granted && disconnected_after < DELAY / 2).then_some(Ok(()))
     }
@@ -605,6 +629,7 @@ impl Nemesis {
             TcpStream::connect_timeout(&self.cluster.address(node), REQUEST_TIMEOUT).ok()?;
         socket.set_read_timeout(Some(timeout)).ok()?;
         socket.write_all(format!("{lines}\n").as_bytes()).ok()?;
+
         let mut replies = BufReader::new(socket).lines();
         replies.nth(lines.lines().count() - 1)?.ok()
     }
@@ -647,6 +672,7 @@ fn retry<T>(mut step: impl FnMut() -> Result<T, String>) -> Result<T, String> {
 fn watch_for_stalls() -> Arc<Mutex<Vec<(Timestamp, Timestamp)>>> {
     let stalls = Arc::new(Mutex::new(Vec::new()));
     let recorded = stalls.clone();
+
     std::thread::spawn(move || {
         let mut last = now();
         loop {

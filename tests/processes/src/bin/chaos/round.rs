@@ -16,6 +16,7 @@ struct Cut {
     to: Timestamp,
 }
 
+/// What happened during one round of faults.
 #[derive(Default)]
 pub(crate) struct Round {
     faults: Vec<Fault>,
@@ -99,6 +100,7 @@ impl Round {
                 repaired,
             });
         };
+
         let mut node_faults = self.faults.clone();
         node_faults.retain(|fault| *fault != Fault::PauseClient);
         let is_combined = node_faults.len() > 1;
@@ -114,10 +116,12 @@ impl Round {
         } else if !self.spares_clients() || is_split || node_faults[0].changes_members() {
             add(Effect::Outage, None, self.start, now());
         }
+
         let replicated = self.start - REPLICATION_LAG;
         if is_split {
             add(Effect::SplitBrain, None, replicated, converged);
         }
+
         if self.spares_clients() {
             return windows;
         }

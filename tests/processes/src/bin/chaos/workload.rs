@@ -77,6 +77,7 @@ pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
         .on_log(|record| eprintln!("{} {record:?}", now()))
         .build()
         .expect("valid addresses");
+
     let mut rng = Rng::with_seed(seed ^ ((id + 1) << 32));
     std::thread::scope(|scope| {
         let mut start = |name: &str, id, guest: Option<Arc<Guest>>, workloads: &[Workload]| {
@@ -92,6 +93,7 @@ pub(crate) fn run(id: u64, seed: u64, guests: &[(String, String)]) {
                 scope.spawn(move || worker.run(name, workload));
             }
         };
+
         start(&format!("client {id}"), id, None, &WORKERS);
         let own = guests.iter().skip(id as usize).step_by(CLIENTS);
         for (id, (name, command)) in guest_ids(id as usize, guests.len()).zip(own) {
@@ -105,6 +107,7 @@ fn call(message: &Message) -> Option<u64> {
     // Holding the lock until the reply arrives serializes the workers' calls.
     let mut output = std::io::stdout().lock();
     write_json(&mut output, message);
+
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).expect("read stdin");
     serde_json::from_str(&line).expect("a reply")
@@ -147,6 +150,7 @@ impl Worker {
                 let token = hold.attempt.token()?;
                 let value = call(&Message::Read { token });
                 hold.hold_for(self.delay());
+
                 // Write even if the lock is lost, so that only fencing protects the counter.
                 hold.attempt.wrote = value.and_then(|value| {
                     call(&Message::Write {
@@ -172,6 +176,7 @@ impl Worker {
             Workload::Queue => self.queue()?,
             Workload::LongHold => self.long_hold()?,
         }
+
         Some(())
     }
 
@@ -188,6 +193,7 @@ impl Worker {
             }
             _ => (request.lease(LONG_LEASE), LONG_LEASE),
         };
+
         let mut hold = Hold::new(attempt, request.block())?;
         hold.attempt.lease.as_mut()?.duration = reliable_for.as_nanos() as u64;
 
@@ -195,6 +201,7 @@ impl Worker {
         while now() < end && is_running() && hold.record_lease() {
             sleep(POLL_INTERVAL);
         }
+
         // A loser works until its lease ends. The other workers have moved on to other keys, so it
         // also plays the waiter that must not get the key meanwhile.
         while hold.attempt.lost.is_some() && now() < hold.attempt.lease?.valid_until && is_running()
@@ -211,6 +218,7 @@ impl Worker {
     fn queue(&mut self) -> Option<()> {
         let key = format!("queue-{}", self.id);
         let mut holder = self.acquire(&[&key], Mode::Shared)?;
+
         let (sender, results) = mpsc::channel();
         let waiters = [Mode::Exclusive, Mode::Shared].map(|mode| {
             let (mut attempt, request) = self.request(&[&key], mode);
@@ -221,8 +229,10 @@ impl Worker {
             attempt.sent = Some(now());
             (attempt, handle)
         });
+        // `results` must end once both callbacks have run.
         drop(sender);
         let [(writer, writer_handle), (reader, _)] = waiters;
+
         holder.hold_for(2 * self.delay());
         let cancel = self.rng.bool();
         if cancel {
@@ -230,6 +240,7 @@ impl Worker {
         } else {
             drop(holder);
         }
+
         let mut granted = true;
         for (mode, result) in results {
             let attempt = match mode {
@@ -242,6 +253,7 @@ impl Worker {
             };
             granted &= Hold::new(attempt.clone(), result).is_some();
         }
+
         granted.then_some(())
     }
 
@@ -255,6 +267,7 @@ impl Worker {
             Mode::Shared => request.shared(),
             Mode::Permit { weight, limit } => request.limit(limit).weight(weight),
         };
+
         let attempt = Attempt {
             mode,
             ..Attempt::start(self.id, keys[0], Some(0))
@@ -340,6 +353,7 @@ impl Hold {
                 return None;
             }
         };
+
         attempt.complete(Outcome::Granted(lock.tokens()[0].1));
         attempt.lease = Some(Lease {
             duration: lock.lease().as_nanos() as u64,
@@ -360,6 +374,7 @@ impl Hold {
             lease.valid_until = lease.valid_until.max(at + remaining - lease.duration / 8);
             lease.last_held = at;
         }
+
         let reason = self.lock.lost_reason();
         // The last eighth of a long lease begins before that of `release_after_disconnect`.
         if let (Some(lease), Some(Expired | Unconfirmed)) = (&mut self.attempt.lease, reason) {
@@ -382,6 +397,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.record_lease();
         self.lock.release(&mut self.attempt);
+
         for (key, token) in self.lock.tokens() {
             call(&Message::Record(Box::new(Attempt {
                 key,

@@ -83,11 +83,13 @@ pub(super) fn check(root: &World, budget: Budget) {
     let ordered = budget.reorderings.is_some();
     let mut visited = HashSet::new();
     let mut converging = HashSet::new();
+    // Each action's counter is cleared when the action first occurs.
     let mut unused = budget;
     let mut tree = SearchTree {
         root,
         edges: Vec::new(),
     };
+
     let mut queue = VecDeque::from([(None, root.clone(), budget)]);
     while let Some((state, world, remaining)) = queue.pop_front() {
         let ready = world.ready_steps();
@@ -96,6 +98,7 @@ pub(super) fn check(root: &World, budget: Budget) {
         {
             tree.fail(state, &error);
         }
+
         // Every ready step but the oldest overtakes another.
         let ready = ready
             .into_iter()
@@ -112,23 +115,28 @@ pub(super) fn check(root: &World, budget: Budget) {
                 count if step == Step::AdvanceTime => *count = budget.reorderings,
                 _ => {}
             }
+
             if let Some(counter) = unused.counter(step) {
                 *counter = 0;
             }
+
             let mut next = world.clone();
             next.apply(step);
             if let Err(error) = invariants::check(&world, step, &next) {
                 let state = tree.add(state, step);
                 tree.fail(state, &error);
             }
+
             if visited.insert(fingerprint(&next, ordered, remaining)) {
                 queue.push_back((tree.add(state, step), next, remaining));
             }
         }
+
         if visited.len() > max_states {
             tree.fail(state, "too many states");
         }
     }
+
     assert_eq!(
         (unused.node, unused.link),
         Default::default(),
@@ -147,12 +155,14 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
             steps.push(step);
         }
     };
+
     add(world.has_faulty_link(), Step::Heal);
     let serving = world.serving();
     for index in 0..world.nodes.len() {
         // A handoff to the serving node would suspend preemption, and with it convergence.
         let is_target = serving.first().is_some_and(|active| *active != index);
         add(is_target, Step::Node(Handoff, index));
+
         let host = world.hosts[index];
         add(!host.misconfigured, Step::Node(Misconfigure, index));
         let Some(node) = world.node(index) else {
@@ -160,6 +170,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
             add(true, Step::Node(StartWiped, index));
             continue;
         };
+
         let running = node.is_running();
         let leaving = matches!(node.election.mode(), ServingMode::Leave(_));
         let healthy = host.disk == Disk::Healthy;
@@ -172,6 +183,7 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
         add(running && leaving, Step::Drained(index));
         add(healthy, Step::Node(FailDisk, index));
         add(!healthy, Step::RepairDisk(index));
+
         for to in world.others(index) {
             let link = world.link(index, to);
             let reverse = world.link(to, index);
@@ -190,9 +202,12 @@ pub(super) fn optional_steps(world: &World) -> Vec<Step> {
 }
 
 /// Liveness: once faults end, the highest-priority node serves and the others replicate from it.
+///
+/// `converging` holds the fingerprints of the states that are already known to converge.
 fn check_convergence(world: &World, converging: &mut HashSet<u64>) -> Result<(), String> {
     let mut world = world.clone();
     world.end_faults();
+
     let deadline = world.now.after(MAX_CONVERGENCE_TIME);
     let mut path = Vec::new();
     for steps in 0.. {
@@ -204,6 +219,7 @@ fn check_convergence(world: &World, converging: &mut HashSet<u64>) -> Result<(),
                 "the cluster does not converge, and ends in\n{world}"
             ));
         }
+
         let step = world.ready_steps()[0];
         if step == Step::AdvanceTime {
             let state = fingerprint(&world, false, ());
@@ -214,6 +230,7 @@ fn check_convergence(world: &World, converging: &mut HashSet<u64>) -> Result<(),
         }
         world.apply(step);
     }
+
     converging.extend(path);
     Ok(())
 }
@@ -238,6 +255,7 @@ impl SearchTree<'_> {
         let path: Vec<usize> = std::iter::successors(state, |state| self.edges[*state].0).collect();
         let mut world = self.root.clone();
         print!("{world}");
+
         for step in path.into_iter().rev().map(|state| self.edges[state].1) {
             match step {
                 Step::Deliver(from, to) | Step::Link(LinkFault::Lose, from, to) => {
@@ -245,6 +263,7 @@ impl SearchTree<'_> {
                 }
                 _ => println!("{step:?}"),
             }
+
             let before = world.to_string();
             world.apply(step);
             for (old, new) in before.lines().zip(world.to_string().lines()) {
@@ -253,6 +272,7 @@ impl SearchTree<'_> {
                 }
             }
         }
+
         panic!("{error}");
     }
 }

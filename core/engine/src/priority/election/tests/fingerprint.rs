@@ -27,6 +27,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             own: id(from),
             last_rounds: &last_rounds,
         };
+
         let mut node = world.node(from).cloned();
         if let Some(node) = &mut node {
             node.election.normalize(&normalizer);
@@ -38,6 +39,7 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             }
         }
         node.hash(&mut hasher);
+
         for to in world.others(from) {
             let link = world.link(from, to);
             (link.state, link.packets.len()).hash(&mut hasher);
@@ -50,12 +52,14 @@ pub(super) fn fingerprint(world: &World, ordered: bool, extra: impl Hash) -> u64
             }
         }
     }
+
     if ordered {
         order.sort_unstable();
         for (_, from, to) in order {
             (from, to).hash(&mut hasher);
         }
     }
+
     hasher.finish()
 }
 

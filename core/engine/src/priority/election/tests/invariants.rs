@@ -23,6 +23,7 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
             check_replica(before, after, new)?;
         }
     }
+
     let serving = after.serving();
     ensure!(
         serving.len() <= 1 || after.split_allowed,
@@ -34,6 +35,7 @@ pub(super) fn check(before: &World, step: Step, after: &World) -> Result<(), Str
             "node {index} serves although it is excluded"
         );
     }
+
     if let Step::Tick(node) = step
         && let Some(deadline) = after.node(node).and_then(Node::deadline)
     {
@@ -61,6 +63,7 @@ fn check_term(before: &World, after: &World, new: &NewTerm) -> Result<(), String
         term > known,
         "node {node} starts term {term} but knows of {known}"
     );
+
     // Two nodes that start empty within a second may share a term. Their IDs differ.
     let has_predecessor = new
         .reason
@@ -140,6 +143,7 @@ fn check_no_witness(before: &World, after: &World, new: &NewTerm) -> Result<(), 
     };
     let drained = |from, to| open(from, to) && after.link(from, to).packets.is_empty();
     let node = new.node;
+
     for (witness, peer) in before.running() {
         let ServingMode::Redirect(active) = peer.election.mode() else {
             continue;

@@ -180,12 +180,14 @@ impl Scenario {
             .append(self.world.effects.get_or_insert_default());
     }
 
+    /// Runs until `condition` holds or `millis` have passed, and returns whether it holds.
     fn try_until(&mut self, millis: u64, condition: impl Fn(&Self) -> bool) -> bool {
         let end = self.world.now.after(Millis(millis));
         for _ in 0..1_000_000 {
             if condition(self) {
                 return true;
             }
+
             let step = self.world.ready_steps()[0];
             if step == Step::AdvanceTime && self.world.next_deadline().is_none_or(|at| at > end) {
                 self.world.now = end;
