@@ -5,6 +5,8 @@
 
 mod client;
 mod diagnostics;
+#[cfg(feature = "server")]
+mod expiry;
 mod pem;
 #[cfg(feature = "server")]
 mod server;

@@ -135,18 +135,6 @@ pub(super) fn identity(
     })
 }
 
-/// Returns a certificate's expiry time in seconds since the Unix epoch, or `None` if it is malformed.
-#[cfg(feature = "server")]
-pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Option<u64> {
-    use x509_cert::certificate::{CertificateInner, Raw};
-    use x509_cert::der::Decode;
-
-    // Like rustls, and unlike the default profile, `Raw` accepts an overlong serial number.
-    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
-    let not_after = certificate.tbs_certificate().validity().not_after;
-    Some(not_after.to_unix_duration().as_secs())
-}
-
 /// Checks everything except the issuer, which only the peer can verify.
 fn check_leaf(leaf: &CertificateDer<'_>, usage: CertUsage) -> Result<(), String> {
     match verify_without_roots(leaf) {

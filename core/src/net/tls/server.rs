@@ -2,6 +2,7 @@
 
 use super::client::server_name;
 use super::diagnostics::describe_certificate_error;
+use super::expiry;
 use super::pem::{self, CertUsage, ConfigError, IdentityFiles};
 use super::verifier::Bounded;
 use crate::reload::{Loaded, ReloadStatus, Reloader};
@@ -31,7 +32,7 @@ impl ServerFiles {
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let identity = pem::identity(&self.identity, CertUsage::Server)?;
-        let not_after = identity.cert.iter().filter_map(pem::not_after).min();
+        let not_after = identity.cert.iter().filter_map(expiry::not_after).min();
 
         let mut config = ServerConfig::builder_with_provider(pem::provider()?)
             .with_protocol_versions(&[&TLS13])
