@@ -9,6 +9,7 @@ use crate::net::tls::{
     IdentityFiles, ServerFiles, describe_server_error, resolve_file,
 };
 use crate::reload::Reloader;
+use crate::secret_file::Source;
 use crate::sys::socket::{READ_TURN, Socket};
 use fairlock_engine::cluster::auth::alpn_name;
 use fairlock_engine::log_rate_limited;
@@ -102,9 +103,8 @@ impl TlsFiles {
 
         let has_peers = settings.peers.is_some();
         let outgoing = if has_peers || settings.tls_ca.is_some() {
-            let peer_roots = settings.tls_ca.as_ref().or(settings.tls_client_ca.as_ref());
             Some(ClientFiles {
-                root_certs: peer_roots.map(|path| resolve_file(path)).transpose()?,
+                root_certs: peer_roots(settings, clients.as_ref())?,
                 identity: Some(identity.clone()),
             })
         } else {
@@ -146,6 +146,26 @@ impl TlsFiles {
 
         self.incoming
             .verify_as_peer(outgoing.root_certs.as_ref(), node)
+    }
+}
+
+/// Returns the CAs that verify peers, or `None` for those of the system.
+fn peer_roots(
+    settings: &Settings,
+    clients: Option<&ClientVerification>,
+) -> Result<Option<Source>, ConfigError> {
+    if let Some(path) = &settings.tls_ca {
+        return resolve_file(path).map(Some);
+    }
+
+    // The fallback is `tls_client_ca`, which is already resolved if it verifies clients.
+    match clients {
+        Some(clients) => Ok(Some(clients.root_certs.clone())),
+        None => settings
+            .tls_client_ca
+            .as_deref()
+            .map(resolve_file)
+            .transpose(),
     }
 }
 
