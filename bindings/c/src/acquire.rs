@@ -154,7 +154,7 @@ impl LockRequest {
         self
     }
 
-    /// Validates the options, the client and `key`, in that order, and calls `build` with the key.
+    /// Validates the arguments, calls `build` with the key, and applies the options.
     ///
     /// # Safety
     ///

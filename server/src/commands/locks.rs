@@ -142,7 +142,7 @@ fn grants(
     Ok(grants)
 }
 
-/// Prints one row per grant. On a terminal, the table is fitted to its width.
+/// Prints one row for each of `locks`. On a terminal, the table is fitted to its width.
 fn print_table(locks: &[HeldLock]) -> io::Result<()> {
     let columns = [
         ("KEY", Overflow::Keep),
