@@ -66,17 +66,20 @@ impl<'a> Fields<'a> {
 
     /// Consumes the next field if it starts with `prefix`, and returns its remainder.
     pub(crate) fn next_with_prefix(&mut self, prefix: &str) -> Option<&'a [u8]> {
-        self.0 = Some(self.0?.strip_prefix(prefix.as_bytes())?);
+        let rest = self.0?.strip_prefix(prefix.as_bytes())?;
+        self.0 = Some(rest);
         self.next()
     }
 
     /// Consumes `name=value` fields up to the first field of another form.
     pub(crate) fn skip_named(&mut self) {
         let is_name = |byte: &&u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
-        while let Some(rest) = self.rest()
-            && let len @ 1.. = rest.iter().take_while(is_name).count()
-            && rest.get(len) == Some(&b'=')
-        {
+
+        while let Some(rest) = self.rest() {
+            let name_len = rest.iter().take_while(is_name).count();
+            if name_len == 0 || rest.get(name_len) != Some(&b'=') {
+                break;
+            }
             self.next();
         }
     }

@@ -61,11 +61,12 @@ pub(crate) enum FieldBytes<'a> {
 impl<'a> FieldBytes<'a> {
     /// Checks that `field` is the canonical encoding of 1 to `max` bytes.
     pub(crate) fn parse(field: &'a [u8], max: usize) -> Result<Self, EscapeError> {
-        Ok(if validate(field, max)? == field.len() {
-            Self::Plain(field)
+        let decoded_len = validate(field, max)?;
+        if decoded_len == field.len() {
+            Ok(Self::Plain(field))
         } else {
-            Self::Escaped(field)
-        })
+            Ok(Self::Escaped(field))
+        }
     }
 
     /// Parses the first field of `line`, and returns the rest as [`split_once`] does. A space needs
@@ -75,7 +76,8 @@ impl<'a> FieldBytes<'a> {
         line: &'a [u8],
         max: usize,
     ) -> (Result<Self, EscapeError>, Option<&'a [u8]>) {
-        let (plain, rest) = line.split_at(find_escape(line).unwrap_or(line.len()));
+        let plain_len = find_escape(line).unwrap_or(line.len());
+        let (plain, rest) = line.split_at(plain_len);
         if let [] | [b' ', ..] = rest {
             let field = validate_len(plain.len(), max).map(|()| Self::Plain(plain));
             return (field, rest.get(1..));
@@ -169,7 +171,9 @@ pub(crate) fn validate(field: &[u8], max: usize) -> Result<usize, EscapeError> {
         decoded_len -= 2;
         rest = tail;
     }
-    validate_len(decoded_len, max).map(|()| decoded_len)
+
+    validate_len(decoded_len, max)?;
+    Ok(decoded_len)
 }
 
 /// Passes the encoding of `value` to `write`, in chunks.
@@ -177,7 +181,7 @@ pub(crate) fn encode(mut value: &[u8], mut write: impl FnMut(&[u8])) {
     let hex = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
     while let Some(at) = find_escape(value) {
         write(&value[..at]);
-        write(&[b'%', hex(value[at] >> 4), hex(value[at] & 15)]);
+        write(&[b'%', hex(value[at] >> 4), hex(value[at] & 0x0F)]);
         value = &value[at + 1..];
     }
     write(value);
@@ -199,7 +203,9 @@ fn split_escape(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let [b'%', high, low, rest @ ..] = bytes else {
         return None;
     };
-    Some(((hex_value(*high)? << 4) | hex_value(*low)?, rest))
+
+    let byte = (hex_value(*high)? << 4) | hex_value(*low)?;
+    Some((byte, rest))
 }
 
 fn hex_value(digit: u8) -> Option<u8> {

@@ -99,7 +99,11 @@ fn parse_hex(field: &[u8], digits: usize) -> Option<u128> {
     if field.len() != digits {
         return None;
     }
-    field.iter().try_fold(0, |number, &digit| {
-        Some((number << 4) | u128::from(char::from(digit).to_digit(16)?))
-    })
+
+    let mut number = 0;
+    for &digit in field {
+        let nibble = char::from(digit).to_digit(16)?;
+        number = (number << 4) | u128::from(nibble);
+    }
+    Some(number)
 }

@@ -99,7 +99,6 @@ impl Mode {
         limit: Option<&[u8]>,
         weight: Option<&[u8]>,
     ) -> Result<Mode, &'static str> {
-        let positive = |field| u32::try_from(parse_u64(field)?).ok().filter(|&n| n > 0);
         match (mode, limit) {
             (_, None) if weight.is_some() => Err("weight requires limit"),
             (None | Some(b"exclusive"), None) => Ok(Mode::Exclusive),
@@ -107,9 +106,9 @@ impl Mode {
             (Some(_), None) => Err("mode must be exclusive or shared"),
             (None, Some(limit)) => {
                 let limit =
-                    positive(limit).ok_or("limit must be an integer from 1 to 4294967295")?;
+                    parse_positive(limit).ok_or("limit must be an integer from 1 to 4294967295")?;
                 weight
-                    .map_or(Some(1), positive)
+                    .map_or(Some(1), parse_positive)
                     .and_then(|weight| Permits::new(weight, limit))
                     .map(Mode::Permit)
                     .ok_or("weight must be an integer from 1 to limit")
@@ -139,10 +138,18 @@ impl Encode for Mode {
 
 impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.limit(), self.weight()) {
-            (Some(limit), 1) => write!(f, "permit (limit {limit})"),
-            (Some(limit), weight) => write!(f, "permit (weight {weight}, limit {limit})"),
-            (None, _) => f.write_str(self.as_str()),
+        let Some(limit) = self.limit() else {
+            return f.write_str(self.as_str());
+        };
+
+        match self.weight() {
+            1 => write!(f, "permit (limit {limit})"),
+            weight => write!(f, "permit (weight {weight}, limit {limit})"),
         }
     }
+}
+
+/// Parses a number from 1 to `u32::MAX`.
+fn parse_positive(field: &[u8]) -> Option<u32> {
+    u32::try_from(parse_u64(field)?).ok().filter(|&n| n > 0)
 }

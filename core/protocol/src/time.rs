@@ -56,6 +56,7 @@ impl Millis {
             ("h", 3_600_000),
             ("d", 86_400_000),
         ];
+
         let (number, unit_millis) = UNITS
             .into_iter()
             .find_map(|(suffix, millis)| Some((text.strip_suffix(suffix)?, millis)))
@@ -63,11 +64,17 @@ impl Millis {
         let Millis(thousandths) = Millis::parse(number.as_bytes()).ok_or(
             "must be a duration such as 0.5, 500ms, 30s, 5m, 2h or 1d, with at most three decimals",
         )?;
-        match thousandths.saturating_mul(unit_millis) {
-            micros if micros > TIME_MAX_MS * 1000 => Err("must be at most 365 days"),
-            micros if micros % 1000 != 0 => Err("must be a whole number of milliseconds"),
-            micros => Ok(Millis(micros / 1000)),
+
+        // The number is in thousandths of the unit, so the product is in microseconds.
+        let micros = thousandths.saturating_mul(unit_millis);
+        if micros > TIME_MAX_MS * 1000 {
+            return Err("must be at most 365 days");
         }
+        if micros % 1000 != 0 {
+            return Err("must be a whole number of milliseconds");
+        }
+
+        Ok(Millis(micros / 1000))
     }
 
     /// Parses a duration in the range that requests allow.
