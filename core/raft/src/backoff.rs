@@ -8,6 +8,11 @@ use tokio::time::Instant;
 
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(300);
 
+/// A nominated node has failed if it does not lead within this many failure timeouts.
+const NOMINATION_TIMEOUT_FACTOR: u32 = 2;
+/// Each delay is this many times the sum of the previous delay and one failure timeout.
+const GROWTH_FACTOR: u32 = 4;
+
 pub(crate) struct Backoff {
     failure_timeout: Duration,
     /// When the leader named this node as its successor, until the outcome is known.
@@ -35,11 +40,14 @@ impl Backoff {
 
     /// Determines the outcome of a nomination.
     pub(crate) fn update(&mut self, is_leader: bool) {
-        let limit = self.failure_timeout * 2;
-        let ended = self
-            .nominated_at
-            .take_if(|time| is_leader || time.elapsed() >= limit);
-        if ended.is_some() && !is_leader {
+        let Some(nominated_at) = self.nominated_at else {
+            return;
+        };
+
+        if is_leader {
+            self.nominated_at = None;
+        } else if nominated_at.elapsed() >= self.failure_timeout * NOMINATION_TIMEOUT_FACTOR {
+            self.nominated_at = None;
             self.extend();
         }
     }
@@ -48,7 +56,7 @@ impl Backoff {
     pub(crate) fn extend(&mut self) {
         let recent = self.last.filter(|(end, _)| end.elapsed() < MAX_DELAY);
         let previous = recent.map_or(Duration::ZERO, |(_, delay)| delay);
-        let delay = ((previous + self.failure_timeout) * 4).min(MAX_DELAY);
+        let delay = ((previous + self.failure_timeout) * GROWTH_FACTOR).min(MAX_DELAY);
         self.last = Some((Instant::now() + delay, delay));
     }
 }

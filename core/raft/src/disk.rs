@@ -35,8 +35,10 @@ pub(crate) struct RaftDirectory {
 
 impl RaftDirectory {
     pub(crate) fn new(path: &Path, sync: fn(&Path) -> io::Result<()>) -> Self {
-        let path = path.to_owned();
-        Self { path, sync }
+        Self {
+            path: path.to_owned(),
+            sync,
+        }
     }
 }
 

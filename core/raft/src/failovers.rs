@@ -24,18 +24,25 @@ impl Failovers {
         self.failures
             .retain(|_, (_, time)| time.elapsed() < RESET_AFTER);
         let now = Instant::now();
-        if let Some((previous, since)) = self.leader.take_if(|(id, _)| *id != leader)
-            && transfer_began_at.is_none_or(|time| time <= since)
-        {
-            self.failures
-                .insert(previous, (self.count(previous) + 1, now));
+        if let Some((previous, since)) = self.leader {
+            if previous == leader {
+                return;
+            }
+
+            let has_transferred = transfer_began_at.is_some_and(|time| time > since);
+            if !has_transferred {
+                let count = self.count(previous) + 1;
+                self.failures.insert(previous, (count, now));
+            }
         }
-        self.leader.get_or_insert((leader, now));
+
+        self.leader = Some((leader, now));
     }
 
     /// Doubles `base` for each recent failure of a member after the first.
     pub(crate) fn preempt_delay(&self, member: u64, base: Duration) -> Duration {
-        let factor = 2_u32.saturating_pow(self.count(member).saturating_sub(1));
+        let doublings = self.count(member).saturating_sub(1);
+        let factor = 2_u32.saturating_pow(doublings);
         base.saturating_mul(factor).min(MAX_DELAY)
     }
 

@@ -50,6 +50,12 @@ struct FramePosition {
     synced: u64,
 }
 
+/// A frame with a valid checksum, whose records are still encoded.
+struct Frame<'a> {
+    position: FramePosition,
+    records: &'a [u8],
+}
+
 pub(crate) struct Files {
     pub(crate) disk: Arc<dyn RaftDisk>,
     /// The first write error.
@@ -74,9 +80,10 @@ impl Files {
     /// Returns the write error that stopped the replica, if any, and otherwise `error`. Openraft
     /// reports a write error as debug text, or only by its consequences.
     pub(crate) fn root_cause(&self, error: io::Error) -> io::Error {
-        self.failure
-            .get()
-            .map_or(error, |text| io::Error::other(text.clone()))
+        match self.failure.get() {
+            Some(text) => io::Error::other(text.clone()),
+            None => error,
+        }
     }
 
     /// Passes the log's records to `visit`, and returns the number of the next frame. If there are
@@ -86,10 +93,12 @@ impl Files {
         first: Option<T>,
         visit: impl FnMut(T),
     ) -> io::Result<u64> {
-        // The log is created first, as frame 0, so that any other file proves that it existed.
+        let may_create = first.is_some();
         let mut log = self.read(LOG)?;
         let synced = self.read(SYNCED)?;
-        if first.is_some() && log.is_none() && synced.is_none() && self.read(SNAPSHOT)?.is_none() {
+
+        // The log is created first, as frame 0, so that any other file proves that it existed.
+        if may_create && log.is_none() && synced.is_none() && self.read(SNAPSHOT)?.is_none() {
             self.replace(LOG, 0, first.as_slice())?;
             log = self.read(LOG)?;
         }
@@ -100,17 +109,19 @@ impl Files {
                 last_synced = u64::from_le_bytes(number)
             })?;
         }
-        let (last, torn) = parse(LOG, &log, last_synced, visit)?;
-        if last == 0 && first.is_some() {
+        let (last, torn_bytes) = parse(LOG, &log, last_synced, visit)?;
+
+        if last == 0 && may_create {
             // `RaftLogWriter::new` replaces frame 0, so the other files may not exist yet.
             self.write_snapshot::<()>(&[])?;
             self.replace(SYNCED, 0, &[last.to_le_bytes()])?;
         } else if synced.is_none() {
             return Err(missing(SYNCED));
         }
-        if torn > 0 {
+
+        if torn_bytes > 0 {
             tracing::warn!(
-                bytes = torn,
+                bytes = torn_bytes,
                 "discarding a torn write at the end of the Raft log"
             );
         }
@@ -126,7 +137,8 @@ impl Files {
     }
 
     pub(crate) fn write_snapshot<T: Serialize>(&self, records: &[T]) -> io::Result<()> {
-        self.replace(SNAPSHOT, 0, records).map(drop)
+        self.replace(SNAPSHOT, 0, records)?;
+        Ok(())
     }
 
     pub(crate) fn read_refusal(&self) -> io::Result<Option<String>> {
@@ -138,7 +150,8 @@ impl Files {
     }
 
     pub(crate) fn write_refusal(&self, reason: &str) -> io::Result<()> {
-        self.replace(REFUSED, 0, &[reason]).map(drop)
+        self.replace(REFUSED, 0, &[reason])?;
+        Ok(())
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -160,9 +173,12 @@ impl Files {
         first: u64,
         records: &[T],
     ) -> io::Result<(Box<dyn File>, u64)> {
-        // A file without frames would look truncated.
-        let mut frames = Vec::from_iter(records.iter().map(slice::from_ref));
-        frames.resize(frames.len().max(1), &[]);
+        let mut frames: Vec<_> = records.iter().map(slice::from_ref).collect();
+        if frames.is_empty() {
+            // A file without frames would look truncated.
+            frames.push(&[]);
+        }
+
         // The file gets its name only after the fsync, so every frame can vouch for all of them.
         let synced = first + frames.len() as u64 - 1;
         self.write(name, || {
@@ -225,9 +241,14 @@ impl RaftLogWriter {
 
     /// Appends the records as one frame, so that a crash keeps all of them or none.
     pub(crate) fn append<T: Serialize>(&mut self, records: &[T]) -> io::Result<()> {
-        let (number, synced) = (self.last + 1, self.last);
+        let number = self.last + 1;
+        let position = FramePosition {
+            number,
+            synced: self.last,
+        };
         let mut frame = Vec::new();
-        push_frame(FramePosition { number, synced }, records, &mut frame);
+        push_frame(position, records, &mut frame);
+
         let start = Instant::now();
         self.files.write(LOG, || {
             self.log.append(&frame)?;
@@ -245,13 +266,12 @@ impl RaftLogWriter {
 
     fn record_synced(&mut self, last: u64) -> io::Result<()> {
         self.last = last;
-        let (mut bytes, position) = (
-            version::header(KIND).into_bytes(),
-            FramePosition {
-                number: 0,
-                synced: 0,
-            },
-        );
+
+        let position = FramePosition {
+            number: 0,
+            synced: 0,
+        };
+        let mut bytes = version::header(KIND).into_bytes();
         push_frame(position, &[last.to_le_bytes()], &mut bytes);
         self.files.write(SYNCED, || self.synced.overwrite(&bytes))
     }
@@ -265,11 +285,11 @@ fn push_frame<T: Serialize>(position: FramePosition, records: &[T], out: &mut Ve
     encode_frame(&encode(&position), &encode(&records), out);
 }
 
-/// Returns the position and the records of the frame at the start of `bytes`, and the rest.
-fn split_frame(bytes: &[u8]) -> Option<(FramePosition, &[u8], &[u8])> {
+/// Returns the frame at the start of `bytes`, and the rest.
+fn split_frame(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
     let (body, rest) = decode_frame(bytes).ok()?;
     let (position, records) = postcard::take_from_bytes(body).ok()?;
-    Some((position, records, rest))
+    Some((Frame { position, records }, rest))
 }
 
 /// Passes a file's records to `visit`. Returns the number of its last frame, which must be at least
@@ -284,23 +304,33 @@ fn parse<T: DeserializeOwned>(
     let frames = version::strip_header(KIND, bytes).map_err(unsupported)?;
     let mut rest = frames.ok_or_else(|| damaged(name, "has an invalid header"))?;
     let mut last = None;
-    while let Some((position, records, next)) = split_frame(rest)
+    while let Some((Frame { position, records }, next)) = split_frame(rest)
         && last.is_none_or(|last| position.number == last + 1)
     {
         // The checksum is valid, so records that cannot be decoded are never a torn write.
         let records: Vec<T> = decode(records).map_err(|_| damaged_at(name, bytes, rest.len()))?;
         records.into_iter().for_each(&mut visit);
-        (last, synced, rest) = (Some(position.number), synced.max(position.synced), next);
+
+        last = Some(position.number);
+        synced = synced.max(position.synced);
+        rest = next;
     }
+
+    let last = match last {
+        Some(last) if last >= synced => last,
+        _ => return Err(damaged_at(name, bytes, rest.len())),
+    };
+
     // An invalid frame has no reliable length, so every offset is searched for a later frame. If
     // one shows that the invalid frame had been fsynced, this is damage and not a torn write.
-    let mut later = (0..rest.len()).filter_map(|offset| split_frame(&rest[offset..]));
-    match last {
-        Some(last) if last >= synced && later.all(|(position, ..)| last >= position.synced) => {
-            Ok((last, rest.len()))
-        }
-        _ => Err(damaged_at(name, bytes, rest.len())),
+    let was_synced = (0..rest.len())
+        .filter_map(|offset| split_frame(&rest[offset..]))
+        .any(|(later, _)| later.position.synced > last);
+    if was_synced {
+        return Err(damaged_at(name, bytes, rest.len()));
     }
+
+    Ok((last, rest.len()))
 }
 
 /// Parses a file that is never appended to, and so cannot end in a torn write.
@@ -309,10 +339,11 @@ fn parse_whole<T: DeserializeOwned>(
     bytes: &[u8],
     visit: impl FnMut(T),
 ) -> io::Result<()> {
-    match parse(name, bytes, 0, visit)? {
-        (_, 0) => Ok(()),
-        (_, remaining) => Err(damaged_at(name, bytes, remaining)),
+    let (_, remaining) = parse(name, bytes, 0, visit)?;
+    if remaining > 0 {
+        return Err(damaged_at(name, bytes, remaining));
     }
+    Ok(())
 }
 
 fn missing(name: &str) -> io::Error {

@@ -79,9 +79,10 @@ impl EpochChecker {
                 epoch.proposing = false;
             }
             (Self::Leading(epoch), RaftEvent::SteppedDown) => {
-                *self = match epoch.frozen {
-                    true => Self::Following,
-                    false => Self::NeedsReset,
+                *self = if epoch.frozen {
+                    Self::Following
+                } else {
+                    Self::NeedsReset
                 };
             }
             (Self::Leading(_), RaftEvent::Freeze | RaftEvent::HandoffEnded(_))

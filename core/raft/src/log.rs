@@ -51,9 +51,9 @@ impl RaftLog {
         let (jobs, receiver) = mpsc::unbounded_channel();
         let slow_from = Arc::<Mutex<_>>::default();
         tokio::spawn(write_jobs(writer, receiver, slow_from.clone(), slow_after));
-        let contents = Arc::new(Mutex::new(contents));
+
         Self {
-            contents,
+            contents: Arc::new(Mutex::new(contents)),
             jobs,
             capacity: Arc::new(Semaphore::new(MAX_PENDING_BYTES)),
             slow_from,
@@ -83,8 +83,12 @@ impl RaftLog {
     /// Queues `writes`, whose entries take `bytes` of memory. Other records are too rare to count.
     async fn submit(&self, mut writes: Vec<Write>, bytes: usize, done: Callback) -> io::Result<()> {
         let permits = bytes.min(MAX_PENDING_BYTES) as u32;
-        let permit = self.capacity.clone().acquire_many_owned(permits).await;
-        let permit = permit.expect("the semaphore is never closed");
+        let permit = self
+            .capacity
+            .clone()
+            .acquire_many_owned(permits)
+            .await
+            .expect("the semaphore is never closed");
         // Jobs must be queued in the order in which they change the contents.
         let mut contents = lock(&self.contents);
         let replace = matches!(writes[..], [Write::Purge(_)]);
@@ -100,33 +104,44 @@ impl RaftLog {
             done,
             _pending_bytes: permit,
         };
-        let sent = self.jobs.send(job);
-        sent.map_err(|_| io::Error::other("an earlier write to the log failed"))
+        self.jobs
+            .send(job)
+            .map_err(|_| io::Error::other("an earlier write to the log failed"))
     }
 
     /// Returns once `write` and all earlier writes are fsynced.
     pub(crate) async fn write(&self, write: Write) -> io::Result<()> {
         let (sender, result) = oneshot::channel();
-        let done = Box::new(|result| drop(sender.send(result)));
+        let done = Box::new(|result| {
+            let _ = sender.send(result);
+        });
+
         self.submit(vec![write], 0, done).await?;
         result.await.map_err(io::Error::other)?
     }
 
     /// Returns the last index to purge so that at most `retained_bytes` remain up to `index`.
     pub(crate) fn purge_point(&self, index: u64, retained_bytes: usize) -> Option<u64> {
-        let (contents, mut bytes) = (lock(&self.contents), 0);
-        let last = contents.entries.range(..=index).rfind(|(_, stored)| {
+        let contents = lock(&self.contents);
+
+        let mut bytes = 0;
+        for (&candidate, stored) in contents.entries.range(..=index).rev() {
             bytes += entry_size(&stored.entry);
-            bytes > retained_bytes
-        });
-        last.map(|(index, _)| *index)
+            if bytes > retained_bytes {
+                return Some(candidate);
+            }
+        }
+
+        None
     }
 
     /// Returns the entries in `range` that fit in `max_bytes`, and at least the first.
     fn read(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Vec<Entry> {
-        let (contents, mut bytes) = (lock(&self.contents), 0);
-        let mut entries = Vec::new();
+        let contents = lock(&self.contents);
         let from_start = (range.start_bound(), Bound::Unbounded);
+
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for (index, stored) in contents.entries.range(from_start) {
             bytes += entry_size(&stored.entry);
             if !range.contains(index) || (bytes > max_bytes && !entries.is_empty()) {
@@ -144,13 +159,16 @@ async fn write_jobs(
     slow_from: Arc<Mutex<Option<Instant>>>,
     slow_after: Duration,
 ) {
-    let (mut jobs, mut was_slow) = (Vec::new(), false);
+    let mut jobs = Vec::new();
+    let mut was_slow = false;
+
     loop {
         let receive = receiver.recv_many(&mut jobs, usize::MAX);
-        let received = match was_slow {
+        let received = if was_slow {
             // Without jobs, an empty write shows whether a slow disk has recovered.
-            true => timeout(slow_after, receive).await.ok(),
-            false => Some(receive.await),
+            timeout(slow_after, receive).await.ok()
+        } else {
+            Some(receive.await)
         };
         if received == Some(0) {
             return;
@@ -166,9 +184,12 @@ async fn write_jobs(
             let count = if replacement.is_some() { 2 } else { 1 };
             writer.files.disk.simulate_fsyncs(count).await;
         }
-        let task = spawn_blocking(move || match replacement {
-            Some(_) => writer.replace(&writes).map(|()| writer),
-            None => writer.append(&writes).map(|()| writer),
+        let task = spawn_blocking(move || {
+            match replacement {
+                Some(_) => writer.replace(&writes)?,
+                None => writer.append(&writes)?,
+            }
+            io::Result::Ok(writer)
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
         was_slow = Instant::now() >= deadline;
@@ -176,10 +197,11 @@ async fn write_jobs(
             *lock(&slow_from) = None;
         }
         for job in jobs.drain(..) {
-            (job.done)(match &result {
+            let outcome = match &result {
                 Ok(_) => Ok(()),
                 Err(error) => Err(io::Error::other(error.to_string())),
-            });
+            };
+            (job.done)(outcome);
         }
         // The file's contents are unknown after an error, so nothing may follow.
         let Ok(next) = result else { return };

@@ -12,7 +12,7 @@ use crate::types::{
 };
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, RaftSnapshotBuilder};
+use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -108,7 +108,8 @@ impl AppliedState {
                 ..Self::default()
             };
         }
-        self.payloads = self.payloads.split_off(&last.map_or(0, |id| id.index + 1));
+
+        self.payloads = self.payloads.split_off(&last.next_index());
         self.snapshot = Some((time, snapshot));
     }
 
@@ -134,7 +135,7 @@ pub(crate) fn replay(
     for entry in entries {
         // The log can overlap the snapshot, or predate one that the leader has sent.
         let last = state.applied.last_log_id;
-        if entry.log_id.index == last.map_or(0, |id| id.index + 1) && Some(entry.log_id) > last {
+        if entry.log_id.index == last.next_index() && Some(entry.log_id) > last {
             state.apply(entry);
         }
     }
@@ -179,9 +180,11 @@ impl Machine {
     /// A pending reset does not count, because a snapshot can be installed at any time.
     pub(crate) fn is_delivered(&self, index: u64) -> bool {
         let state = lock(&self.state);
+        let last_applied = state.applied.last_log_id;
+        let is_applied = last_applied.is_some_and(|last| last.index >= index);
+
         let mut undelivered = state.undelivered.iter().flat_map(BTreeMap::keys);
-        let applied = state.applied.last_log_id;
-        applied.is_some_and(|last| last.index >= index) && undelivered.all(|next| *next > index)
+        is_applied && undelivered.all(|next| *next > index)
     }
 
     /// Makes the next update replace the application's state.
@@ -198,20 +201,21 @@ impl Machine {
     /// idle node compacts any log that is long enough to have done that.
     pub(crate) fn needs_compaction(&self, min_bytes: usize, catching_up: bool) -> bool {
         let state = lock(&self.state);
-        let chunks = state
-            .snapshot()
-            .into_iter()
-            .flat_map(|stored| &stored.snapshot.chunks);
-        let snapshot_bytes: usize = chunks.map(|chunk| chunk.len()).sum();
+        let snapshot_bytes: usize = state.snapshot().map_or(0, |stored| {
+            stored.snapshot.chunks.iter().map(|chunk| chunk.len()).sum()
+        });
+
+        if catching_up {
+            let limit = min_bytes.saturating_mul(CATCH_UP_MIN_FACTOR);
+            return state.log_bytes > limit.max(snapshot_bytes * CATCH_UP_SNAPSHOT_FACTOR);
+        }
+
         let is_idle = state
             .changed_at
             .is_some_and(|time| time.elapsed() >= IDLE_TIME);
         let may_shrink = state.changed_bytes > snapshot_bytes / MAX_SHRINK_FACTOR
             && state.log_bytes + snapshot_bytes > min_bytes;
-        if catching_up {
-            let limit = min_bytes.saturating_mul(CATCH_UP_MIN_FACTOR);
-            return state.log_bytes > limit.max(snapshot_bytes * CATCH_UP_SNAPSHOT_FACTOR);
-        }
+
         state.log_bytes > min_bytes.max(snapshot_bytes) || (is_idle && may_shrink)
     }
 
@@ -221,13 +225,17 @@ impl Machine {
         let current = lock(&self.state)
             .snapshot()
             .and_then(|stored| stored.meta.last_log_id);
-        if snapshot.meta.last_log_id >= current {
-            let (files, copy) = (guard.clone(), snapshot.clone());
-            #[cfg(test)]
-            files.disk.simulate_fsyncs(2).await;
-            spawn_blocking(move || write_snapshot(&files, &copy)).await??;
-            lock(&self.state).set_snapshot(Instant::now(), snapshot);
+        if snapshot.meta.last_log_id < current {
+            return Ok(());
         }
+
+        let files = guard.clone();
+        let copy = snapshot.clone();
+        #[cfg(test)]
+        files.disk.simulate_fsyncs(2).await;
+        spawn_blocking(move || write_snapshot(&files, &copy)).await??;
+
+        lock(&self.state).set_snapshot(Instant::now(), snapshot);
         Ok(())
     }
 }
@@ -256,7 +264,9 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Compaction {
         let mut state = lock(&self.state);
-        (state.log_bytes, state.changed_bytes) = (0, 0);
+        state.log_bytes = 0;
+        state.changed_bytes = 0;
+
         Compaction {
             machine: self.clone(),
             meta: state.applied.clone(),
@@ -290,7 +300,8 @@ impl RaftSnapshotBuilder<Types> for Compaction {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (host, history) = (self.machine.host.clone(), self.history.clone());
+        let host = self.machine.host.clone();
+        let history = self.history.clone();
         let chunks = spawn_blocking(move || host.compact(&history)).await??;
         let snapshot = Snapshot {
             meta: self.meta.clone(),

@@ -1,11 +1,11 @@
 //! Forming a cluster and changing its members.
 
-use crate::network::NodeIdentity;
+use crate::network::{CALL_TIMEOUT_FACTOR, NodeIdentity};
 use crate::node::RaftNode;
 use crate::replica::COMMIT_TIMEOUT_FACTOR;
 use crate::types::{ClusterIdentity, RaftMember, Types, lock};
 use fairlock_engine::cluster::{ChangeError, DialFailure};
-use fairlock_engine::raft::{MemberStatus, MembershipChange, RaftStatus};
+use fairlock_engine::raft::{MembershipChange, RaftStatus};
 use openraft::{ChangeMembers, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -28,8 +28,10 @@ enum Obstacle {
 /// Returns once this node belongs to a cluster. The first peer forms one if all peers are empty.
 pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
     let config = node.config();
-    let mut logged = String::new();
+    let is_first_peer = config.peers.first() == Some(&config.address);
     let report_at = Instant::now() + config.failure_timeout * DialFailure::DELAY_FACTOR;
+    let mut logged_reason = String::new();
+
     while !node.raft.is_initialized().await.map_err(io::Error::other)? {
         let discovered = discover_members(node).await;
         *lock(&node.bootstrap_failure) = match &discovered {
@@ -38,11 +40,10 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
             }
             _ => None,
         };
-        match discovered.map_err(|obstacle| obstacle.to_string()) {
+
+        match discovered {
             Ok(members) => {
-                if config.peers.first() == Some(&config.address)
-                    && node.join(ClusterIdentity::new(node.network.id)).await?
-                {
+                if is_first_peer && node.join(ClusterIdentity::new(node.network.id)).await? {
                     tracing::info!(members = members.len(), "forming a new cluster");
                     return node
                         .raft
@@ -51,11 +52,13 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
                         .map_err(io::Error::other);
                 }
             }
-            Err(reason) if reason != logged && node.network.cluster.get().is_none() => {
-                tracing::info!(reason, "waiting to join a cluster");
-                logged = reason;
+            Err(obstacle) => {
+                let reason = obstacle.to_string();
+                if reason != logged_reason && node.network.cluster.get().is_none() {
+                    tracing::info!(reason, "waiting to join a cluster");
+                    logged_reason = reason;
+                }
             }
-            Err(_) => {}
         }
         sleep(config.heartbeat_interval).await;
     }
@@ -89,14 +92,13 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
             let reason = format!("{address} has other peers: {}", peers.join(","));
             return Err(Obstacle::Conflict(reason));
         }
-        members.insert(
-            id,
-            RaftMember {
-                address,
-                advertise,
-                rank,
-            },
-        );
+
+        let member = RaftMember {
+            address,
+            advertise,
+            rank,
+        };
+        members.insert(id, member);
     }
     Ok(members)
 }
@@ -106,7 +108,7 @@ async fn identify(node: &RaftNode, address: &str) -> Result<NodeIdentity, DialFa
     if address == config.address {
         return Ok(node.identity());
     }
-    let timeout = config.failure_timeout * 2;
+    let timeout = config.failure_timeout * CALL_TIMEOUT_FACTOR;
     let identity = node.network.identify(address, timeout).await;
     identity.map_err(|error| DialFailure {
         peer: address.to_owned(),
@@ -123,7 +125,9 @@ pub(crate) async fn change(node: &RaftNode, change: MembershipChange) -> Result<
         MembershipChange::Add(address) => addition(node, address).await,
         MembershipChange::Remove(address) => removal(node, &address).await,
     };
-    commit(node, changes.map_err(ChangeError::Refused)?).await
+    let changes = changes.map_err(ChangeError::Refused)?;
+
+    commit(node, changes).await
 }
 
 async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
@@ -138,17 +142,19 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
     if let (Some(other), Some(own)) = (cluster, node.network.cluster.get())
         && other != *own
     {
-        return Err(match other.id == own.id {
-            true => format!("{address} was left out of a recovery; empty its data directory"),
-            false => format!("{address} belongs to another cluster"),
+        return Err(if other.id == own.id {
+            format!("{address} was left out of a recovery; empty its data directory")
+        } else {
+            format!("{address} belongs to another cluster")
         });
     }
     let membership = node.metrics().membership_config;
-    let mut changes = Vec::new();
-    let rank = match membership
+    let existing = membership
         .nodes()
-        .find(|(_, member)| member.address == address)
-    {
+        .find(|(_, member)| member.address == address);
+
+    let mut changes = Vec::new();
+    let rank = match existing {
         Some((&previous, member)) => {
             // Another ID at this address means a lost disk. The node replaces the old member and
             // keeps its priority (Raft mode 11).
@@ -177,31 +183,43 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
 
 async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
     let status = node.status();
-    let members = status.members.iter();
-    let Some(member) = members.clone().find(|member| member.address == address) else {
+    let Some(member) = status
+        .members
+        .iter()
+        .find(|member| member.address == address)
+    else {
         // This may be a retry. The empty change commits only after the earlier attempt has.
         return Ok(Changes::AddVoterIds(BTreeSet::new()));
     };
     if !member.is_voter() {
         return Ok(Changes::RemoveNodes([member.id].into()));
     }
-    let remains = |other: &&MemberStatus| other.is_voter() && other.id != member.id;
+
+    let mut count = 0;
     let mut synced = 0;
     for voter in &status.members {
-        // A voter that has only just failed still looks synced.
-        if remains(&voter)
-            && voter.is_synced()
+        if !voter.is_voter() || voter.id == member.id {
+            continue;
+        }
+        count += 1;
+
+        // A voter that has only just failed still looks synced, so check that it responds.
+        if voter.is_synced()
             && let Ok(identity) = identify(node, &voter.address).await
+            && identity.id == voter.id
+            && !identity.unavailable
         {
-            synced += usize::from(identity.id == voter.id && !identity.unavailable);
+            synced += 1;
         }
     }
-    match members.filter(remains).count() {
-        count if synced * 2 > count => Ok(Changes::RemoveVoters([member.id].into())),
-        count => Err(format!(
+
+    if synced * 2 <= count {
+        return Err(format!(
             "removing {address} would lose the quorum: {synced} of {count} other voters are synced"
-        )),
+        ));
     }
+
+    Ok(Changes::RemoveVoters([member.id].into()))
 }
 
 /// Returns the step that completes an earlier change, possibly of another leader: leaving a joint
@@ -210,37 +228,52 @@ pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes>
     if node.metrics().membership_config.get_joint_config().len() > 1 {
         return Some(Changes::AddVoterIds(BTreeSet::new()));
     }
-    let ready = status
+
+    let ready: BTreeSet<_> = status
         .members
         .iter()
-        .filter(|member| !member.is_voter() && member.is_synced());
-    let ids: BTreeSet<_> = ready.map(|member| member.id).collect();
-    (!ids.is_empty()).then_some(Changes::AddVoterIds(ids))
+        .filter(|member| !member.is_voter() && member.is_synced())
+        .map(|member| member.id)
+        .collect();
+    (!ready.is_empty()).then_some(Changes::AddVoterIds(ready))
 }
 
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
-    let commit = async {
-        let entry = Some(node.raft.change_membership(changes, false).await?.log_id);
-        // The status comes from the metrics, which can lag behind the response.
-        let wait = node.raft.wait(None);
-        let is_current =
-            |metrics: &RaftMetrics<Types>| *metrics.committed_membership_config.log_id() >= entry;
-        wait.metrics(is_current, "committed membership").await?;
-        Ok::<_, Box<dyn Error + Send + Sync>>(())
-    };
     let limit = node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
-    let error = match timeout(limit, commit).await {
+    let error = match timeout(limit, commit_and_await_metrics(node, changes)).await {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.to_string()),
         Err(_) => Some("timed out waiting for the commit".to_owned()),
     };
+
     let previous = mem::replace(&mut *lock(&node.change_error), error.clone());
+    let Some(error) = error else {
+        return Ok(());
+    };
+
     // An automatic step is retried on every tick, so a repeated error is logged only once.
-    if error.is_some() && error != previous {
-        tracing::warn!(
-            error = error.as_deref(),
-            "membership change was interrupted"
-        );
+    if previous.as_ref() != Some(&error) {
+        tracing::warn!(error, "membership change was interrupted");
     }
-    error.map_or(Ok(()), |_| Err(ChangeError::Interrupted))
+    Err(ChangeError::Interrupted)
+}
+
+async fn commit_and_await_metrics(
+    node: &RaftNode,
+    changes: Changes,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let retain_removed_voters = false;
+    let response = node
+        .raft
+        .change_membership(changes, retain_removed_voters)
+        .await?;
+    let entry = Some(response.log_id);
+
+    // The status comes from the metrics, which can lag behind the response.
+    let is_current =
+        |metrics: &RaftMetrics<Types>| *metrics.committed_membership_config.log_id() >= entry;
+    let wait = node.raft.wait(None);
+    wait.metrics(is_current, "committed membership").await?;
+
+    Ok(())
 }

@@ -43,6 +43,8 @@ use tokio::time::{self, Instant};
 
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// A dial, or a call whose server is silent, fails after this many failure timeouts.
+pub(crate) const CALL_TIMEOUT_FACTOR: u32 = 2;
 const MAX_FRAME_BYTES: usize = 1 << 30;
 const MIN_READ_BYTES: usize = 1 << 10;
 const MAX_READ_BYTES: usize = 1 << 20;
@@ -144,7 +146,9 @@ impl PeerConnection {
     /// Sends a request and returns the response. Fails if the server is silent for `timeout`.
     pub(crate) async fn exchange(&mut self, body: &[u8], timeout: Duration) -> io::Result<Vec<u8>> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.0);
-        let (request, mut input) = (frame(body), Vec::new());
+        let request = frame(body);
+
+        let mut input = Vec::new();
         let response = async {
             loop {
                 let step = receive(&mut reader, &mut input);
@@ -153,7 +157,10 @@ impl PeerConnection {
                 }
             }
         };
-        Ok(tokio::try_join!(send(&mut writer, &request), response)?.1)
+
+        // The server reports progress while the request arrives, so read and write concurrently.
+        let ((), response) = tokio::try_join!(send(&mut writer, &request), response)?;
+        Ok(response)
     }
 }
 
@@ -177,7 +184,10 @@ async fn receive(
     if reader.read_buf(input).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    input.drain(..input.iter().take_while(|byte| **byte == PROGRESS).count());
+
+    let progress_bytes = input.iter().take_while(|byte| **byte == PROGRESS).count();
+    input.drain(..progress_bytes);
+
     match decode_frame(input) {
         Ok((body, [])) => Ok(Some(body.to_vec())),
         Err(FrameError::Incomplete(missing)) if missing <= MAX_FRAME_BYTES => {
@@ -241,11 +251,9 @@ impl Network {
     ) -> io::Result<NodeIdentity> {
         let call = async {
             let mut connection = PeerConnection::new(self.host.connect(address).await?);
-            decode(
-                &connection
-                    .exchange(&encode(&PeerMessage::Identify), timeout)
-                    .await?,
-            )
+            let request = encode(&PeerMessage::Identify);
+            let response = connection.exchange(&request, timeout).await?;
+            decode(&response)
         };
         time::timeout(timeout, call).await?
     }
@@ -293,25 +301,19 @@ impl PeerClient {
     }
 
     fn encode(&self, call: RaftCall) -> Vec<u8> {
-        let Network {
-            id,
-            cluster,
-            config,
-            ..
-        } = &self.network;
+        let cluster = self.network.cluster.get();
         let header = Header {
-            cluster: *cluster
-                .get()
-                .expect("a node with peers has joined a cluster"),
-            from: *id,
+            cluster: *cluster.expect("a node with peers has joined a cluster"),
+            from: self.network.id,
             to: self.target,
-            advertise: config.advertise.clone(),
+            advertise: self.network.config.advertise.clone(),
         };
+
         encode(&PeerMessage::Call(header, Box::new(call)))
     }
 
     async fn send<T: DeserializeOwned>(&self, request: Vec<u8>) -> Result<T, Unreachable<Types>> {
-        let timeout = self.network.config.failure_timeout * 2;
+        let timeout = self.network.config.failure_timeout * CALL_TIMEOUT_FACTOR;
         let call = async {
             let idle = lock(&self.idle).take();
             let mut connection = match idle {
@@ -359,10 +361,13 @@ impl RaftNetworkV2<Types> for PeerClient {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> RpcResult<AppendResult<Types>> {
-        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let previous = request.prev_log_id;
+        let last = request.last_log_id();
+
         let response: wire::AppendResponse = self.call(RaftCall::Append(request.into())).await?;
-        let result = response.into_result(previous, last);
-        result.ok_or_else(|| Unreachable::from_string("conflict at the start of the log").into())
+        response
+            .into_result(previous, last)
+            .ok_or_else(|| Unreachable::from_string("conflict at the start of the log").into())
     }
 
     fn stream_append<'s, S>(

@@ -8,7 +8,7 @@
 //! otherwise form a second quorum under the same cluster ID.
 
 use crate::health::{Probe, ProbeReport};
-use crate::network::{PeerConnection, PeerMessage};
+use crate::network::{CALL_TIMEOUT_FACTOR, PeerConnection, PeerMessage, SharedCall};
 use crate::node::RaftNode;
 use crate::types::{decode, encode, lock};
 use fairlock_engine::cluster::DialFailure;
@@ -24,10 +24,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const PADDING_BYTES: usize = 1500;
 /// A member that is down fails every probe.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often per heartbeat interval the probe tasks are matched to the membership.
+const CHECKS_PER_HEARTBEAT: u32 = 5;
 
 /// Probes the current members. Returns only if a recovery has replaced the cluster.
 pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
-    let (mut tasks, config) = (JoinSet::new(), node.config());
+    let config = node.config();
+    let mut tasks = JoinSet::new();
+
     let cluster = node.network.cluster.get();
     if cluster.is_some_and(|cluster| cluster.generation > 0) {
         for address in config.peers.iter().filter(|peer| **peer != config.address) {
@@ -60,7 +64,7 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
             });
         }
         while tasks.try_join_next().is_some() {}
-        sleep(node.config().heartbeat_interval / 5).await;
+        sleep(config.heartbeat_interval / CHECKS_PER_HEARTBEAT).await;
     }
 }
 
@@ -92,41 +96,67 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
     }
 }
 
+/// Connects to a member and probes it. Between probes, the connection carries other calls.
 async fn probe_until_error(node: &RaftNode, id: u64, address: &str) -> io::Result<()> {
-    let config = node.config();
-    let connecting = node.network.host.connect(address);
-    let mut connection =
-        PeerConnection::new(timeout(config.failure_timeout * 2, connecting).await??);
+    let limit = node.config().failure_timeout * CALL_TIMEOUT_FACTOR;
+    let stream = timeout(limit, node.network.host.connect(address)).await??;
+    let mut connection = PeerConnection::new(stream);
     let (queue, mut calls) = mpsc::channel(1);
+
     loop {
-        let request = encode(&PeerMessage::Probe(Probe {
-            padding: vec![0; PADDING_BYTES],
-            report: node.report_to(id),
-        }));
-        let response = connection
-            .exchange(&request, config.failure_timeout)
-            .await?;
-        let report: ProbeReport = decode(&response)?;
-        {
-            let (mut probes, responder) = (lock(&node.probes), report.id);
-            probes.record(report, node.network.cluster.get());
-            if responder != id {
-                return Err(io::Error::other("another node has this address"));
-            }
-            probes.mark_reached(id);
-        }
+        probe_once(node, id, &mut connection).await?;
+
         // Other calls may use the connection only once a probe has shown that it works.
         lock(&node.network.probe_queues).insert(id, queue.clone());
-        let next_probe = Instant::now() + config.heartbeat_interval;
-        while Instant::now() < next_probe
-            && let Ok(Some((request, caller))) = timeout_at(next_probe, calls.recv()).await
-        {
-            if !caller.is_closed() {
-                // A call that waits for a disk must not block the probes. The caller repeats it on
-                // its own connection.
-                let response = connection.exchange(&request, config.failure_timeout);
-                let _ = caller.send(timeout(config.failure_timeout, response).await??);
-            }
-        }
+        forward_calls(node, &mut calls, &mut connection).await?;
     }
+}
+
+/// Sends one probe and records the response. Fails unless member `id` has answered.
+async fn probe_once(node: &RaftNode, id: u64, connection: &mut PeerConnection) -> io::Result<()> {
+    let request = encode(&PeerMessage::Probe(Probe {
+        padding: vec![0; PADDING_BYTES],
+        report: node.report_to(id),
+    }));
+    let response = connection
+        .exchange(&request, node.config().failure_timeout)
+        .await?;
+    let report: ProbeReport = decode(&response)?;
+    let responder = report.id;
+
+    // Even the report of an unexpected node can reveal a recovery.
+    let mut probes = lock(&node.probes);
+    probes.record(report, node.network.cluster.get());
+    if responder != id {
+        return Err(io::Error::other("another node has this address"));
+    }
+
+    probes.mark_reached(id);
+    Ok(())
+}
+
+/// Sends the queued `calls` on a probe connection until the next probe is due.
+async fn forward_calls(
+    node: &RaftNode,
+    calls: &mut mpsc::Receiver<SharedCall>,
+    connection: &mut PeerConnection,
+) -> io::Result<()> {
+    let config = node.config();
+    let next_probe = Instant::now() + config.heartbeat_interval;
+
+    while Instant::now() < next_probe
+        && let Ok(Some((request, caller))) = timeout_at(next_probe, calls.recv()).await
+    {
+        if caller.is_closed() {
+            continue;
+        }
+
+        // A call that waits for a disk must not block the probes. The caller repeats it on its own
+        // connection.
+        let exchange = connection.exchange(&request, config.failure_timeout);
+        let response = timeout(config.failure_timeout, exchange).await??;
+        let _ = caller.send(response);
+    }
+
+    Ok(())
 }

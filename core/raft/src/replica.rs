@@ -76,25 +76,12 @@ pub fn spawn(
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let files = storage.files.clone();
-        let node = RaftNode::start(config, storage, host, channels.events).await;
-        let node = Arc::new(node.map_err(|error| files.root_cause(error))?);
-        let replica = Replica {
-            role_changes: node.raft.server_metrics(),
-            role: None,
-            node: node.clone(),
-            requests: channels.requests,
-            ticks,
-            status: RaftStatus::default(),
-            queued_change: None,
-            change: JoinSet::new(),
-            synced_since: BTreeMap::new(),
-            failovers: Failovers::default(),
-            faulty_since: None,
-            had_quorum_at: Instant::now(),
-            commit_timed_out: false,
-            pinned: false,
-            checker: EpochChecker::NeedsReset,
-        };
+        let node = RaftNode::start(config, storage, host, channels.events)
+            .await
+            .map_err(|error| files.root_cause(error))?;
+        let node = Arc::new(node);
+        let replica = Replica::new(node.clone(), channels.requests, ticks);
+
         // Every wakeup polls all branches, but they share tokio's cooperative budget. Only a flood
         // of connections could keep exhausting it, so the listener is last.
         let result = tokio::select! {
@@ -170,6 +157,31 @@ struct Replica {
 }
 
 impl Replica {
+    fn new(
+        node: Arc<RaftNode>,
+        requests: mpsc::UnboundedReceiver<RaftRequest>,
+        ticks: Interval,
+    ) -> Self {
+        Self {
+            role_changes: node.raft.server_metrics(),
+            role: None,
+            node,
+            requests,
+            ticks,
+            status: RaftStatus::default(),
+            queued_change: None,
+            change: JoinSet::new(),
+            synced_since: BTreeMap::new(),
+            failovers: Failovers::default(),
+            faulty_since: None,
+            had_quorum_at: Instant::now(),
+            commit_timed_out: false,
+            pinned: false,
+            checker: EpochChecker::NeedsReset,
+        }
+    }
+
+    /// Delivers commits, and runs an epoch whenever this node leads a majority.
     async fn run(mut self) -> io::Result<()> {
         loop {
             self.deliver().await;
@@ -177,30 +189,40 @@ impl Replica {
             if !self.node.raft.is_leader() || !self.await_quorum().await? {
                 continue;
             }
-            if self.node.is_leaving() || self.is_removed() {
+
+            let must_leave = self.must_leave();
+            if must_leave {
                 // An election or a transfer may have been in flight when the shutdown began, or no
                 // successor was ready. A new epoch would only freeze again.
-                if let Some(successor) = self.choose_successor(true, None).await {
+                if let Some(successor) = self.choose_successor(must_leave, None).await {
                     self.transfer(successor).await?;
                 }
             } else if let Some(epoch) = self.commit(LogCommand::Begin).await? {
-                self.deliver().await;
-                debug_assert!(
-                    self.node.machine.is_delivered(epoch),
-                    "epoch {epoch} began without the whole committed state"
-                );
-                tracing::debug!(epoch, term = self.status.term, "epoch began");
-                self.send(RaftEvent::BecameLeader { epoch }).await;
-                self.lead(epoch).await?;
-                tracing::debug!(epoch, "epoch ended");
-                // The status goes first, so that the application can redirect to the new leader.
-                self.refresh().await?;
-                self.send(RaftEvent::SteppedDown).await;
+                self.run_epoch(epoch).await?;
             }
             if mem::take(&mut self.commit_timed_out) {
                 self.resign().await?;
             }
         }
+    }
+
+    /// Promotes the application, and demotes it when `epoch` ends. Its `Begin` entry has committed.
+    async fn run_epoch(&mut self, epoch: u64) -> io::Result<()> {
+        self.deliver().await;
+        debug_assert!(
+            self.node.machine.is_delivered(epoch),
+            "epoch {epoch} began without the whole committed state"
+        );
+
+        tracing::debug!(epoch, term = self.status.term, "epoch began");
+        self.send(RaftEvent::BecameLeader { epoch }).await;
+        self.lead(epoch).await?;
+        tracing::debug!(epoch, "epoch ended");
+
+        // The status goes first, so that the application can redirect to the new leader.
+        self.refresh().await?;
+        self.send(RaftEvent::SteppedDown).await;
+        Ok(())
     }
 
     /// Stops sending heartbeats, so that the followers elect another leader. A transfer would fail,
@@ -260,17 +282,8 @@ impl Replica {
                     handoff.request(target, deadline);
                 }
                 Some(RaftRequest::Frozen { epoch }) if epoch == current => {
-                    if let Handoff::Freezing {
-                        successor: Some(successor),
-                        requested,
-                    } = handoff
-                    {
-                        let succeeded = self.transfer(successor).await?;
-                        if requested && !succeeded {
-                            self.send(RaftEvent::HandoffEnded(Err(HandoffError::Failed)))
-                                .await;
-                        }
-                    }
+                    self.finish_handoff(handoff).await?;
+
                     // Every proposal has committed, so the application needs no reset, even if the
                     // transfer failed.
                     return Ok(());
@@ -295,7 +308,8 @@ impl Replica {
             Handoff::Requested { target, .. } => Some(target),
             Handoff::Freezing { .. } => return Ok(handoff),
         };
-        let must_leave = self.node.is_leaving() || self.is_removed();
+
+        let must_leave = self.must_leave();
         let unfit = self.is_unfit();
         let successor = self.choose_successor(must_leave || unfit, target).await;
         if unfit && successor.is_some() {
@@ -330,10 +344,28 @@ impl Replica {
         Ok(Handoff::Idle)
     }
 
+    /// Transfers the leadership to the successor, if there is one, once the application has frozen.
+    async fn finish_handoff(&mut self, handoff: Handoff) -> io::Result<()> {
+        let Handoff::Freezing {
+            successor: Some(successor),
+            requested,
+        } = handoff
+        else {
+            return Ok(());
+        };
+
+        let succeeded = self.transfer(successor).await?;
+        if requested && !succeeded {
+            self.send(RaftEvent::HandoffEnded(Err(HandoffError::Failed)))
+                .await;
+        }
+        Ok(())
+    }
+
     /// Returns the command's log index, or `None` if it is not known to have taken effect.
     async fn commit(&mut self, command: LogCommand) -> io::Result<Option<u64>> {
         let node = self.node.clone();
-        let (start, timeout) = (Instant::now(), node.config().failure_timeout);
+        let start = Instant::now();
         let mut write = pin!(node.raft.client_write(command));
         // Without a majority the write may never complete, so keep checking the status meanwhile.
         while self.leads_quorum() {
@@ -343,7 +375,7 @@ impl Replica {
             } else {
                 COMMIT_TIMEOUT_FACTOR
             };
-            if start.elapsed() >= timeout * factor {
+            if start.elapsed() >= node.config().failure_timeout * factor {
                 self.commit_timed_out = true;
                 break;
             }
@@ -366,44 +398,54 @@ impl Replica {
         must_leave: bool,
         requested: Option<u64>,
     ) -> Option<MemberStatus> {
-        let (config, network) = (self.node.config(), &self.node.network);
-        let base_delay = match must_leave || requested.is_some() {
-            true => Duration::ZERO,
-            false => config.preempt_delay.filter(|_| !self.pinned)?,
+        let base_delay = if must_leave || requested.is_some() {
+            Duration::ZERO
+        } else if self.pinned {
+            return None;
+        } else {
+            self.node.config().preempt_delay?
         };
-        let (slow, others): (Vec<_>, Vec<_>) = self
+
+        // Slow members are the last resort of a node that must leave.
+        let (slow, mut candidates): (Vec<_>, Vec<_>) = self
             .status
             .members
             .iter()
             .partition(|member| self.is_slow(member.id));
-        let last_resort = slow.into_iter().filter(|_| must_leave);
-        for member in others.into_iter().chain(last_resort) {
-            match requested {
-                _ if must_leave => {}
-                Some(id) if id != member.id => continue,
-                // Members are in priority order, so the rest cannot preempt this node.
-                None if member.is_self => break,
-                _ => {}
+        if must_leave {
+            candidates.extend(slow);
+        }
+
+        let network = &self.node.network;
+        for member in candidates {
+            if !must_leave {
+                match requested {
+                    Some(id) if id != member.id => continue,
+                    // Members are in priority order, so the rest cannot preempt this node.
+                    None if member.is_self => break,
+                    _ => {}
+                }
+
+                // A dial delays commits, which is justified only if this node must leave.
+                if !network.has_probe_connection(member.id) {
+                    continue;
+                }
             }
-            // A dial delays commits, which is justified only if this node must leave.
-            if !must_leave && !network.has_probe_connection(member.id) {
+
+            let delay = self.failovers.preempt_delay(member.id, base_delay);
+            let synced_since = self.synced_since.get(&member.id);
+            if synced_since.is_none_or(|since| since.elapsed() < delay) {
                 continue;
             }
-            let delay = self.failovers.preempt_delay(member.id, base_delay);
-            if self
-                .synced_since
-                .get(&member.id)
-                .is_some_and(|since| since.elapsed() >= delay)
-            {
-                // A failed transfer costs an election, so check that the target is still running.
-                match network.identify_member(member.id, &member.address).await {
-                    Ok(identity) if identity.id == member.id && !identity.unavailable => {
-                        return Some(member.clone());
-                    }
-                    _ => self.synced_since.remove(&member.id),
-                };
+
+            // A failed transfer costs an election, so check that the target is still running.
+            let identity = network.identify_member(member.id, &member.address).await;
+            if identity.is_ok_and(|identity| identity.id == member.id && !identity.unavailable) {
+                return Some(member.clone());
             }
+            self.synced_since.remove(&member.id);
         }
+
         None
     }
 
@@ -433,9 +475,12 @@ impl Replica {
         while !has_ended(&self.status) && Instant::now() < deadline {
             self.next_request().await?;
         }
-        let mut members = self.status.members.iter();
-        let succeeded =
-            members.any(|member| member.role == MemberRole::Leader && member.id == successor.id);
+
+        let succeeded = self
+            .status
+            .members
+            .iter()
+            .any(|member| member.role == MemberRole::Leader && member.id == successor.id);
         if !succeeded {
             tracing::warn!(peer = successor.address, "handoff failed");
         }
@@ -444,13 +489,8 @@ impl Replica {
 
     /// Waits for one event, and handles it unless it is a request that concerns an epoch.
     async fn next_request(&mut self) -> io::Result<Option<RaftRequest>> {
-        // A follower's time of contact changes with every append, which is too often to refresh.
-        let without_contact = |metrics: &RaftServerMetrics<Types>| {
-            let mut role = metrics.clone();
-            role.last_leader_contact = None;
-            Some(role)
-        };
-        let is_new = |metrics: &_| without_contact(metrics) != self.role;
+        let is_new = |metrics: &_| Some(without_contact(metrics)) != self.role;
+
         // This order starves nothing. A change ends only once. The branches after the requests only
         // cause a refresh, which `commit` also does on every tick. The tick is last because it is
         // always ready if the caller is slow.
@@ -470,7 +510,9 @@ impl Replica {
                     self.node.overloaded.store(overloaded, Ordering::Relaxed);
                 }
                 RaftRequest::Leave => self.node.abstain(|reasons| reasons.leaving = true),
-                RaftRequest::Propose { .. } | RaftRequest::Frozen { .. } | RaftRequest::Handoff { .. } => {
+                RaftRequest::Propose { .. }
+                | RaftRequest::Frozen { .. }
+                | RaftRequest::Handoff { .. } => {
                     self.checker.check_request(&request);
                     return Ok(Some(request));
                 }
@@ -480,12 +522,14 @@ impl Replica {
                     self.node.metrics().running_state.map_err(io::Error::other)?;
                     return Err(io::Error::other("the Raft task has stopped"));
                 };
-                self.role = without_contact(&metrics);
+                self.role = Some(without_contact(&metrics));
             }
             () = self.node.leader_changed.notified() => {}
             _ = self.ticks.tick() => {}
         }
-        self.refresh().await.map(|()| None)
+
+        self.refresh().await?;
+        Ok(None)
     }
 
     /// Publishes the status and starts the background work that is due.
@@ -516,33 +560,34 @@ impl Replica {
     }
 
     fn track_leader(&mut self, status: &RaftStatus) {
-        let mut members = status.members.iter();
-        if let Some(leader) = members.find(|member| member.role == MemberRole::Leader) {
-            self.failovers
-                .observe(leader.id, *lock(&self.node.transfer_began_at));
+        let leader = status
+            .members
+            .iter()
+            .find(|member| member.role == MemberRole::Leader);
+        if let Some(leader) = leader {
+            let transfer_began_at = *lock(&self.node.transfer_began_at);
+            self.failovers.observe(leader.id, transfer_began_at);
         }
     }
 
     /// Records since when each other voter has been ready to take over.
     fn track_synced_voters(&mut self, status: &RaftStatus) {
-        let since = |id| {
-            self.synced_since
-                .get(&id)
-                .copied()
-                .unwrap_or_else(Instant::now)
-        };
-        let is_willing = |id| {
-            lock(&self.node.probes)
-                .report(id)
-                .is_some_and(|peer| !peer.backing_off)
-        };
-        self.synced_since = status
-            .members
-            .iter()
-            .filter(|member| member.is_voter() && member.is_synced() && !member.is_self)
-            .filter(|member| is_willing(member.id))
-            .map(|member| (member.id, since(member.id)))
-            .collect();
+        let previous = mem::take(&mut self.synced_since);
+
+        for member in &status.members {
+            if member.is_self || !member.is_voter() || !member.is_synced() {
+                continue;
+            }
+
+            let is_willing = lock(&self.node.probes)
+                .report(member.id)
+                .is_some_and(|peer| !peer.backing_off);
+            if is_willing {
+                let since = previous.get(&member.id).copied();
+                self.synced_since
+                    .insert(member.id, since.unwrap_or_else(Instant::now));
+            }
+        }
     }
 
     async fn publish(&mut self, status: RaftStatus) {
@@ -568,14 +613,21 @@ impl Replica {
     fn track_fault(&mut self) {
         // A slow leader still commits, and another would be no faster unless a majority is.
         let tolerated = self.node.log.is_slow() && !self.others_form_majority();
-        self.faulty_since = (self.leads_quorum() && self.status.fault.is_some() && !tolerated)
-            .then(|| self.faulty_since.unwrap_or_else(Instant::now));
+
+        if self.leads_quorum() && self.status.fault.is_some() && !tolerated {
+            self.faulty_since.get_or_insert_with(Instant::now);
+        } else {
+            self.faulty_since = None;
+        }
     }
 
     /// Starts a compaction if one is due.
     async fn start_compaction(&self) -> io::Result<()> {
-        let mut members = self.status.members.iter();
-        let catching_up = members.any(|member| member.health == Some(MemberHealth::Lagging));
+        let catching_up = self
+            .status
+            .members
+            .iter()
+            .any(|member| member.health == Some(MemberHealth::Lagging));
         let min_bytes = self.node.config().compaction_bytes;
         if self.node.machine.needs_compaction(min_bytes, catching_up) {
             let started = self.node.raft.trigger().snapshot().await;
@@ -627,6 +679,11 @@ impl Replica {
             .is_some_and(|time| time.elapsed() >= limit)
     }
 
+    /// Returns whether this node is shutting down or is no longer a member.
+    fn must_leave(&self) -> bool {
+        self.node.is_leaving() || self.is_removed()
+    }
+
     fn is_removed(&self) -> bool {
         !self.status.members.iter().any(|member| member.is_self)
     }
@@ -653,26 +710,52 @@ impl Replica {
     }
 }
 
+/// Clears a follower's time of contact. It changes with every append, which is too often to refresh
+/// the status.
+fn without_contact(metrics: &RaftServerMetrics<Types>) -> RaftServerMetrics<Types> {
+    let mut role = metrics.clone();
+    role.last_leader_contact = None;
+    role
+}
+
 /// Logs what has changed, except for the indexes that change with every entry.
 fn log_changes(old: &RaftStatus, new: &RaftStatus) {
     if !tracing::enabled!(tracing::Level::DEBUG) {
         return;
     }
-    let own = |status: &RaftStatus| (status.term, status.has_quorum, status.synced, status.fault);
-    if own(old) != own(new) || old.leader != new.leader {
-        let (term, has_quorum, synced, fault) = own(new);
-        let leader = new.leader.as_deref();
-        tracing::debug!(term, has_quorum, synced, fault, leader, "status changed");
+
+    let has_changed = old.term != new.term
+        || old.has_quorum != new.has_quorum
+        || old.synced != new.synced
+        || old.fault != new.fault
+        || old.leader != new.leader;
+    if has_changed {
+        tracing::debug!(
+            term = new.term,
+            has_quorum = new.has_quorum,
+            synced = new.synced,
+            fault = new.fault,
+            leader = new.leader.as_deref(),
+            "status changed"
+        );
     }
     if old.snapshot_index != new.snapshot_index {
         tracing::debug!(index = new.snapshot_index, "snapshot stored");
     }
-    let summary = |member: &MemberStatus| (member.is_voter(), member.health);
+
     for member in new.members.iter().filter(|member| !member.is_self) {
         let previous = old.members.iter().find(|old| old.id == member.id);
-        if previous.map(summary) != Some(summary(member)) {
-            let (peer, id, (voter, health)) = (&member.address, member.id, summary(member));
-            tracing::debug!(peer, id, voter, ?health, "peer status changed");
+        let has_changed = previous.is_none_or(|previous| {
+            previous.is_voter() != member.is_voter() || previous.health != member.health
+        });
+        if has_changed {
+            tracing::debug!(
+                peer = member.address,
+                id = member.id,
+                voter = member.is_voter(),
+                health = ?member.health,
+                "peer status changed"
+            );
         }
     }
 }

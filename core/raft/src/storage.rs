@@ -69,7 +69,10 @@ pub(crate) struct LogContents {
 impl LogContents {
     pub(crate) fn apply(&mut self, write: Write) {
         match write {
-            Write::Owner { id, address } => (self.id, self.address) = (id, address),
+            Write::Owner { id, address } => {
+                self.id = id;
+                self.address = address;
+            }
             Write::Cluster(cluster) => self.cluster = Some(cluster),
             Write::Vote(vote) => self.vote = Some(vote.into()),
             Write::Entry(entry, written) => {
@@ -77,7 +80,9 @@ impl LogContents {
                 self.entries
                     .insert(entry.log_id.index, StoredEntry { entry, written });
             }
-            Write::Truncate(index) => drop(self.entries.split_off(&index)),
+            Write::Truncate(index) => {
+                self.entries.split_off(&index);
+            }
             Write::Purge(last) => {
                 let last = LogId::from(last);
                 self.entries = self.entries.split_off(&(last.index + 1));
@@ -88,8 +93,10 @@ impl LogContents {
 
     /// Returns the records that rebuild these contents.
     pub(crate) fn to_writes(&self) -> Vec<Write> {
-        let (id, address) = (self.id, self.address.clone());
-        let mut writes = vec![Write::Owner { id, address }];
+        let mut writes = vec![Write::Owner {
+            id: self.id,
+            address: self.address.clone(),
+        }];
         writes.extend(self.cluster.map(Write::Cluster));
         writes.extend(self.vote.map(|vote| Write::Vote(vote.into())));
         writes.extend(self.purged.map(|last| Write::Purge(last.into())));
@@ -120,10 +127,16 @@ impl RecoveredMachine {
         if log.purged > covered {
             return Err(damaged(SNAPSHOT, "is older than the log"));
         }
-        let time = |stored: &StoredEntry| (stored.entry.log_id, to_instant(stored.written));
+
+        let entry_times = log
+            .entries
+            .values()
+            .map(|stored| (stored.entry.log_id, to_instant(stored.written)))
+            .collect();
+
         Ok(Self {
             snapshot,
-            entry_times: log.entries.values().map(time).collect(),
+            entry_times,
         })
     }
 }
@@ -177,9 +190,11 @@ impl Storage {
             return Err(io::Error::other(text));
         }
         let machine = RecoveredMachine::read(&files, &log)?;
+        let writer = RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?;
+
         Ok(Self {
-            writer: RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?,
             files,
+            writer,
             id: log.id,
             cluster: log.cluster,
             log,
@@ -198,28 +213,38 @@ pub(crate) fn write_snapshot(
         epoch: snapshot.epoch,
         written: wall_clock(),
     };
-    files.write_snapshot(&Vec::from_iter(chunks.chain([end])))
+
+    let records: Vec<_> = chunks.chain([end]).collect();
+    files.write_snapshot(&records)
 }
 
 fn read_snapshot(files: &Files) -> io::Result<Option<(Instant, Snapshot)>> {
-    let (mut chunks, mut end) = (Vec::new(), None);
+    let mut chunks = Vec::new();
+    let mut end = None;
     files.read_snapshot(|record| match record {
         SnapshotRecord::Chunk(chunk) => chunks.push(chunk),
-        SnapshotRecord::End {
-            meta,
-            epoch,
-            written,
-        } => end = Some((meta.into(), epoch, written)),
+        SnapshotRecord::End { .. } => end = Some(record),
     })?;
-    Ok(end.map(|(meta, epoch, written)| {
-        let snapshot = SnapshotData { epoch, chunks };
-        (to_instant(written), Snapshot { meta, snapshot })
-    }))
+
+    let Some(SnapshotRecord::End {
+        meta,
+        epoch,
+        written,
+    }) = end
+    else {
+        return Ok(None);
+    };
+
+    let snapshot = Snapshot {
+        meta: meta.into(),
+        snapshot: SnapshotData { epoch, chunks },
+    };
+    Ok(Some((to_instant(written), snapshot)))
 }
 
 /// Converts an earlier reading of [`wall_clock`]. Returns the present if its age is unknown.
 fn to_instant(reading: Option<Duration>) -> Instant {
     let now = Instant::now();
-    let past = || now.checked_sub(wall_clock()?.checked_sub(reading?)?);
-    past().unwrap_or(now)
+    let age = wall_clock().and_then(|current| current.checked_sub(reading?));
+    age.and_then(|age| now.checked_sub(age)).unwrap_or(now)
 }

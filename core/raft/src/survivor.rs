@@ -4,7 +4,7 @@ use crate::api::History;
 use crate::disk::{RaftDirectory, RaftDisk};
 use crate::files::Files;
 use crate::machine::replay;
-use crate::network::Network;
+use crate::network::{CALL_TIMEOUT_FACTOR, Network};
 use crate::storage::{LogContents, RecoveredMachine, Storage, Write, write_snapshot};
 use crate::types::{
     ClusterIdentity, LogId, RaftMember, Snapshot, SnapshotData, SnapshotMeta, StoredMembership,
@@ -40,17 +40,23 @@ impl Survivor {
     /// # Errors
     /// A file is missing, damaged or cannot be read, and the message names it.
     pub fn read(directory: &Path) -> io::Result<Self> {
-        Self::read_disk(Arc::new(RaftDirectory::new(directory, |_| Ok(()))))
+        // Nothing is written, so the directory needs no fsync.
+        let disk = RaftDirectory::new(directory, |_| Ok(()));
+        Self::read_disk(Arc::new(disk))
     }
 
     pub(crate) fn read_disk(disk: Arc<dyn RaftDisk>) -> io::Result<Self> {
-        let (files, mut log) = (Files::new(disk), LogContents::default());
+        let files = Files::new(disk);
+        let mut log = LogContents::default();
         files.read_log(None, |write| log.apply(write))?;
         let recovered = RecoveredMachine::read(&files, &log)?;
         let entries = log.entries.into_values().map(|stored| stored.entry);
         let (meta, history) = replay(recovered, entries);
         let members = &meta.last_membership;
-        let mut voters = Vec::from_iter(members.voter_ids().filter_map(|id| members.get_node(&id)));
+        let mut voters: Vec<_> = members
+            .voter_ids()
+            .filter_map(|id| members.get_node(&id))
+            .collect();
         voters.sort_by_key(|member| member.rank);
         Ok(Self {
             address: log.address,
@@ -83,23 +89,28 @@ impl Storage {
     /// A file cannot be written. The files must then be discarded, as after a crash.
     pub fn create_cluster(mut self, id: u64, term: u32, chunks: Vec<Bytes>) -> io::Result<()> {
         debug_assert!(self.cluster.is_none() && self.log.entries.is_empty());
-        let (node_id, term) = (self.id, u64::from(term));
-        // The random member ID distinguishes two recoveries in the same term.
-        let generation = (term << 32) | u64::from(node_id as u32);
+        let node_id = self.id;
+        let term = u64::from(term);
+
         let member = RaftMember {
             address: self.log.address.clone(),
             advertise: self.log.address.clone(),
             rank: 0,
         };
         let voters = vec![BTreeSet::from([node_id])];
-        let members = openraft::Membership::new(voters, BTreeMap::from([(node_id, member)]));
+        let members = BTreeMap::from([(node_id, member)]);
+        let membership = openraft::Membership::new(voters, members).map_err(io::Error::other)?;
+
         let last = LogId::new(LeaderId { term, node_id }, 1);
         let meta = SnapshotMeta {
             last_log_id: Some(last),
-            last_membership: StoredMembership::new(Some(last), members.map_err(io::Error::other)?),
+            last_membership: StoredMembership::new(Some(last), membership),
         };
         let snapshot = SnapshotData { epoch: 0, chunks };
         write_snapshot(&self.files, &Snapshot { meta, snapshot })?;
+
+        // The random member ID distinguishes two recoveries in the same term.
+        let generation = (term << 32) | u64::from(node_id as u32);
         self.writer.append(&[
             Write::Cluster(ClusterIdentity { id, generation }),
             // A vote must not be older than the log.
@@ -112,45 +123,72 @@ impl Storage {
 /// Fails if a configured peer may still be serving the cluster that this node would replace. Such a
 /// peer has newer locks, and would exit or, in priority mode, keep granting beside this node.
 ///
-/// If the peer is serving, the refusal is stored. Otherwise a supervisor's retry could succeed during
-/// a network fault, and replace a healthy cluster.
+/// If the peer is serving, the refusal is stored. Otherwise a supervisor's retry could succeed
+/// during a network fault, and replace a healthy cluster.
 pub(crate) async fn check_peers_stopped(network: &Network, files: &Files) -> io::Result<()> {
     let config = &network.config;
-    let limit = config.failure_timeout * 2;
-    let own_id = network.cluster.get().map(|cluster| cluster.id);
     let peers = config.peers.iter().filter(|peer| **peer != config.address);
-    let checks = peers.map(|peer| async move {
-        let problem = match network.identify(peer, limit).await {
-            Ok(identity) if identity.cluster.map(|cluster| cluster.id) == own_id => {
-                "is still running in the same cluster".to_owned()
-            }
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                format!("is running and rejects it ({error})")
-            }
-            // An unreachable peer is taken to be stopped. If it is not, it exits when a probe shows
-            // it the higher generation.
-            _ => return None,
-        };
-        let is_serving = timeout(limit, network.host.is_serving(peer)).await;
-        Some((is_serving.unwrap_or(false), peer, problem))
-    });
-    let running = join_all(checks).await.into_iter().flatten();
-    match running.max_by_key(|(is_serving, ..)| *is_serving) {
-        None => Ok(()),
-        Some((true, peer, _)) => {
-            let reason = format!(
-                "this node was recovered, but {peer} was still serving when it started, so the \
-                 recovery is not needed: empty this node's data directory, and let it rejoin. To \
-                 replace that cluster anyway, stop all its nodes and run `fairlock recover` on the \
-                 one with the highest last entry"
-            );
-            files.write_refusal(&reason)?;
-            Err(io::Error::other(reason))
-        }
-        Some((false, peer, problem)) => Err(io::Error::other(format!(
-            "this node was recovered, but {peer} {problem}. If the other nodes have kept serving, \
-             the recovery is not needed: empty this node's data directory, and let it rejoin. \
-             Otherwise, stop {peer}, empty its data directory, and start this node again"
-        ))),
+    let checks = join_all(peers.map(|peer| check_peer(network, peer))).await;
+
+    // A peer that is serving takes precedence over one that is only running.
+    let Some(running) = checks
+        .into_iter()
+        .flatten()
+        .max_by_key(|peer| peer.is_serving)
+    else {
+        return Ok(());
+    };
+    let peer = running.address;
+
+    if running.is_serving {
+        let reason = format!(
+            "this node was recovered, but {peer} was still serving when it started, so the \
+             recovery is not needed: empty this node's data directory, and let it rejoin. To \
+             replace that cluster anyway, stop all its nodes and run `fairlock recover` on the \
+             one with the highest last entry"
+        );
+        files.write_refusal(&reason)?;
+        return Err(io::Error::other(reason));
     }
+
+    let problem = running.problem;
+    Err(io::Error::other(format!(
+        "this node was recovered, but {peer} {problem}. If the other nodes have kept serving, \
+         the recovery is not needed: empty this node's data directory, and let it rejoin. \
+         Otherwise, stop {peer}, empty its data directory, and start this node again"
+    )))
+}
+
+/// A peer that keeps a recovered node from starting.
+struct RunningPeer<'a> {
+    address: &'a str,
+    /// Whether it is active or knows a leader.
+    is_serving: bool,
+    /// The description that follows its address in the error message.
+    problem: String,
+}
+
+/// Returns the peer at `address` if it is running in the same cluster, or rejects this node.
+async fn check_peer<'a>(network: &Network, address: &'a str) -> Option<RunningPeer<'a>> {
+    let limit = network.config.failure_timeout * CALL_TIMEOUT_FACTOR;
+    let own_id = network.cluster.get().map(|cluster| cluster.id);
+
+    let problem = match network.identify(address, limit).await {
+        Ok(identity) if identity.cluster.map(|cluster| cluster.id) == own_id => {
+            "is still running in the same cluster".to_owned()
+        }
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            format!("is running and rejects it ({error})")
+        }
+        // An unreachable peer is taken to be stopped. If it is not, it exits when a probe shows it
+        // the higher generation.
+        _ => return None,
+    };
+
+    let is_serving = timeout(limit, network.host.is_serving(address)).await;
+    Some(RunningPeer {
+        address,
+        is_serving: is_serving.unwrap_or(false),
+        problem,
+    })
 }

@@ -34,8 +34,11 @@ impl From<LogId> for WireLogId {
 
 impl From<WireLogId> for LogId {
     fn from(id: WireLogId) -> Self {
-        let (term, node_id) = (id.term, id.leader);
-        Self::new(LeaderId { term, node_id }, id.index)
+        let leader_id = LeaderId {
+            term: id.term,
+            node_id: id.leader,
+        };
+        Self::new(leader_id, id.index)
     }
 }
 
@@ -59,9 +62,11 @@ impl From<Vote> for WireVote {
 
 impl From<WireVote> for Vote {
     fn from(vote: WireVote) -> Self {
-        let (term, node_id) = (vote.term, vote.candidate);
         Self {
-            leader_id: LeaderId { term, node_id },
+            leader_id: LeaderId {
+                term: vote.term,
+                node_id: vote.candidate,
+            },
             committed: vote.committed,
         }
     }
@@ -74,7 +79,8 @@ pub(crate) struct WireMembership(openraft::Membership<u64, RaftMember>);
 impl Serialize for WireMembership {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let voters: &Vec<BTreeSet<u64>> = self.0.get_joint_config();
-        (voters, BTreeMap::from_iter(self.0.nodes())).serialize(serializer)
+        let members: BTreeMap<_, _> = self.0.nodes().collect();
+        (voters, members).serialize(serializer)
     }
 }
 
@@ -107,8 +113,11 @@ impl From<Entry> for WireEntry {
             EntryPayload::Normal(command) => WirePayload::Command(command),
             EntryPayload::Membership(members) => WirePayload::Membership(WireMembership(members)),
         };
-        let id = entry.log_id.into();
-        Self { id, payload }
+
+        Self {
+            id: entry.log_id.into(),
+            payload,
+        }
     }
 }
 
@@ -119,8 +128,11 @@ impl From<WireEntry> for Entry {
             WirePayload::Command(command) => EntryPayload::Normal(command),
             WirePayload::Membership(WireMembership(members)) => EntryPayload::Membership(members),
         };
-        let log_id = entry.id.into();
-        Self { log_id, payload }
+
+        Self {
+            log_id: entry.id.into(),
+            payload,
+        }
     }
 }
 
