@@ -37,6 +37,7 @@ pub fn take_line(buffer: &mut BytesMut) -> Result<Option<BytesMut>, LineTooLong>
     let Some((line, consumed)) = split_line(buffer)? else {
         return Ok(None);
     };
+
     let len = line.len();
     let mut line = buffer.split_to(consumed);
     line.truncate(len);
@@ -117,15 +118,18 @@ pub(crate) fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
         [digit @ b'0'..=b'9', rest @ ..] => (u64::from(digit - b'0'), rest),
         _ => return None,
     };
+
     while let [digit @ b'0'..=b'9', tail @ ..] = rest {
         number = number.checked_mul(10)?.checked_add((digit - b'0').into())?;
         rest = tail;
     }
+
     Some((number, rest))
 }
 
 /// A value that can be written as a field.
 pub(crate) trait Encode {
+    /// Appends the wire form, without a separator.
     fn encode(self, out: &mut impl BufMut);
 }
 
@@ -175,6 +179,7 @@ impl<'a, B: BufMut> LineWriter<'a, B> {
         LineWriter(out)
     }
 
+    /// Appends a space and `value`.
     #[inline(always)]
     pub(crate) fn field(self, value: impl Encode) -> Self {
         self.0.put_u8(b' ');
@@ -182,6 +187,7 @@ impl<'a, B: BufMut> LineWriter<'a, B> {
         self
     }
 
+    /// Appends a field if there is a value.
     pub(crate) fn optional(self, value: Option<impl Encode>) -> Self {
         match value {
             Some(value) => self.field(value),
@@ -189,6 +195,7 @@ impl<'a, B: BufMut> LineWriter<'a, B> {
         }
     }
 
+    /// Terminates the line.
     pub(crate) fn finish(self) {
         self.0.put_u8(b'\n');
     }

@@ -82,10 +82,13 @@ impl<'a> FieldBytes<'a> {
             let field = validate_len(plain.len(), max).map(|()| Self::Plain(plain));
             return (field, rest.get(1..));
         }
+
+        // The field contains an escape sequence or an invalid byte.
         let (field, rest) = split_once(line, b' ');
         (Self::parse(field, max), rest)
     }
 
+    /// Returns the raw bytes. Allocates only if there are escape sequences to decode.
     #[inline]
     pub(crate) fn unescaped(self) -> Cow<'a, [u8]> {
         match self {
@@ -94,6 +97,7 @@ impl<'a> FieldBytes<'a> {
         }
     }
 
+    /// Returns the wire form. Allocates only if stored bytes need escaping.
     pub(crate) fn escaped(self) -> Cow<'a, [u8]> {
         match self {
             Self::Unescaped(bytes) if find_escape(bytes).is_some() => {
@@ -136,18 +140,22 @@ fn find_escape(bytes: &[u8]) -> Option<usize> {
     let splat = |byte| u64::from_le_bytes([byte; 8]);
     // Sets the top bit of the first byte that is below `limit`. Later bytes may be marked wrongly.
     let below = |word: u64, limit| word.wrapping_sub(splat(limit)) & !word & splat(0x80);
+
     let (words, tail) = bytes.as_chunks();
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
+        // XOR turns a matching byte into zero, which is the only value below 1.
         let marks = below(word, 0x21) | below(word ^ splat(0x7F), 1) | below(word ^ splat(b'%'), 1);
         if marks != 0 {
             return Some(index * 8 + marks.trailing_zeros() as usize / 8);
         }
     }
+
     let at = tail.iter().position(|&byte| needs_escape(byte))?;
     Some(words.len() * 8 + at)
 }
 
+/// Checks that `len` is from 1 to `max`.
 pub(crate) fn validate_len(len: usize, max: usize) -> Result<(), EscapeError> {
     match len {
         0 => Err(EscapeError::Empty),
@@ -160,14 +168,18 @@ pub(crate) fn validate_len(len: usize, max: usize) -> Result<(), EscapeError> {
 pub(crate) fn validate(field: &[u8], max: usize) -> Result<usize, EscapeError> {
     let mut decoded_len = field.len();
     let mut rest = field;
+
     while let Some(at) = find_escape(rest) {
         if rest[at] != b'%' {
             return Err(EscapeError::UnescapedByte);
         }
+
         let (byte, tail) = split_escape(&rest[at..]).ok_or(EscapeError::InvalidEscape)?;
         if !needs_escape(byte) {
             return Err(EscapeError::UnnecessaryEscape);
         }
+
+        // The three bytes of `%XX` decode to one.
         decoded_len -= 2;
         rest = tail;
     }
@@ -179,6 +191,7 @@ pub(crate) fn validate(field: &[u8], max: usize) -> Result<usize, EscapeError> {
 /// Passes the encoding of `value` to `write`, in chunks.
 pub(crate) fn encode(mut value: &[u8], mut write: impl FnMut(&[u8])) {
     let hex = |nibble: u8| b"0123456789ABCDEF"[usize::from(nibble)];
+
     while let Some(at) = find_escape(value) {
         write(&value[..at]);
         write(&[b'%', hex(value[at] >> 4), hex(value[at] & 0x0F)]);

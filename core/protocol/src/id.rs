@@ -26,9 +26,11 @@ impl Tag {
         let (number, rest) = split_number(field.strip_prefix(b"#")?)?;
         let attempt = match rest {
             [] => 0,
+            // The first attempt has no suffix, so `.0` is not canonical.
             [b'.', digits @ ..] if digits != b"0" => u32::try_from(parse_u64(digits)?).ok()?,
             _ => return None,
         };
+
         Some(Tag { number, attempt })
     }
 }
@@ -95,6 +97,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
+/// Parses exactly `digits` hex digits, in either case.
 fn parse_hex(field: &[u8], digits: usize) -> Option<u128> {
     if field.len() != digits {
         return None;

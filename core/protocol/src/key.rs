@@ -72,21 +72,24 @@ impl fmt::Debug for KeyRef<'_> {
 #[derive(Clone)]
 pub struct Key(KeyStorage);
 
-/// The most that fits beside the length and the discriminant in three words.
+/// The longest key that fits beside the length and the discriminant in three words.
 const INLINE_BYTES: usize = 22;
 
 #[derive(Clone)]
 enum KeyStorage {
+    /// The length, and a buffer that starts with the key.
     Inline(u8, [u8; INLINE_BYTES]),
     Shared(Arc<[u8]>),
 }
 
 impl Key {
+    /// Copies `bytes`, whose length the caller has validated.
     fn copy_from(bytes: &[u8]) -> Key {
         let mut inline = [0; INLINE_BYTES];
         let Some(used) = inline.get_mut(..bytes.len()) else {
             return Key(KeyStorage::Shared(bytes.into()));
         };
+
         used.copy_from_slice(bytes);
         Key(KeyStorage::Inline(bytes.len() as u8, inline))
     }

@@ -129,6 +129,7 @@ impl Encode for Mode {
             Some(limit) => Named("limit", limit.get()).encode(out),
             None => Named("mode", self.as_str()).encode(out),
         }
+
         if self.weight() > 1 {
             out.put_u8(b' ');
             Named("weight", self.weight()).encode(out);

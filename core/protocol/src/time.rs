@@ -29,8 +29,10 @@ impl Millis {
         Millis(u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
     }
 
+    /// Parses seconds with up to three decimal places.
     pub(crate) fn parse(field: &[u8]) -> Option<Millis> {
         let digit = |byte| char::from(byte).to_digit(10).map(u64::from);
+
         let (seconds, fraction) = split_number(field)?;
         let millis = match *fraction {
             [] => 0,
@@ -39,6 +41,7 @@ impl Millis {
             [b'.', a, b, c] => digit(a)? * 100 + digit(b)? * 10 + digit(c)?,
             _ => return None,
         };
+
         seconds.checked_mul(1000)?.checked_add(millis).map(Millis)
     }
 
@@ -49,6 +52,7 @@ impl Millis {
     ///
     /// Returns the requirement that `text` violates.
     pub fn parse_with_unit(text: &str) -> Result<Millis, &'static str> {
+        // `ms` precedes `s`, because the first suffix that matches is used.
         const UNITS: [(&str, u64); 5] = [
             ("ms", 1),
             ("s", 1000),
@@ -86,6 +90,8 @@ impl Millis {
 impl Encode for Millis {
     fn encode(self, out: &mut impl BufMut) {
         (self.0 / 1000).encode(out);
+
+        // Write the decimal places from left to right, and omit trailing zeros.
         let mut fraction = self.0 % 1000;
         if fraction != 0 {
             out.put_u8(b'.');

@@ -31,6 +31,7 @@ impl<'a> ValueRef<'a> {
         Value(Arc::from(&*self.0.unescaped()))
     }
 
+    /// Returns the `value=` field of a request or reply.
     pub(crate) fn field(self) -> Named<FieldBytes<'a>> {
         Named("value", self.0)
     }
