@@ -6,6 +6,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The longest backoff, and the longest delay of a preemption.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(300);
 
 /// A nominated node has failed if it does not lead within this many failure timeouts.
@@ -30,10 +31,12 @@ impl Backoff {
         }
     }
 
+    /// Returns whether this node must not be chosen as a successor.
     pub(crate) fn is_active(&self) -> bool {
         self.nominated_at.is_some() || self.last.is_some_and(|(end, _)| Instant::now() < end)
     }
 
+    /// Records that the leader has named this node as its successor.
     pub(crate) fn nominate(&mut self) {
         self.nominated_at.get_or_insert_with(Instant::now);
     }
@@ -56,6 +59,7 @@ impl Backoff {
     pub(crate) fn extend(&mut self) {
         let recent = self.last.filter(|(end, _)| end.elapsed() < MAX_DELAY);
         let previous = recent.map_or(Duration::ZERO, |(_, delay)| delay);
+
         let delay = ((previous + self.failure_timeout) * GROWTH_FACTOR).min(MAX_DELAY);
         self.last = Some((Instant::now() + delay, delay));
     }

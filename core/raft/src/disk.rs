@@ -6,12 +6,21 @@ use std::path::{Path, PathBuf};
 
 /// A directory.
 pub(crate) trait RaftDisk: Send + Sync {
+    /// Returns the whole contents of a file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+
     /// Creates a file, or truncates it if it exists.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+
+    /// Renames a file, replacing `to` if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Deletes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Fsyncs the directory, so that renames survive power loss.
     fn sync_directory(&self) -> io::Result<()>;
+
     /// Waits for the duration of `count` fsyncs. Blocking would not advance virtual time.
     #[cfg(test)]
     fn simulate_fsyncs(&self, _count: u32) -> futures_util::future::BoxFuture<'_, ()> {
@@ -21,15 +30,21 @@ pub(crate) trait RaftDisk: Send + Sync {
 
 /// A file that is open for writing.
 pub(crate) trait File: Send {
+    /// Writes `bytes` at the end. They are not durable until [`Self::sync`] returns.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+
     /// Replaces contents of the same length in place. They must fit in one sector, which a disk
     /// writes atomically.
     fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Fsyncs the file's data.
     fn sync(&mut self) -> io::Result<()>;
 }
 
+/// A directory of the real file system.
 pub(crate) struct RaftDirectory {
     path: PathBuf,
+    /// Fsyncs a directory, which depends on the platform.
     sync: fn(&Path) -> io::Result<()>,
 }
 

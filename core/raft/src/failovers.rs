@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// A member's failures are forgotten this long after the last one.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
+/// The recent failures of each member as the leader.
 #[derive(Default)]
 pub(crate) struct Failovers {
     /// The last known leader, and when this node learned of it.
@@ -23,6 +25,7 @@ impl Failovers {
     pub(crate) fn observe(&mut self, leader: u64, transfer_began_at: Option<Instant>) {
         self.failures
             .retain(|_, (_, time)| time.elapsed() < RESET_AFTER);
+
         let now = Instant::now();
         if let Some((previous, since)) = self.leader {
             if previous == leader {

@@ -17,7 +17,7 @@
 //!
 //! A file is read up to its first invalid frame. If that frame is known to have been fsynced, the
 //! file is damaged, and the node must not start: it would forget a vote or an entry that it has
-//! acknowledged. Otherwise a crash interrupted the write, which nobody relies on.
+//! acknowledged. Otherwise a crash interrupted the write, which was never acknowledged.
 //!
 //! `synced` provides that knowledge. It is written after each fsync and before the acknowledgement,
 //! but is not fsynced itself, so it costs neither a second fsync nor a second page per write. Power
@@ -39,9 +39,12 @@ pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(crate) const SYNCED: &str = "synced";
 const REFUSED: &str = "refused";
 
+/// The kind of file that the header names.
 const KIND: &str = "raft";
+/// A file that is being replaced is written in pieces of about this size.
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// The start of each frame's body.
 #[derive(Serialize, Deserialize)]
 struct FramePosition {
     /// Frames are numbered consecutively. The log's numbers continue when it is replaced.
@@ -56,6 +59,7 @@ struct Frame<'a> {
     records: &'a [u8],
 }
 
+/// The files in a replica's directory. All methods that access them block.
 pub(crate) struct Files {
     pub(crate) disk: Arc<dyn RaftDisk>,
     /// The first write error.
@@ -103,6 +107,7 @@ impl Files {
             log = self.read(LOG)?;
         }
         let log = log.ok_or_else(|| missing(LOG))?;
+
         let mut last_synced = 0;
         if let Some(bytes) = &synced {
             parse_whole(SYNCED, bytes, |number| {
@@ -125,6 +130,7 @@ impl Files {
                 "discarding a torn write at the end of the Raft log"
             );
         }
+
         Ok(last + 1)
     }
 
@@ -141,6 +147,7 @@ impl Files {
         Ok(())
     }
 
+    /// Returns the reason why this node must never start, if one is stored.
     pub(crate) fn read_refusal(&self) -> io::Result<Option<String>> {
         let mut reason = None;
         if let Some(bytes) = self.read(REFUSED)? {
@@ -154,6 +161,7 @@ impl Files {
         Ok(())
     }
 
+    /// Returns the contents of a file, or `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match self.disk.read(name) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -181,9 +189,11 @@ impl Files {
 
         // The file gets its name only after the fsync, so every frame can vouch for all of them.
         let synced = first + frames.len() as u64 - 1;
+
         self.write(name, || {
             let temporary = temporary(name);
             let mut file = self.disk.create(&temporary)?;
+
             let mut buffer = version::header(KIND).into_bytes();
             for (number, records) in (first..).zip(frames) {
                 push_frame(FramePosition { number, synced }, records, &mut buffer);
@@ -192,10 +202,12 @@ impl Files {
                     buffer.clear();
                 }
             }
+
             file.sync()?;
             self.disk.rename(&temporary, name)?;
             // Otherwise power loss could restore the old file after appends to the new one.
             self.disk.sync_directory()?;
+
             Ok((file, synced))
         })
     }
@@ -229,8 +241,10 @@ impl RaftLogWriter {
     ) -> io::Result<Self> {
         // An unfinished snapshot may have filled the disk. Usually there is none.
         let _ = files.disk.remove(&temporary(SNAPSHOT));
+
         let (log, last) = files.replace(LOG, next, records)?;
         let (synced, _) = files.replace(SYNCED, 0, &[last.to_le_bytes()])?;
+
         Ok(Self {
             files,
             log,
@@ -255,15 +269,18 @@ impl RaftLogWriter {
             self.log.sync()
         })?;
         lock(&self.files.fsync_times).record(start.elapsed().as_micros() as u64);
+
         self.record_synced(number)
     }
 
+    /// Replaces the whole log with `records`.
     pub(crate) fn replace<T: Serialize>(&mut self, records: &[T]) -> io::Result<()> {
         let (log, last) = self.files.replace(LOG, self.last + 1, records)?;
         self.log = log;
         self.record_synced(last)
     }
 
+    /// Notes in `synced` that the frames up to `last` are durable.
     fn record_synced(&mut self, last: u64) -> io::Result<()> {
         self.last = last;
 
@@ -303,6 +320,7 @@ fn parse<T: DeserializeOwned>(
     let unsupported = |error| io::Error::other(format!("`{name}` has an {error}"));
     let frames = version::strip_header(KIND, bytes).map_err(unsupported)?;
     let mut rest = frames.ok_or_else(|| damaged(name, "has an invalid header"))?;
+
     let mut last = None;
     while let Some((Frame { position, records }, next)) = split_frame(rest)
         && last.is_none_or(|last| position.number == last + 1)
@@ -350,11 +368,13 @@ fn missing(name: &str) -> io::Error {
     damaged(name, "is missing")
 }
 
+/// Returns the error for a file whose last `remaining` bytes are invalid.
 fn damaged_at(name: &str, bytes: &[u8], remaining: usize) -> io::Error {
     let offset = bytes.len() - remaining;
     damaged(name, &format!("is damaged or truncated at byte {offset}"))
 }
 
+/// Returns the error for an unusable file, with advice for the operator.
 pub(crate) fn damaged(name: &str, problem: &str) -> io::Error {
     let text = format!(
         "`{name}` {problem}; if the other nodes have a quorum, start this node with an empty data \

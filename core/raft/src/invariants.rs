@@ -13,17 +13,22 @@ pub(crate) enum EpochChecker {
     Leading(Epoch),
 }
 
+/// The epoch in which the application leads.
 #[derive(Debug)]
 pub(crate) struct Epoch {
     id: u64,
+    /// The term in which it began.
     term: u64,
     /// The term in which the last commit was reported.
     commit_term: u64,
+    /// Whether a proposal is in flight.
     proposing: bool,
+    /// Whether the application has made its last proposal.
     frozen: bool,
 }
 
 impl EpochChecker {
+    /// Checks a request from the application. Those of an earlier epoch are ignored.
     pub(crate) fn check_request(&mut self, request: &RaftRequest) {
         if let Self::Leading(current) = self
             && let RaftRequest::Propose { epoch, .. } | RaftRequest::Frozen { epoch } = request
@@ -31,12 +36,13 @@ impl EpochChecker {
         {
             debug_assert!(!current.proposing, "a proposal is still in flight");
             debug_assert!(!current.frozen, "the epoch is frozen");
+
             current.frozen = matches!(request, RaftRequest::Frozen { .. });
             current.proposing = !current.frozen;
         }
     }
 
-    /// `status` is the one that the application has.
+    /// Checks a message to the application, whose current status is `status`.
     pub(crate) fn check_update(&mut self, update: &Update, status: &RaftStatus) {
         match update {
             Update::Reset(_) => {
@@ -56,6 +62,7 @@ impl EpochChecker {
 
     fn check_event(&mut self, event: &RaftEvent, status: &RaftStatus) {
         let leads_quorum = status.has_quorum && status.leader.is_none();
+
         match (&mut *self, event) {
             (Self::Following, RaftEvent::BecameLeader { epoch }) => {
                 debug_assert!(leads_quorum, "an epoch began without a majority");
@@ -75,6 +82,7 @@ impl EpochChecker {
                     epoch.commit_term, epoch.term,
                     "the epoch has outlasted its term"
                 );
+
                 epoch.commit_term = status.term;
                 epoch.proposing = false;
             }

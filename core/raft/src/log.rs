@@ -20,16 +20,20 @@ const MAX_PENDING_BYTES: usize = 256 << 20;
 /// A replication message has several entries only if they fit in this size.
 const BATCH_BYTES: usize = 128 << 10;
 
+/// Receives the result of a write, after its fsync.
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
+/// Records that wait for the disk.
 struct WriteJob {
     writes: Vec<Write>,
     /// Whether `writes` are the whole log, and replace the file.
     replace: bool,
     done: Callback,
+    /// Returns the job's share of [`MAX_PENDING_BYTES`] when it is dropped.
     _pending_bytes: OwnedSemaphorePermit,
 }
 
+/// A handle to the log. Its clones share the contents and the writer task.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
     contents: Arc<Mutex<LogContents>>,
@@ -89,6 +93,7 @@ impl RaftLog {
             .acquire_many_owned(permits)
             .await
             .expect("the semaphore is never closed");
+
         // Jobs must be queued in the order in which they change the contents.
         let mut contents = lock(&self.contents);
         let replace = matches!(writes[..], [Write::Purge(_)]);
@@ -98,6 +103,7 @@ impl RaftLog {
         if replace {
             writes = contents.to_writes();
         }
+
         let job = WriteJob {
             writes,
             replace,
@@ -149,10 +155,12 @@ impl RaftLog {
             }
             entries.push(stored.entry.clone());
         }
+
         entries
     }
 }
 
+/// Writes the queued jobs in batches, until the queue is closed or a write fails.
 async fn write_jobs(
     mut writer: RaftLogWriter,
     mut receiver: mpsc::UnboundedReceiver<WriteJob>,
@@ -173,17 +181,21 @@ async fn write_jobs(
         if received == Some(0) {
             return;
         }
+
         // A replacement includes all earlier writes.
         let replacement = jobs.iter().rposition(|job| job.replace);
         let needed = jobs[replacement.unwrap_or(0)..].iter_mut();
         let writes: Vec<_> = needed.flat_map(|job| job.writes.drain(..)).collect();
+
         let deadline = Instant::now() + slow_after;
         lock(&slow_from).get_or_insert(deadline);
+
         #[cfg(test)]
         {
             let count = if replacement.is_some() { 2 } else { 1 };
             writer.files.disk.simulate_fsyncs(count).await;
         }
+
         let task = spawn_blocking(move || {
             match replacement {
                 Some(_) => writer.replace(&writes)?,
@@ -192,10 +204,12 @@ async fn write_jobs(
             io::Result::Ok(writer)
         });
         let result = task.await.unwrap_or_else(|panic| Err(panic.into()));
+
         was_slow = Instant::now() >= deadline;
         if !was_slow {
             *lock(&slow_from) = None;
         }
+
         for job in jobs.drain(..) {
             let outcome = match &result {
                 Ok(_) => Ok(()),
@@ -203,6 +217,7 @@ async fn write_jobs(
             };
             (job.done)(outcome);
         }
+
         // The file's contents are unknown after an error, so nothing may follow.
         let Ok(next) = result else { return };
         writer = next;
@@ -256,6 +271,7 @@ impl RaftLogStorage<Types> for RaftLog {
             return Ok(());
         }
         self.deferred_vote = None;
+
         let start = Instant::now();
         *lock(&self.voting_until) = None;
         let result = self.write(write).await;
@@ -273,6 +289,7 @@ impl RaftLogStorage<Types> for RaftLog {
             bytes += entry_size(&entry);
             writes.push(Write::entry(entry));
         }
+
         let done = Box::new(|result| callback.io_completed(result));
         self.submit(writes, bytes, done).await
     }

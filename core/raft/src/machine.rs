@@ -23,16 +23,22 @@ use tokio::time::Instant;
 const IDLE_TIME: Duration = Duration::from_secs(5);
 /// A change can shrink the state by up to about this many times its own size.
 const MAX_SHRINK_FACTOR: usize = 64;
+
+/// While a member catches up, the log may grow to this many times `compaction_bytes`.
 const CATCH_UP_MIN_FACTOR: usize = 8;
+/// While a member catches up, the log may also grow to this many times the size of the snapshot.
 /// The log is in memory, so more would take a full node beyond three times `max_memory`.
 const CATCH_UP_SNAPSHOT_FACTOR: usize = 2;
 
+/// The result of the entries that have been applied.
 #[derive(Default)]
 struct AppliedState {
+    /// The last applied entry and membership.
     applied: SnapshotMeta,
     /// The index of the last `Begin`. Snapshots include it, so that all members ignore the same
     /// proposals.
     epoch: u64,
+    /// The last snapshot, and when this node stored it.
     snapshot: Option<(Instant, Snapshot)>,
     /// The payloads after the snapshot, by log index.
     payloads: BTreeMap<u64, Payload>,
@@ -58,11 +64,13 @@ impl AppliedState {
         state
     }
 
+    /// Applies a committed entry. Returns false for a proposal of another epoch, which is ignored.
     fn apply(&mut self, entry: Entry) -> bool {
         let index = entry.log_id.index;
         self.applied.last_log_id = Some(entry.log_id);
         self.log_bytes += entry_size(&entry);
         let written = self.entry_times.remove(&entry.log_id);
+
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
@@ -76,10 +84,12 @@ impl AppliedState {
                 if epoch != self.epoch {
                     return false;
                 }
+
                 if !data.is_empty() {
                     self.changed_bytes += data.len();
                     self.changed_at = Some(Instant::now());
                 }
+
                 let payload = Payload {
                     time: written.unwrap_or_else(Instant::now),
                     data,
@@ -90,6 +100,7 @@ impl AppliedState {
                 self.payloads.insert(index, payload);
             }
         }
+
         true
     }
 
@@ -97,8 +108,10 @@ impl AppliedState {
         self.snapshot.as_ref().map(|(_, snapshot)| snapshot)
     }
 
+    /// Replaces the snapshot, and drops the payloads that the new one covers.
     fn set_snapshot(&mut self, time: Instant, snapshot: Snapshot) {
         let last = snapshot.meta.last_log_id;
+
         // Unlike a local compaction, a later snapshot skips payloads that the application has never
         // seen. Clearing `undelivered` makes the next update a reset.
         if last > self.applied.last_log_id {
@@ -118,6 +131,7 @@ impl AppliedState {
             Some((time, stored)) => (*time, stored.snapshot.chunks.clone()),
             None => (Instant::now(), Vec::new()),
         };
+
         History {
             snapshot,
             snapshot_time,
@@ -139,9 +153,11 @@ pub(crate) fn replay(
             state.apply(entry);
         }
     }
+
     (state.applied.clone(), state.history())
 }
 
+/// A handle to the state machine, which openraft and the replica share.
 #[derive(Clone)]
 pub(crate) struct Machine {
     state: Arc<Mutex<AppliedState>>,
@@ -289,6 +305,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
+/// The state at the start of a compaction, from which it builds a snapshot.
 pub(crate) struct Compaction {
     machine: Machine,
     meta: SnapshotMeta,
@@ -303,6 +320,7 @@ impl RaftSnapshotBuilder<Types> for Compaction {
         let host = self.machine.host.clone();
         let history = self.history.clone();
         let chunks = spawn_blocking(move || host.compact(&history)).await??;
+
         let snapshot = Snapshot {
             meta: self.meta.clone(),
             snapshot: SnapshotData {

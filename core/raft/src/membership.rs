@@ -60,8 +60,10 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
                 }
             }
         }
+
         sleep(config.heartbeat_interval).await;
     }
+
     *lock(&node.bootstrap_failure) = None;
     Ok(())
 }
@@ -70,6 +72,7 @@ pub(crate) async fn bootstrap(node: &RaftNode) -> io::Result<()> {
 async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, Obstacle> {
     let config = node.config();
     let mut members = BTreeMap::new();
+
     for (rank, address) in (0..).zip(&config.peers) {
         let NodeIdentity {
             id,
@@ -79,6 +82,7 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
             peers,
             ..
         } = identify(node, address).await?;
+
         // Otherwise a first peer that lost its disk would form a second cluster (Raft mode 8). This
         // node itself may have stopped between storing the ID and initializing.
         if cluster.is_some() && id != node.network.id {
@@ -100,14 +104,17 @@ async fn discover_members(node: &RaftNode) -> Result<BTreeMap<u64, RaftMember>, 
         };
         members.insert(id, member);
     }
+
     Ok(members)
 }
 
+/// Identifies the node at `address`, which may be this one.
 async fn identify(node: &RaftNode, address: &str) -> Result<NodeIdentity, DialFailure> {
     let config = node.config();
     if address == config.address {
         return Ok(node.identity());
     }
+
     let timeout = config.failure_timeout * CALL_TIMEOUT_FACTOR;
     let identity = node.network.identify(address, timeout).await;
     identity.map_err(|error| DialFailure {
@@ -121,6 +128,7 @@ pub(crate) async fn change(node: &RaftNode, change: MembershipChange) -> Result<
     if !node.raft.is_leader() {
         return Err(ChangeError::Interrupted);
     }
+
     let changes = match change {
         MembershipChange::Add(address) => addition(node, address).await,
         MembershipChange::Remove(address) => removal(node, &address).await,
@@ -130,6 +138,7 @@ pub(crate) async fn change(node: &RaftNode, change: MembershipChange) -> Result<
     commit(node, changes).await
 }
 
+/// Returns the changes that add the node at `address` as a learner, or the reason to refuse.
 async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
     let NodeIdentity {
         id,
@@ -139,6 +148,7 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
     } = identify(node, &address)
         .await
         .map_err(|failure| failure.to_string())?;
+
     if let (Some(other), Some(own)) = (cluster, node.network.cluster.get())
         && other != *own
     {
@@ -148,6 +158,7 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
             format!("{address} belongs to another cluster")
         });
     }
+
     let membership = node.metrics().membership_config;
     let existing = membership
         .nodes()
@@ -172,6 +183,7 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
             .max()
             .unwrap_or(0),
     };
+
     let member = RaftMember {
         address,
         advertise,
@@ -181,6 +193,7 @@ async fn addition(node: &RaftNode, address: String) -> Result<Changes, String> {
     Ok(Changes::Batch(changes))
 }
 
+/// Returns the changes that remove the member at `address`, or the reason to refuse.
 async fn removal(node: &RaftNode, address: &str) -> Result<Changes, String> {
     let status = node.status();
     let Some(member) = status
@@ -238,6 +251,7 @@ pub(crate) fn next_step(node: &RaftNode, status: &RaftStatus) -> Option<Changes>
     (!ready.is_empty()).then_some(Changes::AddVoterIds(ready))
 }
 
+/// Commits `changes`, and logs the reason if that fails or times out.
 pub(crate) async fn commit(node: &RaftNode, changes: Changes) -> Result<(), ChangeError> {
     let limit = node.config().failure_timeout * COMMIT_TIMEOUT_FACTOR;
     let error = match timeout(limit, commit_and_await_metrics(node, changes)).await {

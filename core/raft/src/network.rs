@@ -45,22 +45,32 @@ use tokio::time::{self, Instant};
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A dial, or a call whose server is silent, fails after this many failure timeouts.
 pub(crate) const CALL_TIMEOUT_FACTOR: u32 = 2;
+
+/// A frame that lacks more than this many bytes is treated as damaged.
 const MAX_FRAME_BYTES: usize = 1 << 30;
+/// The space that is reserved for each read.
 const MIN_READ_BYTES: usize = 1 << 10;
+/// The most space that is reserved for the missing part of a frame.
 const MAX_READ_BYTES: usize = 1 << 20;
+
+/// The byte with which a server shows that it is making progress.
 pub(crate) const PROGRESS: u8 = 0;
+
 /// How long a new commit index waits for entries to travel with.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
+/// A request from one node to another.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum PeerMessage {
-    /// Answered with an [`NodeIdentity`], also outside a cluster.
+    /// Answered with a [`NodeIdentity`], also outside a cluster.
     Identify,
+    /// Answered only by the member and the cluster that the header names.
     Call(Header, Box<RaftCall>),
     /// Answered with a [`ProbeReport`](crate::health::ProbeReport), also outside a cluster.
     Probe(Probe),
 }
 
+/// The sender and the intended receiver of a [`RaftCall`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) cluster: ClusterIdentity,
@@ -70,6 +80,7 @@ pub(crate) struct Header {
     pub(crate) advertise: String,
 }
 
+/// An RPC of the Raft protocol.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum RaftCall {
     Append(wire::AppendRequest),
@@ -89,6 +100,7 @@ pub(crate) enum RaftCall {
     },
 }
 
+/// The response to [`PeerMessage::Identify`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
     pub(crate) id: u64,
@@ -100,6 +112,7 @@ pub(crate) struct NodeIdentity {
     pub(crate) unavailable: bool,
 }
 
+/// Either end of a connection between two nodes.
 pub(crate) struct PeerConnection(Stream);
 
 impl PeerConnection {
@@ -117,6 +130,7 @@ impl PeerConnection {
                 }
                 receive(&mut self.0, &mut input).await
             };
+
             if let Some(body) = time::timeout(IDLE_TIMEOUT, step).await?? {
                 return Ok(body);
             }
@@ -191,7 +205,7 @@ async fn receive(
     match decode_frame(input) {
         Ok((body, [])) => Ok(Some(body.to_vec())),
         Err(FrameError::Incomplete(missing)) if missing <= MAX_FRAME_BYTES => {
-            // The length is not verified yet.
+            // The length is not verified yet, so limit the allocation.
             input.reserve(missing.min(MAX_READ_BYTES));
             Ok(None)
         }
@@ -224,7 +238,7 @@ impl Network {
             .is_some_and(|queue| !queue.is_closed())
     }
 
-    /// Sends a request on a member's probe connection. Returns `None` if there is none, or it fails.
+    /// Sends a request on a member's probe connection. Returns `None` if it has no working one.
     async fn call_shared<T: DeserializeOwned>(&self, id: u64, request: Vec<u8>) -> Option<T> {
         let queue = lock(&self.probe_queues).get(&id)?.clone();
         let (sender, response) = oneshot::channel();
@@ -241,9 +255,11 @@ impl Network {
                 None => self.identify(address, timeout).await,
             }
         };
+
         time::timeout(timeout, call).await?
     }
 
+    /// Identifies the node at `address` on a new connection.
     pub(crate) async fn identify(
         &self,
         address: &str,
@@ -255,6 +271,7 @@ impl Network {
             let response = connection.exchange(&request, timeout).await?;
             decode(&response)
         };
+
         time::timeout(timeout, call).await?
     }
 }
@@ -272,6 +289,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
+/// Sends openraft's RPCs to one member.
 pub(crate) struct PeerClient {
     network: Network,
     target: u64,
@@ -294,6 +312,7 @@ impl PeerClient {
         if let Some(response) = self.network.call_shared(self.target, request.clone()).await {
             return Ok(response);
         }
+
         // Openraft never cancels these calls, and each election adds another.
         let limit = self.network.config.failure_timeout * COMMIT_TIMEOUT_FACTOR;
         let response = time::timeout(limit, self.send(request)).await;
@@ -312,6 +331,7 @@ impl PeerClient {
         encode(&PeerMessage::Call(header, Box::new(call)))
     }
 
+    /// Sends a request on the idle connection, or on a new one if there is no recent one.
     async fn send<T: DeserializeOwned>(&self, request: Vec<u8>) -> Result<T, Unreachable<Types>> {
         let timeout = self.network.config.failure_timeout * CALL_TIMEOUT_FACTOR;
         let call = async {
@@ -323,10 +343,12 @@ impl PeerClient {
                     PeerConnection::new(time::timeout(timeout, connecting).await??)
                 }
             };
+
             let response = connection.exchange(&request, timeout).await?;
             *lock(&self.idle) = Some((Instant::now(), connection));
             decode(&response)
         };
+
         call.await.map_err(Unreachable::from_string)
     }
 }
@@ -422,11 +444,13 @@ impl RaftNetworkV2<Types> for PeerClient {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData { epoch, chunks } = snapshot;
         let count = chunks.len();
+
         let send = async {
             for (index, data) in chunks.into_iter().enumerate() {
                 self.call::<()>(RaftCall::SnapshotChunk { index, data })
                     .await?;
             }
+
             let end = RaftCall::SnapshotEnd {
                 vote: vote.into(),
                 meta: meta.into(),
@@ -435,6 +459,7 @@ impl RaftNetworkV2<Types> for PeerClient {
             };
             self.call::<wire::WireVote>(end).await
         };
+
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

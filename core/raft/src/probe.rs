@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Exceeds the usual MTU, so that a probe fails on a path that drops full-sized packets.
 const PADDING_BYTES: usize = 1500;
-/// A member that is down fails every probe.
+/// The minimum time between log lines about a member, which fails every probe while it is down.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How often per heartbeat interval the probe tasks are matched to the membership.
 const CHECKS_PER_HEARTBEAT: u32 = 5;
@@ -38,6 +38,7 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
             tasks.spawn(announce_recovery(node.clone(), address.clone()));
         }
     }
+
     let mut running = BTreeMap::<u64, AbortHandle>::new();
     loop {
         if let Some(peer) = lock(&node.probes).replaced_by() {
@@ -47,6 +48,8 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
                 config.address
             ));
         }
+
+        // Keep one probe task running for each other member.
         let membership = node.metrics().membership_config;
         running.retain(|id, task| {
             let is_member = membership.get_node(id).is_some();
@@ -57,12 +60,14 @@ pub(crate) async fn run(node: &Arc<RaftNode>) -> io::Error {
             }
             is_member
         });
+
         for (&id, member) in membership.nodes().filter(|(id, _)| **id != node.network.id) {
             running.entry(id).or_insert_with(|| {
                 lock(&node.probes).add(id);
                 tasks.spawn(probe_member(node.clone(), id, member.address.clone()))
             });
         }
+
         while tasks.try_join_next().is_some() {}
         sleep(config.heartbeat_interval / CHECKS_PER_HEARTBEAT).await;
     }
@@ -78,6 +83,7 @@ async fn announce_recovery(node: Arc<RaftNode>, address: String) {
     }
 }
 
+/// Probes a member until the task is aborted, and reconnects after each failure.
 async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
     let mut logged_at: Option<Instant> = None;
     loop {
@@ -92,6 +98,7 @@ async fn probe_member(node: Arc<RaftNode>, id: u64, address: String) {
             }
             lock(&node.probes).mark_failed(id, failure);
         }
+
         sleep(node.config().heartbeat_interval).await;
     }
 }

@@ -35,9 +35,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
+/// How often per heartbeat interval the status is refreshed.
 const TICKS_PER_HEARTBEAT: u32 = 5;
 /// How often a new leader checks for the first acknowledgement of a majority.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// A leader resigns if a commit takes this many failure timeouts although heartbeats succeed.
 pub(crate) const COMMIT_TIMEOUT_FACTOR: u32 = 10;
 /// A leader gives up its role after a fault has lasted this many failure timeouts.
@@ -75,6 +77,7 @@ pub fn spawn(
     tokio::spawn(async move {
         let mut ticks = interval(config.heartbeat_interval / TICKS_PER_HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let files = storage.files.clone();
         let node = RaftNode::start(config, storage, host, channels.events)
             .await
@@ -94,6 +97,7 @@ pub fn spawn(
             result = replica.run() => result,
             () = node.clone().listen(channels.inbound) => Ok(()),
         };
+
         let _ = node.raft.shutdown().await;
         result.map_err(|error| files.root_cause(error))
     })
@@ -131,6 +135,7 @@ impl Handoff {
     }
 }
 
+/// The state of the task that serves the application.
 struct Replica {
     node: Arc<RaftNode>,
     requests: mpsc::UnboundedReceiver<RaftRequest>,
@@ -140,9 +145,11 @@ struct Replica {
     ticks: Interval,
     /// The status that the application has.
     status: RaftStatus,
+    /// The change that the application has requested, until it can start.
     queued_change: Option<MembershipChange>,
     /// The running membership change. It has a result if the application requested it.
     change: JoinSet<Option<Result<(), ChangeError>>>,
+    /// Since when each other voter has been ready to take over.
     synced_since: BTreeMap<u64, Instant>,
     failovers: Failovers,
     /// Since when this node has been the leader although it has a fault.
@@ -200,6 +207,7 @@ impl Replica {
             } else if let Some(epoch) = self.commit(LogCommand::Begin).await? {
                 self.run_epoch(epoch).await?;
             }
+
             if mem::take(&mut self.commit_timed_out) {
                 self.resign().await?;
             }
@@ -231,12 +239,14 @@ impl Replica {
         tracing::warn!("cannot commit, giving up the leadership");
         let node = self.node.clone();
         let deadline = Instant::now() + node.config().failure_timeout * RESIGN_TIMEOUT_FACTOR;
+
         node.abstain(|reasons| reasons.resigning = true);
         while node.raft.is_leader() && Instant::now() < deadline {
             self.deliver().await;
             self.next_request().await?;
         }
         node.abstain(|reasons| reasons.resigning = false);
+
         lock(&node.backoff).extend();
         Ok(())
     }
@@ -255,14 +265,17 @@ impl Replica {
     async fn lead(&mut self, current: u64) -> io::Result<()> {
         let term = self.status.term;
         let mut handoff = Handoff::Idle;
+
         // In a later term, another leader may have committed changes even if this node leads again.
         while self.leads_quorum() && self.status.term == term {
             // A transfer would interrupt a membership change.
             if self.change.is_empty() {
                 handoff = self.advance_handoff(handoff).await?;
             }
+
             // The leader's application is ahead of its log.
             *lock(&self.node.delivered_at) = Some(Instant::now());
+
             match self.next_request().await? {
                 Some(RaftRequest::Propose { epoch, data }) if epoch == current => {
                     // The application has made this change already and cannot undo it, so a
@@ -270,6 +283,7 @@ impl Replica {
                     let Some(index) = self.commit(LogCommand::Append { epoch, data }).await? else {
                         break;
                     };
+
                     self.node.machine.mark_delivered(index);
                     debug_assert!(
                         self.node.machine.is_delivered(index),
@@ -293,6 +307,7 @@ impl Replica {
                 _ => {}
             }
         }
+
         tracing::warn!(
             reason = self.status.fault,
             "lost the quorum or the leadership, discarding uncommitted changes"
@@ -318,6 +333,7 @@ impl Replica {
             // Otherwise this node could preempt its successor soon, and fail again.
             lock(&self.node.backoff).extend();
         }
+
         // Without a successor, an unfit leader keeps serving, but one that must leave stops.
         if must_leave || successor.is_some() {
             self.send(RaftEvent::Freeze).await;
@@ -329,6 +345,7 @@ impl Replica {
                 requested,
             });
         }
+
         let result = match handoff {
             Handoff::Requested { target, .. } if target == self.node.network.id => {
                 self.pinned = true;
@@ -367,6 +384,7 @@ impl Replica {
         let node = self.node.clone();
         let start = Instant::now();
         let mut write = pin!(node.raft.client_write(command));
+
         // Without a majority the write may never complete, so keep checking the status meanwhile.
         while self.leads_quorum() {
             // A known fault explains the delay, so there is no point in waiting as long.
@@ -379,6 +397,7 @@ impl Replica {
                 self.commit_timed_out = true;
                 break;
             }
+
             tokio::select! {
                 biased;
                 result = &mut write => {
@@ -388,6 +407,7 @@ impl Replica {
                 _ = self.ticks.tick() => self.refresh().await?,
             }
         }
+
         Ok(None)
     }
 
@@ -455,9 +475,11 @@ impl Replica {
         let node = self.node.clone();
         let deadline = Instant::now() + node.config().failure_timeout * TRANSFER_TIMEOUT_FACTOR;
         let term = self.status.term;
+
         tracing::debug!(peer = successor.address, "transferring the leadership");
         let started = node.raft.trigger().transfer_leader(successor.id).await;
         started.map_err(io::Error::other)?;
+
         if self.is_removed() {
             // The new leader will not contact this node.
             sleep(self.ticks.period()).await;
@@ -468,6 +490,7 @@ impl Replica {
                 None,
             );
         }
+
         // This node wins the next election itself if the transfer fails.
         let has_ended = |status: &RaftStatus| {
             status.leader.is_some() || (status.has_quorum && status.term > term)
@@ -484,6 +507,7 @@ impl Replica {
         if !succeeded {
             tracing::warn!(peer = successor.address, "handoff failed");
         }
+
         Ok(succeeded)
     }
 
@@ -538,13 +562,16 @@ impl Replica {
         self.update_pin(&mut status);
         self.track_leader(&status);
         self.track_synced_voters(&status);
+
         if status.snapshot_index != self.status.snapshot_index {
             self.node.purge_log(status.snapshot_index).await?;
         }
         self.publish(status).await;
+
         lock(&self.node.backoff).update(self.leads_quorum());
         self.update_abstention();
         self.track_fault();
+
         self.start_compaction().await?;
         self.start_membership_change();
         Ok(())
@@ -554,6 +581,7 @@ impl Replica {
     fn update_pin(&mut self, status: &mut RaftStatus) {
         // `leader` names only other nodes, so this lasts until one of them leads (Clustering 18).
         self.pinned &= status.leader.is_none();
+
         let outranked = status.members.first().is_some_and(|first| !first.is_self);
         status.preemption_suspended =
             self.pinned && outranked && self.node.config().preempt_delay.is_some();
@@ -590,6 +618,7 @@ impl Replica {
         }
     }
 
+    /// Sends `status` to the application if it has changed.
     async fn publish(&mut self, status: RaftStatus) {
         if status != self.status {
             log_changes(&self.status, &status);
@@ -603,6 +632,7 @@ impl Replica {
         if self.status.has_quorum {
             self.had_quorum_at = Instant::now();
         }
+
         let limit = self.node.config().failure_timeout * YIELD_TIMEOUT_FACTOR;
         self.node.abstain(|reasons| {
             reasons.yielding = self.node.is_overloaded() && self.had_quorum_at.elapsed() < limit;
@@ -610,6 +640,7 @@ impl Replica {
         });
     }
 
+    /// Records since when this node has led with a fault that justifies replacing it.
     fn track_fault(&mut self) {
         // A slow leader still commits, and another would be no faster unless a majority is.
         let tolerated = self.node.log.is_slow() && !self.others_form_majority();
@@ -629,6 +660,7 @@ impl Replica {
             .iter()
             .any(|member| member.health == Some(MemberHealth::Lagging));
         let min_bytes = self.node.config().compaction_bytes;
+
         if self.node.machine.needs_compaction(min_bytes, catching_up) {
             let started = self.node.raft.trigger().snapshot().await;
             started.map_err(io::Error::other)?;
@@ -641,6 +673,7 @@ impl Replica {
         if !self.change.is_empty() {
             return;
         }
+
         let node = self.node.clone();
         // Completing an earlier change comes before starting the next one.
         if self.leads_quorum()
@@ -656,6 +689,7 @@ impl Replica {
         }
     }
 
+    /// Returns whether this node is the leader and a majority acknowledges it.
     fn leads_quorum(&self) -> bool {
         self.status.has_quorum && self.status.leader.is_none()
     }
@@ -673,6 +707,7 @@ impl Replica {
         fit * 2 > self.status.voters()
     }
 
+    /// Returns whether a fault has lasted long enough for this leader to give up its role.
     fn is_unfit(&self) -> bool {
         let limit = self.node.config().failure_timeout * FAULT_TIMEOUT_FACTOR;
         self.faulty_since
@@ -688,12 +723,13 @@ impl Replica {
         !self.status.members.iter().any(|member| member.is_self)
     }
 
-    /// Passes on the commits.
+    /// Sends the application the commits that it lacks, or the whole history if it needs a reset.
     async fn deliver(&mut self) {
         let now = Instant::now();
         if let Some(update) = self.node.machine.take_update() {
             self.send_update(update).await;
         }
+
         if self.status.synced {
             *lock(&self.node.delivered_at) = Some(now);
         }
@@ -739,6 +775,7 @@ fn log_changes(old: &RaftStatus, new: &RaftStatus) {
             "status changed"
         );
     }
+
     if old.snapshot_index != new.snapshot_index {
         tracing::debug!(index = new.snapshot_index, "snapshot stored");
     }

@@ -44,25 +44,32 @@ impl Write {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum SnapshotRecord {
     Chunk(Bytes),
+    /// The last record, which describes the chunks before it.
     End {
         meta: wire::WireSnapshotMeta,
         epoch: u64,
+        /// The [`wall_clock`] when this node wrote the snapshot.
         written: Option<Duration>,
     },
 }
 
 pub(crate) struct StoredEntry {
     pub(crate) entry: Entry,
+    /// The [`wall_clock`] when this node first wrote the entry.
     written: Option<Duration>,
 }
 
+/// The state that the records in the log file add up to.
 #[derive(Default)]
 pub(crate) struct LogContents {
+    /// The member ID of the node that owns the log.
     id: u64,
     pub(crate) address: String,
     pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) vote: Option<Vote>,
+    /// The last entry that was deleted because a snapshot covers it.
     pub(crate) purged: Option<LogId>,
+    /// The remaining entries, by index.
     pub(crate) entries: BTreeMap<u64, StoredEntry>,
 }
 
@@ -100,6 +107,7 @@ impl LogContents {
         writes.extend(self.cluster.map(Write::Cluster));
         writes.extend(self.vote.map(|vote| Write::Vote(vote.into())));
         writes.extend(self.purged.map(|last| Write::Purge(last.into())));
+
         for stored in self.entries.values() {
             writes.push(Write::Entry(stored.entry.clone().into(), stored.written));
         }
@@ -119,6 +127,7 @@ impl RecoveredMachine {
     /// Reads the snapshot that `log` continues.
     pub(crate) fn read(files: &Files, log: &LogContents) -> io::Result<Self> {
         let snapshot = read_snapshot(files)?;
+
         // Entries are purged only after a snapshot that covers them is durable. A gap therefore
         // means that the snapshot was replaced with an older copy.
         let covered = snapshot
@@ -169,17 +178,20 @@ impl Storage {
         Self::recover(Arc::new(disk), address, new_id)
     }
 
+    /// Like [`Self::open`], but on any disk.
     pub(crate) fn recover(disk: Arc<dyn RaftDisk>, address: &str, new_id: u64) -> io::Result<Self> {
         let files = Arc::new(Files::new(disk));
         if let Some(reason) = files.read_refusal()? {
             return Err(io::Error::other(reason));
         }
+
         let owner = Write::Owner {
             id: new_id,
             address: address.to_owned(),
         };
         let mut log = LogContents::default();
         let next_frame = files.read_log(Some(owner), |write| log.apply(write))?;
+
         // With a copy of another member's files, two nodes would vote under one ID.
         if log.address != address {
             let text = format!(
@@ -189,6 +201,7 @@ impl Storage {
             );
             return Err(io::Error::other(text));
         }
+
         let machine = RecoveredMachine::read(&files, &log)?;
         let writer = RaftLogWriter::new(files.clone(), next_frame, &log.to_writes())?;
 
@@ -203,6 +216,7 @@ impl Storage {
     }
 }
 
+/// Replaces the snapshot file atomically.
 pub(crate) fn write_snapshot(
     files: &Files,
     Snapshot { meta, snapshot }: &Snapshot,
@@ -218,6 +232,7 @@ pub(crate) fn write_snapshot(
     files.write_snapshot(&records)
 }
 
+/// Returns the snapshot, if there is one, and when this node wrote it.
 fn read_snapshot(files: &Files) -> io::Result<Option<(Instant, Snapshot)>> {
     let mut chunks = Vec::new();
     let mut end = None;

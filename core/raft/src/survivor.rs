@@ -49,15 +49,18 @@ impl Survivor {
         let files = Files::new(disk);
         let mut log = LogContents::default();
         files.read_log(None, |write| log.apply(write))?;
+
         let recovered = RecoveredMachine::read(&files, &log)?;
         let entries = log.entries.into_values().map(|stored| stored.entry);
         let (meta, history) = replay(recovered, entries);
+
         let members = &meta.last_membership;
         let mut voters: Vec<_> = members
             .voter_ids()
             .filter_map(|id| members.get_node(&id))
             .collect();
         voters.sort_by_key(|member| member.rank);
+
         Ok(Self {
             address: log.address,
             cluster_id: log.cluster.map(|cluster| cluster.id),
@@ -89,6 +92,7 @@ impl Storage {
     /// A file cannot be written. The files must then be discarded, as after a crash.
     pub fn create_cluster(mut self, id: u64, term: u32, chunks: Vec<Bytes>) -> io::Result<()> {
         debug_assert!(self.cluster.is_none() && self.log.entries.is_empty());
+
         let node_id = self.id;
         let term = u64::from(term);
 

@@ -22,6 +22,7 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub(crate) type Snapshot = alias::SnapshotOf<Types, SnapshotData>;
 
+/// The application's part of a log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LogCommand {
     /// Begins an epoch.
@@ -39,8 +40,10 @@ impl fmt::Display for LogCommand {
     }
 }
 
+/// What the membership stores about each member.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct RaftMember {
+    /// The address for peers.
     pub(crate) address: String,
     /// The address for clients at the time of joining.
     pub(crate) advertise: String,
@@ -67,9 +70,12 @@ impl ClusterIdentity {
     }
 }
 
+/// The contents of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotData {
+    /// The index of the last `Begin` entry that the snapshot covers.
     pub(crate) epoch: u64,
+    /// The application's state, as [`Host::compact`](crate::Host::compact) encoded it.
     pub(crate) chunks: Vec<Bytes>,
 }
 
@@ -78,6 +84,7 @@ pub(crate) fn entry_size(entry: &Entry) -> usize {
     /// Its slots in the maps of the log and the state machine, whose nodes are half full, and the
     /// headers of its allocations.
     const OVERHEAD: usize = 512;
+
     match &entry.payload {
         EntryPayload::Normal(LogCommand::Append { data, .. }) => OVERHEAD + data.len(),
         _ => OVERHEAD,
@@ -94,6 +101,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
 }
 
+/// Locks `mutex`, even if it is poisoned.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

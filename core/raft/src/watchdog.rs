@@ -10,14 +10,18 @@ use std::convert::Infallible;
 use std::pin::pin;
 use tokio::time::{sleep, timeout};
 
+/// Sends barriers to the application, and abstains while one takes longer than `failure_timeout`.
 pub(crate) async fn run(node: &RaftNode) -> Infallible {
     let config = node.config();
     loop {
+        // Read this first: the barrier vouches only for the updates that were sent before it.
         let delivered_at = *lock(&node.delivered_at);
+
         let mut barrier = pin!(node.barrier());
         if timeout(config.failure_timeout, &mut barrier).await.is_err() {
             abstain_until(node, barrier).await;
         }
+
         *lock(&node.applied_at) = delivered_at;
         sleep(config.heartbeat_interval).await;
     }
@@ -28,19 +32,23 @@ pub(crate) async fn run(node: &RaftNode) -> Infallible {
 async fn abstain_until(node: &RaftNode, mut barrier: impl Future<Output = ()> + Unpin) {
     let mut has_led = false;
     loop {
+        // The only voter keeps leading, because no other node could take over.
         let is_replaceable = node.metrics().membership_config.voter_ids().count() > 1;
         node.abstain(|reasons| reasons.stalled = is_replaceable);
         if is_replaceable && !has_led && node.raft.is_leader() {
             has_led = true;
             tracing::warn!("the event loop has stalled, giving up the leadership");
         }
+
         let interval = node.config().heartbeat_interval;
         if timeout(interval, &mut barrier).await.is_ok() {
             break;
         }
     }
+
     node.abstain(|reasons| reasons.stalled = false);
     if has_led && !node.raft.is_leader() {
+        // Otherwise this node could preempt its successor soon, and stall again.
         lock(&node.backoff).extend();
     }
 }

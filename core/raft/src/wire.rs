@@ -15,6 +15,7 @@ use openraft::vote::leader_id_adv::LeaderId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Identifies an entry by its index, and by the term and the leader that created it.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct WireLogId {
     term: u64,
@@ -42,6 +43,7 @@ impl From<WireLogId> for LogId {
     }
 }
 
+/// The candidate that a node supports in a term.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct WireVote {
     term: u64,
@@ -138,7 +140,9 @@ impl From<WireEntry> for Entry {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct WireSnapshotMeta {
+    /// The last entry that the snapshot covers.
     last: Option<WireLogId>,
+    /// The entry that contained `membership`.
     membership_id: Option<WireLogId>,
     membership: WireMembership,
 }
@@ -163,10 +167,13 @@ impl From<WireSnapshotMeta> for SnapshotMeta {
     }
 }
 
+/// Raft's `AppendEntries` request. Without entries, it is a heartbeat or a commit notice.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct AppendRequest {
     vote: WireVote,
+    /// The entry that precedes `entries`.
     previous: Option<WireLogId>,
+    /// The leader's commit index.
     committed: Option<WireLogId>,
     entries: Vec<WireEntry>,
 }
@@ -196,7 +203,9 @@ impl From<AppendRequest> for AppendEntriesRequest<Types> {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum AppendResponse {
     Success,
+    /// The follower's log lacks the request's `previous` entry.
     Conflict,
+    /// The follower has a higher vote than the sender.
     HigherVote(WireVote),
 }
 
@@ -230,9 +239,11 @@ impl AppendResponse {
     }
 }
 
+/// A request for a vote or a pre-vote.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct VoteRequest {
     vote: WireVote,
+    /// The candidate's last entry.
     last: Option<WireLogId>,
     /// Whether the leader asked for this election.
     is_transfer: bool,
@@ -268,6 +279,7 @@ impl VoteRequest {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct VoteResponse {
     vote: WireVote,
+    /// The voter's last entry.
     last: Option<WireLogId>,
     granted: bool,
 }
@@ -292,6 +304,7 @@ impl From<VoteResponse> for raft::VoteResponse<Types> {
     }
 }
 
+/// The leader's announcement that `successor` should start an election.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TransferRequest {
     vote: WireVote,
@@ -316,6 +329,7 @@ impl From<TransferRequest> for TransferLeaderRequest<Types> {
     }
 }
 
+/// The reason why a member has rejected a [`TransferRequest`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum TransferError {
     VoteChanged {
