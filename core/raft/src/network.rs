@@ -43,7 +43,8 @@ use tokio::time::{self, Instant};
 
 /// A server closes a connection that is idle for this long. A client reuses it for half as long.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A dial, or a call whose server is silent, fails after this many failure timeouts.
+/// The usual limit, in failure timeouts, for a dial or for a call whose server is silent. Probes
+/// and identity checks have shorter limits.
 pub(crate) const CALL_TIMEOUT_FACTOR: u32 = 2;
 
 /// A frame that lacks more than this many bytes is treated as damaged.
@@ -238,7 +239,8 @@ impl Network {
             .is_some_and(|queue| !queue.is_closed())
     }
 
-    /// Sends a request on a member's probe connection. Returns `None` if it has no working one.
+    /// Sends a request on a member's probe connection. Returns `None` if there is none, or if the
+    /// call fails.
     async fn call_shared<T: DeserializeOwned>(&self, id: u64, request: Vec<u8>) -> Option<T> {
         let queue = lock(&self.probe_queues).get(&id)?.clone();
         let (sender, response) = oneshot::channel();
