@@ -4,115 +4,138 @@ use crate::error::{Result, option_name};
 use crate::log::{self, LogWriter};
 use crate::queue::{self, Outcome, QUEUE};
 use crate::table::Table;
-use crate::wire::{Decoder, Reply};
+use crate::wire::{Encode, Encoder, Reply, Value};
 use fairlock::__internal::queue::CompletionId;
 use fairlock::__internal::{AcquireOptions, ClientOptions, ErrorExt, spell_options_with};
 use fairlock::{Acquire, Client, Error, ErrorKind, FollowRedirects, Lock};
 
 static CLIENTS: Table<Client> = Table::new();
 
-pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
+/// The result of `client.new`.
+struct NewClient {
+    number: u64,
+    log_number: u64,
+    servers: Vec<String>,
+}
+
+impl Encode for NewClient {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("client", self.number);
+        out.field("log", self.log_number);
+        out.field("servers", &self.servers);
+    }
+}
+
+pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
     match method {
-        "new" => new(request),
+        "new" => Ok(Reply::of(new(request.field("options"))?)),
         "free" => {
-            CLIENTS.remove(request.number());
+            CLIENTS.remove(request.field("client").number());
             Ok(Reply::of(()))
         }
         _ => unreachable!("unknown method {method}"),
     }
 }
 
-/// Returns the numbers of the client and of its log, and the addresses of the servers.
-fn new(request: Decoder<'_>) -> Result<Reply> {
+fn new(options: Value<'_>) -> Result<NewClient> {
     spell_options_with(option_name);
+
     let writer = LogWriter::new();
-    let log = writer.number();
+    let log_number = writer.number();
     let builder = Client::builder()
-        .options(client_options(request))
+        .options(client_options(options))
         .group(QUEUE.clients())
         .on_log_inline(move |record| writer.write(record));
-    let client = builder.build().inspect_err(|_| log::free(log))?;
+    let client = builder.build().inspect_err(|_| log::free(log_number))?;
+
     let servers = client.servers();
-    Ok(Reply::of(((CLIENTS.insert(client), log), servers)))
+    Ok(NewClient {
+        number: CLIENTS.insert(client),
+        log_number,
+        servers,
+    })
 }
 
-/// Reads the fields of `FairlockClient.Builder`.
-fn client_options(mut request: Decoder<'_>) -> ClientOptions {
+/// Reads the options of `FairlockClient.Builder`.
+fn client_options(record: Value<'_>) -> ClientOptions {
     let mut options = ClientOptions::default();
-    while let Some(name) = request.option() {
-        match name {
-            "servers" => options.servers = Some(vec![request.text().into()]),
-            "name" => options.name = Some(request.bytes().into()),
-            "namespace" => options.namespace = Some(request.bytes().into()),
-            "secret" => options.secret = Some(request.bytes().into()),
-            "secretFile" => options.secret_file = Some(request.text().into()),
-            "connectTimeout" => options.connect_timeout = Some(request.duration()),
-            "retryFor" => options.retry_for = Some(request.duration()),
+    for (name, value) in record.fields() {
+        match name.text() {
+            "servers" => options.servers = Some(vec![value.text().into()]),
+            "name" => options.name = Some(value.bytes().into()),
+            "namespace" => options.namespace = Some(value.bytes().into()),
+            "secret" => options.secret = Some(value.bytes().into()),
+            "secretFile" => options.secret_file = Some(value.text().into()),
+            "connectTimeout" => options.connect_timeout = Some(value.duration()),
+            "retryFor" => options.retry_for = Some(value.duration()),
             "followRedirects" => {
-                options.follow_redirects = match request.text() {
+                options.follow_redirects = match value.text() {
                     "ANY" => FollowRedirects::Any,
                     _ => FollowRedirects::Listed,
                 }
             }
-            "tls" => options.tls.enabled = Some(request.flag()),
-            "caFile" => options.tls.ca_file = Some(request.text().into()),
-            "certFile" => options.tls.cert_file = Some(request.text().into()),
-            "keyFile" => options.tls.key_file = Some(request.text().into()),
-            "serverName" => options.tls.server_name = Some(request.text().into()),
-            _ => unreachable!("unknown option {name}"),
+            "tls" => options.tls.enabled = Some(value.flag()),
+            "caFile" => options.tls.ca_file = Some(value.text().into()),
+            "certFile" => options.tls.cert_file = Some(value.text().into()),
+            "keyFile" => options.tls.key_file = Some(value.text().into()),
+            "serverName" => options.tls.server_name = Some(value.text().into()),
+            unknown => unreachable!("unknown option {unknown}"),
         }
     }
     options
 }
 
-pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -> Result<()> {
-    let request = &mut request;
+pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Result<()> {
     // A number is freed once its client is closed and has no locks, which ends the session.
-    let Some(client) = CLIENTS.get(request.number()) else {
+    let Some(client) = CLIENTS.get(request.field("client").number()) else {
         if method != "close" {
             return Err(Error::new(ErrorKind::Closed, "client is closed").into());
         }
         queue::complete(id, Outcome::of(()));
         return Ok(());
     };
+
+    // Each method has only some of these arguments, so they are read on demand.
+    let key = || request.field("key").bytes();
+    let keys = || Vec::from_iter(request.field("keys").items().map(Value::bytes));
+    let token = || request.field("token").token();
+    let limit = || request.field("limit").count("limit");
+
     match method {
-        "acquire" => acquire(id, client.acquire(request.bytes()), request)?,
-        "try_acquire" => acquire(id, client.try_acquire(request.bytes()), request)?,
-        "acquire_all" => acquire(id, client.acquire_all(request.keys()), request)?,
-        "try_acquire_all" => acquire(id, client.try_acquire_all(request.keys()), request)?,
-        "attach" => {
-            let attach = client.attach(request.bytes(), request.token()?);
-            acquire(id, attach.into_acquire(), request)?;
-        }
+        "acquire" => acquire(id, client.acquire(key()), request)?,
+        "try_acquire" => acquire(id, client.try_acquire(key()), request)?,
+        "acquire_all" => acquire(id, client.acquire_all(keys()), request)?,
+        "try_acquire_all" => acquire(id, client.try_acquire_all(keys()), request)?,
+        "attach" => acquire(id, client.attach(key(), token()?).into_acquire(), request)?,
         "campaign" => {
-            let (key, value) = (request.bytes(), request.bytes());
+            let value = request.field("value").bytes();
             let options = AcquireOptions {
                 value: value.into(),
                 ..acquire_options(request)?
             };
-            let campaign = client.election(key).campaign(value).options(options);
+            let campaign = client.election(key()).campaign(value).options(options);
             queue::submit_with(id, campaign, Outcome::grant);
         }
-        "leader" => queue::submit(id, client.election(request.bytes()).leader()),
+        "leader" => queue::submit(id, client.election(key()).leader()),
         "leader_changed" => {
-            let election = client.election(request.bytes());
-            let known = request.flag().then(|| request.token()).transpose()?;
-            queue::submit(id, election.changed(known));
+            let election = client.election(key());
+            let known = request.optional_field("known").map(Value::token);
+            queue::submit(id, election.changed(known.transpose()?));
         }
-        "locked" => queue::submit(id, client.locked(request.bytes())),
-        "force_release" => queue::submit(id, client.force_release(request.bytes())),
-        "release" => queue::submit(id, client.release(request.bytes(), request.token()?)),
+        "locked" => queue::submit(id, client.locked(key())),
+        "force_release" => queue::submit(id, client.force_release(key())),
+        "release" => queue::submit(id, client.release(key(), token()?)),
         "renew" => {
-            let renew = client.renew(request.bytes(), request.token()?, request.duration());
-            queue::submit(id, renew);
+            let lease = request.field("lease").duration();
+            queue::submit(id, client.renew(key(), token()?, lease));
         }
-        "inspect" => queue::submit(id, client.inspect(request.bytes())),
-        "holders" => queue::submit(id, client.holders(request.bytes(), request.count("limit")?)),
-        "waiters" => queue::submit(id, client.waiters(request.bytes(), request.count("limit")?)),
+        "inspect" => queue::submit(id, client.inspect(key())),
+        "holders" => queue::submit(id, client.holders(key(), limit()?)),
+        "waiters" => queue::submit(id, client.waiters(key(), limit()?)),
         "locks" => {
-            let prefix = request.bytes();
-            let after = request.flag().then(|| request.bytes());
-            queue::submit(id, client.locks(prefix, after, request.count("limit")?));
+            let prefix = request.field("prefix").bytes();
+            let after = request.optional_field("after").map(Value::bytes);
+            queue::submit(id, client.locks(prefix, after, limit()?));
         }
         "status" => queue::submit(id, client.status()),
         "connected" => queue::submit(id, client.connected()),
@@ -125,33 +148,34 @@ pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -
 fn acquire<T: Into<Option<Lock>> + Send + 'static>(
     id: CompletionId,
     acquire: Acquire<T>,
-    request: &mut Decoder<'_>,
+    request: Value<'_>,
 ) -> Result<()> {
     let acquire = acquire.options(acquire_options(request)?);
     queue::submit_with(id, acquire, Outcome::grant);
     Ok(())
 }
 
-/// Reads whether to log the lock, and the fields of `LockOptions.java`.
-fn acquire_options(request: &mut Decoder<'_>) -> Result<AcquireOptions> {
+/// Reads whether to log the lock, and the options of `LockOptions.java`.
+fn acquire_options(request: Value<'_>) -> Result<AcquireOptions> {
     let mut options = AcquireOptions {
-        log: request.flag(),
+        log: request.field("log").flag(),
         ..AcquireOptions::default()
     };
-    while let Some(name) = request.option() {
-        match name {
-            "maxWait" => options.wait = Some(request.duration()),
-            "deadline" => options.deadline = Some(request.duration()),
-            "lease" => options.lease = Some(request.duration()),
-            "keepAlive" => options.keep_alive = Some(request.flag()),
-            "minHold" => options.min_hold = request.duration(),
-            "maxHold" => options.max_hold = Some(request.duration()),
-            "releaseAfterDisconnect" => options.release_after_disconnect = Some(request.duration()),
-            "value" => options.value = request.bytes().into(),
-            "shared" => options.shared = request.flag(),
-            "limit" => options.limit = Some(request.count(name)?),
-            "weight" => options.weight = Some(request.count(name)?),
-            _ => unreachable!("unknown option {name}"),
+
+    for (name, value) in request.field("options").fields() {
+        match name.text() {
+            "maxWait" => options.wait = Some(value.duration()),
+            "deadline" => options.deadline = Some(value.duration()),
+            "lease" => options.lease = Some(value.duration()),
+            "keepAlive" => options.keep_alive = Some(value.flag()),
+            "minHold" => options.min_hold = value.duration(),
+            "maxHold" => options.max_hold = Some(value.duration()),
+            "releaseAfterDisconnect" => options.release_after_disconnect = Some(value.duration()),
+            "value" => options.value = value.bytes().into(),
+            "shared" => options.shared = value.flag(),
+            "limit" => options.limit = Some(value.count("limit")?),
+            "weight" => options.weight = Some(value.count("weight")?),
+            unknown => unreachable!("unknown option {unknown}"),
         }
     }
     Ok(options)

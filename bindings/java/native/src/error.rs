@@ -1,6 +1,6 @@
 //! Maps Rust errors to the kinds from which `Reply.java` selects an exception class.
 
-use crate::wire::{Encode, encode_as};
+use crate::wire::{Encode, Encoder};
 use fairlock::__internal::ErrorExt;
 use fairlock::{Error, ErrorKind, ServerError};
 
@@ -75,26 +75,25 @@ impl From<ServerError> for Failure {
     }
 }
 
-encode_as!(
-    Failure,
-    |Failure {
-         kind,
-         message,
-         details,
-     }| kind,
-    message,
-    details.as_ref().and_then(Error::key_bytes),
-    details.as_ref().is_some_and(Error::is_retryable),
-    details,
-);
+impl Encode for Failure {
+    fn encode(&self, out: &mut Encoder) {
+        let details = self.details.as_ref();
+        out.field("kind", self.kind);
+        out.field("message", &self.message);
+        out.field("key", details.and_then(Error::key_bytes));
+        out.field("retryable", details.is_some_and(Error::is_retryable));
 
-/// The fields that only one exception class has.
-impl Encode for Error {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self.kind() {
-            ErrorKind::WaitTimeout => (self.holder(), self.position()).encode(out),
-            ErrorKind::Refused { .. } => self.code().unwrap_or_default().encode(out),
-            ErrorKind::LockLost { reason } => reason.as_str().encode(out),
+        // Each of the remaining fields belongs to one exception class.
+        let Some(error) = details else {
+            return;
+        };
+        match error.kind() {
+            ErrorKind::WaitTimeout => {
+                out.field("holder", error.holder());
+                out.field("position", error.position());
+            }
+            ErrorKind::Refused { .. } => out.field("code", error.code().unwrap_or_default()),
+            ErrorKind::LockLost { reason } => out.field("reason", reason.as_str()),
             _ => {}
         }
     }

@@ -5,7 +5,7 @@
 #![allow(unsafe_code, reason = "the JVM finds native methods by their symbols")]
 
 use crate::queue::{self, QUEUE};
-use crate::wire::{Decoder, Reply};
+use crate::wire::{Reply, Value};
 use jni::EnvUnowned;
 use jni::errors::{Result, ThrowRuntimeExAndDefault};
 use jni::objects::{JByteArray, JClass};
@@ -19,8 +19,8 @@ extern "system" fn Java_io_fairlock_Native_call<'a>(
 ) -> JByteArray<'a> {
     env.with_env(|env| {
         let request = env.convert_byte_array(&request)?;
-        let reply = crate::call(Decoder::new(&request)).unwrap_or_else(Reply::from);
-        env.byte_array_from_slice(&reply.0)
+        let reply = crate::call(Value::new(&request)).unwrap_or_else(Reply::from);
+        env.byte_array_from_slice(reply.as_bytes())
     })
     .resolve::<ThrowRuntimeExAndDefault>()
 }
@@ -34,7 +34,7 @@ extern "system" fn Java_io_fairlock_Native_submit<'a>(
 ) {
     env.with_env(|env| -> Result<()> {
         let request = env.convert_byte_array(&request)?;
-        if let Err(failure) = crate::submit(id as u64, Decoder::new(&request)) {
+        if let Err(failure) = crate::submit(id as u64, Value::new(&request)) {
             queue::complete(id as u64, failure.into());
         }
         Ok(())
@@ -60,7 +60,7 @@ extern "system" fn Java_io_fairlock_Native_poll<'a>(
     mut env: EnvUnowned<'a>,
     _: JClass<'a>,
 ) -> JByteArray<'a> {
-    env.with_env(|env| env.byte_array_from_slice(&queue::poll().0))
+    env.with_env(|env| env.byte_array_from_slice(&queue::poll()))
         .resolve::<ThrowRuntimeExAndDefault>()
 }
 

@@ -4,7 +4,7 @@
 //! and timing logic. It never calls Java, so a pause of the JVM cannot delay a renewal. Java refers
 //! to native objects by numbers that are never reused, so a stale one cannot cause a crash.
 //!
-//! A request is the name of an operation followed by its arguments, in the format of `wire`.
+//! A request has the name of an operation and its named arguments, in the format of `wire`.
 //! `call` returns its reply at once, and `submit` delivers it through the completion queue.
 
 mod client;
@@ -13,16 +13,17 @@ mod exports;
 mod lock;
 mod log;
 mod queue;
+mod records;
 mod server;
 mod table;
 mod wire;
 
 use error::Result;
 use fairlock::__internal::queue::CompletionId;
-use wire::{Decoder, Reply};
+use wire::{Reply, Value};
 
-fn call(mut request: Decoder<'_>) -> Result<Reply> {
-    match request.operation() {
+fn call(request: Value<'_>) -> Result<Reply> {
+    match operation(request) {
         ("library", "version") => Ok(Reply::of(env!("CARGO_PKG_VERSION"))),
         ("client", method) => client::call(method, request),
         ("lock", method) => lock::call(method, request),
@@ -31,15 +32,21 @@ fn call(mut request: Decoder<'_>) -> Result<Reply> {
     }
 }
 
-fn submit(id: CompletionId, mut request: Decoder<'_>) -> Result<()> {
-    match request.operation() {
+fn submit(id: CompletionId, request: Value<'_>) -> Result<()> {
+    match operation(request) {
         ("client", method) => client::submit(id, method, request),
         ("lock", method) => lock::submit(id, method, request),
         ("server", method) => server::submit(id, method, request),
         ("log", "next") => {
-            log::next(id, request.number());
+            log::next(id, request.field("log").number());
             Ok(())
         }
         unknown => unreachable!("unknown operation {unknown:?}"),
     }
+}
+
+/// Splits the name of an operation, such as `client.acquire`, into its object and its method.
+fn operation(request: Value<'_>) -> (&str, &str) {
+    let name = request.field("operation").text();
+    name.split_once('.').expect("malformed operation")
 }

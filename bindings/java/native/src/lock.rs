@@ -4,36 +4,54 @@
 
 use crate::error::{Failure, Result};
 use crate::queue::{self, Outcome, QUEUE};
-use crate::wire::{Decoder, Reply};
+use crate::wire::{Reply, Value};
 use fairlock::__internal::ErrorExt;
 use fairlock::__internal::queue::CompletionId;
 use fairlock::{Error, Lock};
 use std::time::Duration;
 
-pub(crate) fn call(method: &str, mut request: Decoder<'_>) -> Result<Reply> {
-    let number = request.number();
+pub(crate) fn call(method: &str, request: Value<'_>) -> Result<Reply> {
+    let number = request.field("lock").number();
     let lock = QUEUE.get_lock(number);
-    Ok(match method {
+
+    let reply = match method {
         "is_held" => Reply::of(lock.is_some_and(|lock| lock.is_held())),
         "remaining" => Reply::of(lock.map_or(Duration::ZERO, |lock| lock.remaining())),
-        "check" => Reply::of(check(lock.as_ref())?),
-        "fence_sql" => Reply::of(unreleased(lock)?.fence_sql(request.text().parse()?)?),
-        "explain_fence_error" => {
-            let dialect = request.text().parse()?;
-            Reply::of(unreleased(lock)?.explain_fence_error(dialect, request.text())?)
+        "check" => {
+            check(lock.as_ref())?;
+            Reply::of(())
         }
-        "detach" => Reply::of(lock.map(|lock| lock.detach())),
+        "fence_sql" => {
+            let lock = unreleased(lock)?;
+            let dialect = request.field("dialect").text().parse()?;
+            Reply::of(lock.fence_sql(dialect)?)
+        }
+        "explain_fence_error" => {
+            let dialect = request.field("dialect").text().parse()?;
+            let error = request.field("error").text();
+            Reply::of(unreleased(lock)?.explain_fence_error(dialect, error)?)
+        }
+        "detach" => {
+            if let Some(lock) = lock {
+                lock.detach();
+            }
+            Reply::of(())
+        }
         "discard" => {
             QUEUE.discard(number);
             Reply::of(())
         }
         // Returns the warning for a lock that is still held.
-        "free" => Reply::of(lock.and_then(|_| {
-            QUEUE.free_collected(number);
-            QUEUE.next_log()
-        })),
+        "free" => match lock {
+            Some(_) => {
+                QUEUE.free_collected(number);
+                Reply::of(QUEUE.next_log())
+            }
+            None => Reply::of(None::<()>),
+        },
         _ => unreachable!("unknown method {method}"),
-    })
+    };
+    Ok(reply)
 }
 
 fn unreleased(lock: Option<Lock>) -> Result<Lock> {
@@ -53,30 +71,31 @@ fn check(lock: Option<&Lock>) -> Result<()> {
     }
 }
 
-pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -> Result<()> {
-    let number = request.number();
+pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Result<()> {
+    let number = request.field("lock").number();
+    let released = move |was_held| Outcome::Release { number, was_held };
+
     match (method, QUEUE.get_lock(number)) {
-        ("release", Some(lock)) => {
-            queue::submit_with(id, lock.release(), move |held| {
-                Outcome::Release(number, held)
-            });
-        }
-        ("finish", Some(lock)) => {
-            queue::submit_with(id, lock.finish(), move |()| Outcome::Release(number, true));
-        }
-        ("release" | "finish", None) => queue::complete(id, Outcome::Release(number, true)),
-        // Completes with the reason of a loss.
-        ("wait_lost", Some(lock)) => {
-            let reason = |loss: Option<Error>| Some(loss?.lost_reason()?.as_str());
-            queue::submit(id, lock.wait_for_end(reason));
-        }
+        ("release", Some(lock)) => queue::submit_with(id, lock.release(), released),
+        ("finish", Some(lock)) => queue::submit_with(id, lock.finish(), move |()| released(true)),
+        ("release" | "finish", None) => queue::complete(id, released(true)),
+
+        ("wait_lost", Some(lock)) => queue::submit(id, lock.wait_for_end(lost_reason)),
         ("wait_lost", None) => queue::complete(id, Outcome::of(None::<()>)),
-        ("renew", Some(lock)) if !is_released(&lock) => match request.flag() {
-            true => queue::submit(id, lock.renew_for(request.duration())),
-            false => queue::submit(id, lock.renew()),
+
+        ("renew", Some(lock)) if !is_released(&lock) => match request.optional_field("lease") {
+            Some(lease) => queue::submit(id, lock.renew_for(lease.duration())),
+            None => queue::submit(id, lock.renew()),
         },
         ("renew", _) => return Err(Failure::released()),
+
         _ => unreachable!("unknown method {method}"),
     }
     Ok(())
+}
+
+/// Returns the name of a `LostReason`, or nothing if the lock was released or detached.
+fn lost_reason(loss: Option<Error>) -> Option<&'static str> {
+    let reason = loss?.lost_reason()?;
+    Some(reason.as_str())
 }

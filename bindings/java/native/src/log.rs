@@ -2,6 +2,7 @@
 
 use crate::queue::{Outcome, QUEUE};
 use crate::table::{Table, access};
+use crate::wire::{Encode, Encoder};
 use fairlock::__internal::queue::{Completer, CompletionId, LogBuffer, print_warnings};
 use fairlock::LogRecord;
 use std::sync::{Arc, Mutex};
@@ -22,14 +23,35 @@ struct Log {
 impl Log {
     /// Sends a waiting reader the records, and whether they are the last.
     fn flush(&mut self, number: u64) {
-        let has_news = self.ended || !self.records.is_empty();
-        if let Some(reader) = self.reader.take_if(|_| has_news) {
-            self.unpublished = iter::from_fn(|| self.records.pop()).collect();
-            reader.complete(Outcome::of((self.unpublished.clone(), self.ended)));
-            if self.ended {
-                LOGS.remove(number);
-            }
+        if self.records.is_empty() && !self.ended {
+            return;
         }
+        let Some(reader) = self.reader.take() else {
+            return;
+        };
+
+        self.unpublished = iter::from_fn(|| self.records.pop()).collect();
+        reader.complete(Outcome::of(Batch {
+            records: &self.unpublished,
+            ended: self.ended,
+        }));
+
+        if self.ended {
+            LOGS.remove(number);
+        }
+    }
+}
+
+/// The result of `log.next`.
+struct Batch<'a> {
+    records: &'a [LogRecord],
+    ended: bool,
+}
+
+impl Encode for Batch<'_> {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("records", self.records);
+        out.field("ended", self.ended);
     }
 }
 

@@ -3,10 +3,10 @@
 use crate::error::Failure;
 use crate::log;
 use crate::table::access;
-use crate::wire::{Encode, Reply};
+use crate::wire::{Encode, Encoder, Reply};
 use fairlock::__internal::ErrorExt;
 use fairlock::__internal::queue::{CompletionId, CompletionQueue, LockNumber, UndeliveredLock};
-use fairlock::{Call, Error, ErrorKind, Lock};
+use fairlock::{Call, Error, ErrorKind, Lock, Token};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -30,10 +30,11 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
 
 /// A result that waits for the poller.
 pub(crate) enum Outcome {
-    /// Becomes an optional lock: its number, and its keys with their tokens.
+    /// Becomes an optional [`GrantedLock`].
     Grant(UndeliveredLock),
-    /// Becomes whether the number was freed, and the flag, which is whether the lock was held.
-    Release(LockNumber, bool),
+    /// Becomes a [`Release`].
+    Release { number: LockNumber, was_held: bool },
+    /// Is delivered unchanged.
     Other(Reply),
 }
 
@@ -53,11 +54,15 @@ impl Outcome {
         match self {
             Self::Grant(grant) => {
                 let (number, lock) = QUEUE.deliver(grant).expect("a JVM does not fork");
-                let tokens: Vec<_> = lock.tokens().collect();
-                Reply::of(Some((number, tokens)))
+                let grants = lock.tokens().map(|(key, token)| Grant { key, token });
+                Reply::of(Some(GrantedLock {
+                    number,
+                    grants: grants.collect(),
+                }))
             }
-            Self::Release(number, was_held) => {
-                Reply::of((QUEUE.free_if_released(number).is_some(), was_held))
+            Self::Release { number, was_held } => {
+                let freed = QUEUE.free_if_released(number).is_some();
+                Reply::of(Release { was_held, freed })
             }
             Self::Other(reply) => reply,
         }
@@ -73,6 +78,59 @@ impl From<Failure> for Outcome {
 impl From<Error> for Outcome {
     fn from(error: Error) -> Self {
         Failure::from(error).into()
+    }
+}
+
+/// The result of an acquire, from which Java creates a `LockHandle`.
+struct GrantedLock<'a> {
+    number: LockNumber,
+    grants: Vec<Grant<'a>>,
+}
+
+impl Encode for GrantedLock<'_> {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("lock", self.number);
+        out.field("grants", &self.grants);
+    }
+}
+
+/// One key of a lock, with its fencing token.
+struct Grant<'a> {
+    key: &'a [u8],
+    token: Token,
+}
+
+impl Encode for Grant<'_> {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("key", self.key);
+        out.field("token", self.token);
+    }
+}
+
+/// The result of `lock.release` and `lock.finish`.
+struct Release {
+    was_held: bool,
+    /// Whether the release has freed the lock's number.
+    freed: bool,
+}
+
+impl Encode for Release {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("wasHeld", self.was_held);
+        out.field("freed", self.freed);
+    }
+}
+
+/// An item of the list that [`poll`] returns.
+struct Completion {
+    id: CompletionId,
+    reply: Reply,
+}
+
+impl Encode for Completion {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("id", self.id);
+        out.field("reply", &self.reply);
     }
 }
 
@@ -96,15 +154,24 @@ pub(crate) fn complete(id: CompletionId, outcome: Outcome) {
     QUEUE.register(id).complete(outcome);
 }
 
-/// Waits for completions, and returns a list of IDs and replies, which is empty after a timeout.
-pub(crate) fn poll() -> Reply {
-    let wait = READY.wait_timeout_while(access(&IS_READY), POLL_TIMEOUT, |is_ready| !*is_ready);
-    *wait.unwrap_or_else(PoisonError::into_inner).0 = false;
-    let cancelled = || Error::new(ErrorKind::Cancelled, "call was cancelled").into();
-    let batch: Vec<_> = QUEUE
-        .drain()
-        .into_iter()
-        .map(|(id, outcome)| (id, outcome.unwrap_or_else(cancelled).deliver().0))
-        .collect();
-    Reply::of(batch)
+/// Waits for completions, and returns them as an encoded list, which is empty after a timeout.
+pub(crate) fn poll() -> Vec<u8> {
+    wait_until_ready();
+
+    let mut batch = Encoder::new();
+    for (id, outcome) in QUEUE.drain() {
+        let outcome = outcome
+            .unwrap_or_else(|| Error::new(ErrorKind::Cancelled, "call was cancelled").into());
+        let reply = outcome.deliver();
+        batch.item(Completion { id, reply });
+    }
+    batch.finish()
+}
+
+/// Waits at most [`POLL_TIMEOUT`] for the queue's signal, and clears it.
+fn wait_until_ready() {
+    let (mut is_ready, _) = READY
+        .wait_timeout_while(access(&IS_READY), POLL_TIMEOUT, |is_ready| !*is_ready)
+        .unwrap_or_else(PoisonError::into_inner);
+    *is_ready = false;
 }

@@ -3,7 +3,7 @@
 use crate::error::{Failure, Result, option_name};
 use crate::queue::{Outcome, QUEUE};
 use crate::table::Table;
-use crate::wire::{Decoder, Encode, Reply};
+use crate::wire::{Encode, Encoder, Reply, Value};
 use fairlock::__internal::queue::CompletionId;
 use fairlock::__internal::spell_options_with;
 use fairlock::server::Settings;
@@ -12,28 +12,41 @@ use std::thread;
 
 static SERVERS: Table<Server> = Table::new();
 
+/// The result of `server.start`.
+struct StartedServer {
+    number: u64,
+    address: String,
+}
+
+impl Encode for StartedServer {
+    fn encode(&self, out: &mut Encoder) {
+        out.field("server", self.number);
+        out.field("address", &self.address);
+    }
+}
+
 pub(crate) fn free_address() -> Result<Reply> {
     let address = Server::free_address().map_err(|error| Failure::server(error.to_string()))?;
     Ok(Reply::of(address.to_string()))
 }
 
-pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -> Result<()> {
+pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Result<()> {
     match method {
-        // Completes with the server's number and address.
         "start" => {
-            let builder = Server::builder().settings(settings(request)?);
+            let builder = Server::builder().settings(settings(request.field("settings"))?);
             spawn(id, || {
                 let server = builder.start_blocking()?;
                 let address = server.address().to_string();
-                Ok((SERVERS.insert(server), address))
+                let number = SERVERS.insert(server);
+                Ok(StartedServer { number, address })
             });
         }
         "stop" => {
-            let server = SERVERS.remove(request.number());
+            let server = SERVERS.remove(request.field("server").number());
             spawn(id, || server.map_or(Ok(()), Server::stop_blocking));
         }
         "kill" => {
-            let server = SERVERS.remove(request.number());
+            let server = SERVERS.remove(request.field("server").number());
             spawn(id, || server.map_or(Ok(()), Server::kill));
         }
         _ => unreachable!("unknown method {method}"),
@@ -41,12 +54,12 @@ pub(crate) fn submit(id: CompletionId, method: &str, mut request: Decoder<'_>) -
     Ok(())
 }
 
-fn settings(mut options: Decoder<'_>) -> Result<Settings> {
+fn settings(record: Value<'_>) -> Result<Settings> {
     spell_options_with(option_name);
     let mut settings = Settings::default();
-    while let Some(name) = options.option() {
+    for (name, value) in record.fields() {
         settings
-            .set(name, options.text())
+            .set(name.text(), value.text())
             .map_err(ServerError::from)?;
     }
     settings.check().map_err(ServerError::from)?;
@@ -59,6 +72,10 @@ fn spawn<T: Encode>(
 ) {
     let completer = QUEUE.register(id);
     thread::spawn(move || {
-        completer.complete(work().map_or_else(|error| Failure::from(error).into(), Outcome::of));
+        let outcome = match work() {
+            Ok(result) => Outcome::of(result),
+            Err(error) => Failure::from(error).into(),
+        };
+        completer.complete(outcome);
     });
 }

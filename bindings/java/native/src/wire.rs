@@ -1,52 +1,79 @@
-//! The format of requests and replies, which `Request.java` and `Reply.java` mirror.
+//! The format of requests and replies, which `Request.java` and `Value.java` mirror.
 //!
-//! A number, a flag or a duration in nanoseconds is a big-endian `i64`. Bytes, text and lists start
-//! with their length, and an optional value with a flag. A reply starts with a flag that is set if
-//! a failure follows instead of the result.
+//! - A number, a flag or a duration in nanoseconds is a big-endian `i64`.
+//! - Bytes and UTF-8 text are stored as they are.
+//! - A list is a sequence of items, each preceded by its length as a big-endian `u32`.
+//! - An optional value is a list of at most one item.
+//! - A record is a list in which each field's name is followed by its value. Readers look fields
+//!   up by name, so their order has no meaning.
+//!
+//! A request is a record of an `operation` and its arguments, without those that are null. A reply
+//! is a record of a `value` and the flag `failed`, which is set if the value is a failure.
 
 use crate::error::{Failure, Result};
-use fairlock::{
-    FenceSql, HeldLock, Holders, KeyState, Leader, LockPage, LogLevel, LogRecord, Status, Token,
-    Waiter, Waiters,
-};
+use fairlock::Token;
+use std::iter;
 use std::time::Duration;
 
-/// Reads a request. A malformed one is a bug in the jar, and panics.
-pub(crate) struct Decoder<'a>(&'a [u8]);
+/// The size of the length that precedes an item.
+const LENGTH_SIZE: usize = size_of::<u32>();
 
-impl<'a> Decoder<'a> {
-    pub(crate) fn new(request: &'a [u8]) -> Self {
-        Self(request)
+/// A request, or a part of one. A malformed request is a bug in the jar, so reading it panics.
+#[derive(Clone, Copy)]
+pub(crate) struct Value<'a>(&'a [u8]);
+
+impl<'a> Value<'a> {
+    pub(crate) fn new(encoded: &'a [u8]) -> Self {
+        Self(encoded)
     }
 
-    /// Reads a name such as `client.acquire`.
-    pub(crate) fn operation(&mut self) -> (&'a str, &'a str) {
-        self.text().split_once('.').expect("malformed operation")
+    pub(crate) fn field(self, name: &str) -> Self {
+        self.optional_field(name)
+            .unwrap_or_else(|| panic!("request has no field {name}"))
     }
 
-    /// Reads the name of the next option. Options are the last arguments of a request.
-    pub(crate) fn option(&mut self) -> Option<&'a str> {
-        (!self.0.is_empty()).then(|| self.text())
+    pub(crate) fn optional_field(self, name: &str) -> Option<Self> {
+        self.fields()
+            .find(|(found, _)| found.bytes() == name.as_bytes())
+            .map(|(_, value)| value)
     }
 
-    pub(crate) fn number(&mut self) -> u64 {
-        let (number, rest) = self.0.split_first_chunk().expect("truncated request");
-        self.0 = rest;
-        u64::from_be_bytes(*number)
+    /// Returns the names and values of a record.
+    pub(crate) fn fields(self) -> impl Iterator<Item = (Self, Self)> {
+        let mut items = self.items();
+        iter::from_fn(move || {
+            let name = items.next()?;
+            let value = items.next().expect("field without a value");
+            Some((name, value))
+        })
     }
 
-    pub(crate) fn flag(&mut self) -> bool {
+    pub(crate) fn items(self) -> impl Iterator<Item = Self> {
+        let mut unread = self.0;
+        iter::from_fn(move || {
+            let (length, rest) = unread.split_first_chunk()?;
+            let (item, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
+            unread = rest;
+            Some(Self(item))
+        })
+    }
+
+    pub(crate) fn number(self) -> u64 {
+        u64::from_be_bytes(self.0.try_into().expect("malformed number"))
+    }
+
+    pub(crate) fn flag(self) -> bool {
         self.number() != 0
     }
 
     /// Reads a Java `int`. The core checks its upper bound, and rejects zero.
-    pub(crate) fn count(&mut self, name: &str) -> Result<u32> {
+    pub(crate) fn count(self, name: &str) -> Result<u32> {
         let count = self.number() as i64;
         u32::try_from(count)
             .map_err(|_| Failure::argument(format!("{name} must be positive, got {count}")))
     }
 
-    pub(crate) fn token(&mut self) -> Result<Token> {
+    pub(crate) fn token(self) -> Result<Token> {
         let token = self.number();
         Token::new(token).ok_or_else(|| {
             Failure::argument(format!("token must be positive, got {}", token as i64))
@@ -54,202 +81,177 @@ impl<'a> Decoder<'a> {
     }
 
     /// Java sends `Long.MAX_VALUE` for every duration that is too long for nanoseconds.
-    pub(crate) fn duration(&mut self) -> Duration {
+    pub(crate) fn duration(self) -> Duration {
         match self.number() {
             nanos if nanos == i64::MAX as u64 => Duration::MAX,
             nanos => Duration::from_nanos(nanos),
         }
     }
 
-    pub(crate) fn bytes(&mut self) -> &'a [u8] {
-        let length = self.number() as usize;
-        let (bytes, rest) = self.0.split_at(length);
-        self.0 = rest;
-        bytes
+    pub(crate) fn bytes(self) -> &'a [u8] {
+        self.0
     }
 
-    pub(crate) fn text(&mut self) -> &'a str {
-        str::from_utf8(self.bytes()).expect("invalid UTF-8")
-    }
-
-    pub(crate) fn keys(&mut self) -> Vec<&'a [u8]> {
-        (0..self.number()).map(|_| self.bytes()).collect()
+    pub(crate) fn text(self) -> &'a str {
+        str::from_utf8(self.0).expect("invalid UTF-8")
     }
 }
 
-/// An encoded result or failure.
-pub(crate) struct Reply(pub(crate) Vec<u8>);
+/// An encoded result or failure, for `Reply.java`.
+pub(crate) struct Reply(Vec<u8>);
 
 impl Reply {
     pub(crate) fn of(result: impl Encode) -> Self {
-        Self::new(false, result)
+        let mut out = Encoder::new();
+        out.field("failed", false);
+        out.field("value", result);
+        Self(out.finish())
     }
 
-    fn new(failed: bool, value: impl Encode) -> Self {
-        let mut out = Vec::with_capacity(128);
-        (failed, value).encode(&mut out);
-        Self(out)
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
     }
 }
 
 impl From<Failure> for Reply {
     fn from(failure: Failure) -> Self {
-        Self::new(true, failure)
+        let mut out = Encoder::new();
+        out.field("failed", true);
+        out.field("value", failure);
+        Self(out.finish())
     }
 }
 
-pub(crate) trait Encode {
-    fn encode(&self, out: &mut Vec<u8>);
+/// Writes values for Java.
+pub(crate) struct Encoder(Vec<u8>);
+
+impl Encoder {
+    /// Enough for a typical grant, so that the buffer seldom grows.
+    const INITIAL_CAPACITY: usize = 256;
+
+    pub(crate) fn new() -> Self {
+        Self(Vec::with_capacity(Self::INITIAL_CAPACITY))
+    }
+
+    /// Appends a field to the record that is being written.
+    pub(crate) fn field(&mut self, name: &str, value: impl Encode) {
+        self.item(name);
+        self.item(value);
+    }
+
+    /// Appends an item to the list that is being written.
+    pub(crate) fn item(&mut self, item: impl Encode) {
+        // The length is known only once the item has been written.
+        let header = self.0.len();
+        self.0.extend_from_slice(&[0; LENGTH_SIZE]);
+
+        let start = self.0.len();
+        item.encode(self);
+
+        let length = u32::try_from(self.0.len() - start).expect("reply is too large");
+        self.0[header..start].copy_from_slice(&length.to_be_bytes());
+    }
+
+    pub(crate) fn finish(self) -> Vec<u8> {
+        self.0
+    }
 }
 
-/// Implements [`Encode`] as a sequence of values.
-macro_rules! encode_as {
-    ($type:ty, |$value:pat_param| $($field:expr),+ $(,)?) => {
-        impl Encode for $type {
-            fn encode(&self, out: &mut Vec<u8>) {
-                let $value = self;
-                $($field.encode(out);)+
-            }
-        }
-    };
+/// A value that Java can receive. A record writes each of its fields with [`Encoder::field`].
+pub(crate) trait Encode {
+    fn encode(&self, out: &mut Encoder);
 }
-pub(crate) use encode_as;
 
 impl Encode for () {
-    fn encode(&self, _: &mut Vec<u8>) {}
-}
-
-impl Encode for u64 {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_be_bytes());
-    }
+    fn encode(&self, _: &mut Encoder) {}
 }
 
 impl Encode for [u8] {
-    fn encode(&self, out: &mut Vec<u8>) {
-        (self.len() as u64).encode(out);
-        out.extend_from_slice(self);
+    fn encode(&self, out: &mut Encoder) {
+        out.0.extend_from_slice(self);
+    }
+}
+
+impl Encode for Vec<u8> {
+    fn encode(&self, out: &mut Encoder) {
+        self.as_slice().encode(out);
+    }
+}
+
+impl Encode for str {
+    fn encode(&self, out: &mut Encoder) {
+        self.as_bytes().encode(out);
+    }
+}
+
+impl Encode for String {
+    fn encode(&self, out: &mut Encoder) {
+        self.as_bytes().encode(out);
+    }
+}
+
+impl Encode for Reply {
+    fn encode(&self, out: &mut Encoder) {
+        self.as_bytes().encode(out);
+    }
+}
+
+impl Encode for u64 {
+    fn encode(&self, out: &mut Encoder) {
+        self.to_be_bytes().encode(out);
+    }
+}
+
+impl Encode for u32 {
+    fn encode(&self, out: &mut Encoder) {
+        u64::from(*self).encode(out);
+    }
+}
+
+impl Encode for bool {
+    fn encode(&self, out: &mut Encoder) {
+        u64::from(*self).encode(out);
+    }
+}
+
+impl Encode for Token {
+    fn encode(&self, out: &mut Encoder) {
+        self.get().encode(out);
+    }
+}
+
+impl Encode for Duration {
+    fn encode(&self, out: &mut Encoder) {
+        // Java's `long` is signed.
+        let nanos = self.as_nanos().min(i64::MAX as u128) as u64;
+        nanos.encode(out);
+    }
+}
+
+impl<T: Encode> Encode for [T] {
+    fn encode(&self, out: &mut Encoder) {
+        for item in self {
+            out.item(item);
+        }
     }
 }
 
 impl<T: Encode> Encode for Vec<T> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        (self.len() as u64).encode(out);
-        self.iter().for_each(|item| item.encode(out));
+    fn encode(&self, out: &mut Encoder) {
+        self.as_slice().encode(out);
     }
 }
 
 impl<T: Encode> Encode for Option<T> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.is_some().encode(out);
-        self.iter().for_each(|value| value.encode(out));
+    fn encode(&self, out: &mut Encoder) {
+        if let Some(value) = self {
+            out.item(value);
+        }
     }
 }
 
 impl<T: Encode + ?Sized> Encode for &T {
-    fn encode(&self, out: &mut Vec<u8>) {
+    fn encode(&self, out: &mut Encoder) {
         T::encode(self, out);
     }
 }
-
-impl<A: Encode, B: Encode> Encode for (A, B) {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-        self.1.encode(out);
-    }
-}
-
-encode_as!(bool, |flag| u64::from(*flag));
-encode_as!(u32, |number| u64::from(*number));
-encode_as!(Token, |token| token.get());
-encode_as!(Duration, |time| time.as_nanos().min(i64::MAX as u128)
-    as u64);
-encode_as!(Vec<u8>, |bytes| bytes.as_slice());
-encode_as!(str, |text| text.as_bytes());
-encode_as!(String, |text| text.as_bytes());
-
-// The fields are in the order of the components of the Java records.
-encode_as!(
-    HeldLock,
-    |lock| lock.key_bytes,
-    lock.token,
-    lock.state.as_str(),
-    lock.mode.as_str(),
-    lock.mode.limit().map(u32::from),
-    lock.mode.weight(),
-    lock.age,
-    lock.remaining,
-    lock.holders,
-    lock.held_weight,
-    lock.waiters,
-    lock.value_bytes,
-    lock.user,
-    lock.name,
-    lock.address,
-);
-encode_as!(
-    Waiter,
-    |waiter| waiter.position,
-    waiter.waited,
-    waiter.mode.as_str(),
-    waiter.mode.limit().map(u32::from),
-    waiter.mode.weight(),
-    waiter.user,
-    waiter.name,
-    waiter.address,
-);
-encode_as!(
-    Status,
-    |status| status.role.to_string(),
-    status.node,
-    status.active,
-    status.term,
-    status.held,
-    status.waiting,
-    status.connections,
-    status.standbys,
-    status.peers,
-    status.voters,
-    status.preemption_suspended,
-    status.problem,
-    status.cluster_id,
-    status.version,
-);
-encode_as!(
-    LogRecord,
-    |record| match record.level {
-        LogLevel::Debug => "debug",
-        LogLevel::Info => "info",
-        LogLevel::Warn => "warning",
-    },
-    record.event,
-    record.message,
-    record.key,
-    record.server,
-    record.token,
-    record.duration,
-    record.outcome,
-);
-encode_as!(KeyState, |state| match state {
-    KeyState::Held(lock) => (Some(lock), lock.waiters),
-    KeyState::Free { waiters } => (None, *waiters),
-    _ => (None, 0),
-});
-encode_as!(
-    FenceSql,
-    |sql| sql.table,
-    sql.claim,
-    sql.check,
-    sql.reset,
-    sql.mark,
-    sql.verify,
-);
-encode_as!(Holders, |holders| holders.count, holders.first);
-encode_as!(Waiters, |waiters| waiters.count, waiters.first);
-encode_as!(LockPage, |page| page.locks, page.next);
-encode_as!(
-    Leader,
-    |leader| leader.value_bytes,
-    leader.token,
-    leader.name
-);

@@ -10,14 +10,14 @@ import org.jspecify.annotations.Nullable;
  * A request that has not started yet, and the ways to wait for its result.
  *
  * @param read decodes the result, never on the poller's thread
- * @param discardReply undoes a result that is not decoded, because its caller has given up
+ * @param discardEncoded undoes a result that is not decoded, because its caller has given up
  * @param discard undoes a decoded result that no caller receives
  * @param trace observes the call, if it is an acquire and the client has a tracer
  */
 record Call<T extends @Nullable Object>(
     Request request,
-    Function<Reply, T> read,
-    Consumer<Reply> discardReply,
+    Function<Value, T> read,
+    Consumer<Value> discardEncoded,
     Consumer<T> discard,
     @Nullable Trace<T> trace) {
 
@@ -25,22 +25,25 @@ record Call<T extends @Nullable Object>(
     T run() throws E;
   }
 
-  Call(Request request, Function<Reply, T> read) {
-    this(request, read, reply -> {}, result -> {});
+  Call(Request request, Function<Value, T> read) {
+    this(request, read, encoded -> {}, result -> {});
   }
 
   Call(
-      Request request, Function<Reply, T> read, Consumer<Reply> discardReply, Consumer<T> discard) {
-    this(request, read, discardReply, discard, null);
+      Request request,
+      Function<Value, T> read,
+      Consumer<Value> discardEncoded,
+      Consumer<T> discard) {
+    this(request, read, discardEncoded, discard, null);
   }
 
   /** Creates a call without a result. */
   static Call<@Nullable Void> of(Request request) {
-    return new Call<>(request, reply -> null);
+    return new Call<>(request, result -> null);
   }
 
   Call<T> withTrace(Trace<T> trace) {
-    return new Call<>(request, read, discardReply, discard, trace);
+    return new Call<>(request, read, discardEncoded, discard, trace);
   }
 
   /** Waits for the result. An interrupt cancels the call. */
@@ -142,7 +145,7 @@ record Call<T extends @Nullable Object>(
 
   private void discardIfSuccessful(Reply reply) {
     if (!reply.failed()) {
-      discardReply.accept(reply);
+      discardEncoded.accept(reply.orThrow());
     }
   }
 }

@@ -30,7 +30,9 @@ final class Calls {
     this.log = log;
     this.beforeAcquire = beforeAcquire;
     this.tracer = tracer;
-    cleanable = Threads.cleaner().register(this, new Request("client.free").add(number)::call);
+
+    Request free = request("client.free");
+    cleanable = Threads.cleaner().register(this, free::call);
   }
 
   static Bytes[] keys(Collection<String> keys) {
@@ -38,78 +40,80 @@ final class Calls {
   }
 
   Call<LockHandle> lock(Bytes key, LockOptions options) {
-    Request request = request("client.acquire").add(key);
+    Request request = request("client.acquire").add("key", key);
     return traced(grant(request, options), options, Optional::of, key);
   }
 
   Call<Optional<LockHandle>> tryLock(Bytes key, LockOptions options) {
-    Request request = request("client.try_acquire").add(key);
+    Request request = request("client.try_acquire").add("key", key);
     return traced(optionalGrant(request, options), options, lock -> lock, key);
   }
 
   Call<LockHandle> lockAll(Bytes[] keys, LockOptions options) {
-    Request request = request("client.acquire_all").add(keys);
+    Request request = request("client.acquire_all").add("keys", keys);
     return traced(grant(request, options), options, Optional::of, keys);
   }
 
   Call<Optional<LockHandle>> tryLockAll(Bytes[] keys, LockOptions options) {
-    Request request = request("client.try_acquire_all").add(keys);
+    Request request = request("client.try_acquire_all").add("keys", keys);
     return traced(optionalGrant(request, options), options, lock -> lock, keys);
   }
 
   Call<LockHandle> attach(Bytes key, long token, LockOptions options) {
-    return grant(request("client.attach").add(key).add(token), options);
+    return grant(request("client.attach").add("key", key).add("token", token), options);
   }
 
   Call<LockHandle> campaign(Bytes key, Bytes value, LockOptions options) {
-    return grant(request("client.campaign").add(key).add(value), options);
+    return grant(request("client.campaign").add("key", key).add("value", value), options);
   }
 
   Call<Optional<Leader>> leader(Bytes key) {
-    return call(request("client.leader").add(key), Calls::readLeader);
+    return call(request("client.leader").add("key", key), Calls::readLeader);
   }
 
   Call<Optional<Leader>> leaderChanged(Bytes key, Optional<Leader> known) {
-    Request request = request("client.leader_changed").add(key).add(known.isPresent());
-    known.ifPresent(leader -> request.add(leader.token()));
+    Request request = request("client.leader_changed").add("key", key);
+    known.ifPresent(leader -> request.add("known", leader.token()));
     return call(request, Calls::readLeader);
   }
 
   Call<Boolean> locked(Bytes key) {
-    return call(request("client.locked").add(key), Reply::flag);
+    return call(request("client.locked").add("key", key), Value::flag);
   }
 
   Call<Boolean> forceRelease(Bytes key) {
-    return call(request("client.force_release").add(key), Reply::flag);
+    return call(request("client.force_release").add("key", key), Value::flag);
   }
 
   Call<Boolean> release(Bytes key, long token) {
-    return call(request("client.release").add(key).add(token), Reply::flag);
+    return call(request("client.release").add("key", key).add("token", token), Value::flag);
   }
 
   Call<Boolean> renew(Bytes key, long token, Duration lease) {
     long nanos = Request.nanos("lease", lease);
-    return call(request("client.renew").add(key).add(token).add(nanos), Reply::flag);
+    Request request =
+        request("client.renew").add("key", key).add("token", token).add("lease", nanos);
+    return call(request, Value::flag);
   }
 
   Call<KeyState> inspect(Bytes key) {
-    return call(request("client.inspect").add(key), KeyState::read);
+    return call(request("client.inspect").add("key", key), KeyState::read);
   }
 
   Call<Holders> holders(Bytes key, int limit) {
-    return call(request("client.holders").add(key).add(limit), Holders::read);
+    return call(request("client.holders").add("key", key).add("limit", limit), Holders::read);
   }
 
   Call<Waiters> waiters(Bytes key, int limit) {
-    return call(request("client.waiters").add(key).add(limit), Waiters::read);
+    return call(request("client.waiters").add("key", key).add("limit", limit), Waiters::read);
   }
 
   Call<LockPage> locks(Bytes prefix, @Nullable String after, int limit) {
-    Request request = request("client.locks").add(prefix).add(after != null);
+    Request request = request("client.locks").add("prefix", prefix).add("limit", limit);
     if (after != null) {
-      request.add(LockPage.parseCursor(after));
+      request.add("after", LockPage.parseCursor(after));
     }
-    return call(request.add(limit), LockPage::read);
+    return call(request, LockPage::read);
   }
 
   Call<Status> status() {
@@ -117,13 +121,13 @@ final class Calls {
   }
 
   Call<@Nullable Void> connected() {
-    return call(request("client.connected"), reply -> null);
+    return call(request("client.connected"), result -> null);
   }
 
   Call<@Nullable Void> close() {
     return call(
         request("client.close"),
-        reply -> {
+        result -> {
           closeCompleted = true;
           freeIfFinished();
           return null;
@@ -143,24 +147,24 @@ final class Calls {
   }
 
   private Request request(String operation) {
-    return new Request(operation).add(number);
+    return new Request(operation).add("client", number);
   }
 
   /** The call refers to this object, so that the cleaner cannot free the client before it ends. */
-  private <T extends @Nullable Object> Call<T> call(Request request, Function<Reply, T> read) {
+  private <T extends @Nullable Object> Call<T> call(Request request, Function<Value, T> read) {
     return new Call<>(
         request,
-        reply -> {
+        result -> {
           Reference.reachabilityFence(this);
-          return read.apply(reply);
+          return read.apply(result);
         });
   }
 
   private Call<LockHandle> grant(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
-        options.addTo(request.add(log.logsLocks())),
-        reply -> readGrant(reply, options).orElseThrow(),
+        addOptions(request, options),
+        result -> readGrant(result, options).orElseThrow(),
         LockHandle::discardGrant,
         LockHandle::discard);
   }
@@ -168,10 +172,14 @@ final class Calls {
   private Call<Optional<LockHandle>> optionalGrant(Request request, LockOptions options) {
     beforeAcquire.run();
     return new Call<>(
-        options.addTo(request.add(log.logsLocks())),
-        reply -> readGrant(reply, options),
+        addOptions(request, options),
+        result -> readGrant(result, options),
         LockHandle::discardGrant,
         lock -> lock.ifPresent(LockHandle::discard));
+  }
+
+  private Request addOptions(Request request, LockOptions options) {
+    return request.add("log", log.logsLocks()).add("options", options.toFields());
   }
 
   private <T> Call<T> traced(
@@ -183,18 +191,21 @@ final class Calls {
     return call.withTrace(new Trace<>(tracer, key.toString(), options, toLock));
   }
 
-  private Optional<LockHandle> readGrant(Reply reply, LockOptions options) {
-    if (!reply.flag()) {
-      return Optional.empty();
-    }
-    locks.incrementAndGet();
-    var lock = new LockHandle(this, reply);
-    lock.checkOrDiscard();
-    options.lossListener().ifPresent(lock::onLost);
-    return Optional.of(lock);
+  private Optional<LockHandle> readGrant(Value result, LockOptions options) {
+    return Optional.ofNullable(result.optional(granted -> newHandle(granted, options)));
   }
 
-  private static Optional<Leader> readLeader(Reply reply) {
-    return Optional.ofNullable(reply.optional(Leader::read));
+  private LockHandle newHandle(Value granted, LockOptions options) {
+    locks.incrementAndGet();
+    var lock = new LockHandle(this, granted);
+
+    // The lock may have been lost since its grant was delivered.
+    lock.checkOrDiscard();
+    options.lossListener().ifPresent(lock::onLost);
+    return lock;
+  }
+
+  private static Optional<Leader> readLeader(Value result) {
+    return Optional.ofNullable(result.optional(Leader::read));
   }
 }

@@ -29,25 +29,26 @@ final class ClientLog {
    * Fetches one batch at a time, so a slow logger fills the bounded native buffer, not the heap.
    */
   void follow() {
-    Poller.submit(new Request("log.next").add(number))
-        .reply()
-        .thenAcceptAsync(
-            reply -> {
-              List<LogRecord> records = reply.list(LogRecord::read);
-              try {
-                records.forEach(this::publish);
-              } finally {
-                boolean ended = reply.flag();
-                if (!ended) {
-                  follow();
-                }
-              }
-            },
-            Threads.LOGS);
+    Request request = new Request("log.next").add("log", number);
+    Poller.submit(request).reply().thenAcceptAsync(this::publishBatch, Threads.LOGS);
   }
 
   void publishLater(LogRecord record) {
     Threads.LOGS.execute(() -> publish(record));
+  }
+
+  private void publishBatch(Reply reply) {
+    Value batch = reply.orThrow();
+    List<LogRecord> records = batch.field("records").list(LogRecord::read);
+    boolean ended = batch.field("ended").flag();
+
+    try {
+      records.forEach(this::publish);
+    } finally {
+      if (!ended) {
+        follow();
+      }
+    }
   }
 
   private void publish(LogRecord record) {

@@ -454,12 +454,13 @@ public final class FairlockClient implements AutoCloseable {
       NativeLibrary.load();
       // This can fail for lack of a thread, and nothing would then free the native client.
       Threads.cleaner();
-      Reply reply = new Request("client.new").addOptions(options).call();
-      long number = reply.number();
-      var log = new ClientLog(reply.number(), onLog, logLocks);
-      var calls = new Calls(number, log, beforeAcquire, tracer);
+
+      Value created = new Request("client.new").add("options", options).call();
+      var log = new ClientLog(created.field("log").number(), onLog, logLocks);
+      var calls = new Calls(created.field("client").number(), log, beforeAcquire, tracer);
       log.follow();
-      return new FairlockClient(calls, reply.list(Reply::text));
+
+      return new FairlockClient(calls, created.field("servers").list(Value::text));
     }
 
     private Builder set(String name, Object value) {

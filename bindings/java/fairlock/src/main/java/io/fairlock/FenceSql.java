@@ -25,7 +25,11 @@ import org.jspecify.annotations.Nullable;
  *     or rollback
  */
 public record FenceSql(String table, String claim, String check, @Nullable String reset) {
-  static FenceSql read(Reply reply) {
-    return new FenceSql(reply.text(), reply.text(), reply.text(), reply.optional(Reply::text));
+  static FenceSql read(Value record) {
+    return new FenceSql(
+        record.field("table").text(),
+        record.field("claim").text(),
+        record.field("check").text(),
+        record.field("reset").optional(Value::text));
   }
 }

@@ -142,10 +142,11 @@ public final class FencedTransaction {
       url = String.valueOf(connection.getMetaData().getURL());
       refuseNesting(url);
       dialect = connection.getMetaData().getDatabaseProductName().toLowerCase(Locale.ROOT);
-      Reply reply = lock.fenceStatements(dialect);
-      sql = FenceSql.read(reply);
-      mark = reply.optional(Reply::text);
-      verify = reply.text();
+
+      Value statements = lock.fenceStatements(dialect);
+      sql = FenceSql.read(statements);
+      mark = statements.field("mark").optional(Value::text);
+      verify = statements.field("verify").text();
     }
 
     /** Claims in autocommit mode, unless the grant already has. Returns whether it did so now. */

@@ -9,7 +9,7 @@ import java.util.List;
  * @param first the first holders, in token order
  */
 public record Holders(long count, List<HeldLock> first) {
-  static Holders read(Reply reply) {
-    return new Holders(reply.number(), reply.list(HeldLock::read));
+  static Holders read(Value record) {
+    return new Holders(record.field("count").number(), record.field("first").list(HeldLock::read));
   }
 }

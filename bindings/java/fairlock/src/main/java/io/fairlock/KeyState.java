@@ -14,7 +14,8 @@ public record KeyState(@Nullable HeldLock holder, long waiters) {
     return holder != null;
   }
 
-  static KeyState read(Reply reply) {
-    return new KeyState(reply.optional(HeldLock::read), reply.number());
+  static KeyState read(Value record) {
+    return new KeyState(
+        record.field("holder").optional(HeldLock::read), record.field("waiters").number());
   }
 }

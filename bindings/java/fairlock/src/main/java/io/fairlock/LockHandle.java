@@ -42,11 +42,15 @@ public final class LockHandle implements AutoCloseable {
   /** The URLs of the databases that this grant has claimed, by data source or connection. */
   private final Map<Object, Set<String>> claims = new WeakHashMap<>();
 
-  private record Grant(String key, long token) {}
+  private record Grant(String key, long token) {
+    static Grant read(Value record) {
+      return new Grant(record.field("key").text(), record.field("token").number());
+    }
+  }
 
-  LockHandle(Calls client, Reply grant) {
-    number = grant.number();
-    grants = grant.list(reply -> new Grant(reply.text(), reply.number()));
+  LockHandle(Calls client, Value granted) {
+    number = granted.field("lock").number();
+    grants = granted.field("grants").list(Grant::read);
     cleanable = Threads.cleaner().register(this, free(number, client));
   }
 
@@ -96,12 +100,12 @@ public final class LockHandle implements AutoCloseable {
 
   /** Returns whether the lock is held, without contacting the server. */
   public boolean isHeld() {
-    return call("lock.is_held").flag();
+    return call(request("lock.is_held")).flag();
   }
 
   /** Returns a lower bound on the time until the lease expires, or zero if the lock is not held. */
   public Duration remaining() {
-    return call("lock.remaining").duration();
+    return call(request("lock.remaining")).duration();
   }
 
   /**
@@ -111,7 +115,7 @@ public final class LockHandle implements AutoCloseable {
    * @throws IllegalStateException if it was released or detached
    */
   public void check() {
-    call("lock.check");
+    call(request("lock.check"));
   }
 
   /**
@@ -178,7 +182,7 @@ public final class LockHandle implements AutoCloseable {
    * The key stays locked until the lease expires. See "Detach and attach" in docs/semantics.md.
    */
   public long detach() {
-    call("lock.detach");
+    call(request("lock.detach"));
     return token();
   }
 
@@ -202,14 +206,16 @@ public final class LockHandle implements AutoCloseable {
     return "LockHandle[key=" + key() + ", token=" + token() + "]";
   }
 
-  /** Returns a reply with a {@link FenceSql}, and then the statements that only helpers run. */
-  Reply fenceStatements(String dialect) {
-    return call("lock.fence_sql", dialect);
+  /** Returns the fields of a {@link FenceSql}, and the statements that only helpers run. */
+  Value fenceStatements(String dialect) {
+    return call(request("lock.fence_sql").add("dialect", dialect));
   }
 
   /** Throws if the error of a fence's statement means a stale token, and else may explain it. */
   @Nullable String explainFenceError(String dialect, String error) {
-    return call("lock.explain_fence_error", dialect, error).optional(Reply::text);
+    Request request =
+        request("lock.explain_fence_error").add("dialect", dialect).add("error", error);
+    return call(request).optional(Value::text);
   }
 
   Set<String> claimedUrls(Object source) {
@@ -240,25 +246,26 @@ public final class LockHandle implements AutoCloseable {
 
   /** Undoes the acquire or attach of a lock that the application never received. */
   void discard() {
-    call("lock.discard");
+    call(request("lock.discard"));
     cleanable.clean();
   }
 
-  /** Like {@link #discard}, for a reply that has not become a handle. */
-  static void discardGrant(Reply reply) {
-    if (reply.flag()) {
-      new Request("lock.discard").add(reply.number()).call();
+  /** Like {@link #discard}, for the result of an acquire that has not become a handle. */
+  static void discardGrant(Value result) {
+    Long number = result.optional(granted -> granted.field("lock").number());
+    if (number != null) {
+      new Request("lock.discard").add("lock", number).call();
     }
   }
 
   private Call<@Nullable Void> renewCall(@Nullable Duration lease) {
-    Request request = request("lock.renew").add(lease != null);
+    Request request = request("lock.renew");
     if (lease != null) {
-      request.add(Request.nanos("lease", lease));
+      request.add("lease", Request.nanos("lease", lease));
     }
     return new Call<>(
         request,
-        reply -> {
+        result -> {
           Reference.reachabilityFence(this);
           return null;
         });
@@ -271,8 +278,8 @@ public final class LockHandle implements AutoCloseable {
   private Call<@Nullable Void> closeCall() {
     return new Call<>(
         request("lock.finish"),
-        reply -> {
-          readRelease(reply);
+        result -> {
+          readRelease(result);
           return null;
         });
   }
@@ -280,35 +287,32 @@ public final class LockHandle implements AutoCloseable {
   private Call<Optional<LostReason>> waitLostCall() {
     return new Call<>(
         request("lock.wait_lost"),
-        reply -> {
+        result -> {
           // A leader may do nothing with its lock but wait here.
           Reference.reachabilityFence(this);
-          return readLoss(reply);
+          return readLoss(result);
         });
   }
 
-  private boolean readRelease(Reply reply) {
-    boolean freed = reply.flag();
-    if (freed) {
+  /** Returns whether the lock was held until its release. */
+  private boolean readRelease(Value result) {
+    if (result.field("freed").flag()) {
       cleanable.clean();
     }
     Reference.reachabilityFence(this);
-    return reply.flag();
+    return result.field("wasHeld").flag();
   }
 
-  private static Optional<LostReason> readLoss(Reply reply) {
-    return Optional.ofNullable(reply.optional(reason -> reason.constant(LostReason.class)));
+  private static Optional<LostReason> readLoss(Value result) {
+    return Optional.ofNullable(result.optional(reason -> reason.constant(LostReason.class)));
   }
 
   private Request request(String operation) {
-    return new Request(operation).add(number);
+    return new Request(operation).add("lock", number);
   }
 
-  private Reply call(String operation, String... arguments) {
-    Request request = request(operation);
-    for (String argument : arguments) {
-      request.add(argument);
-    }
+  /** Runs a request that does not block. The cleaner cannot free the lock in the meantime. */
+  private Value call(Request request) {
     try {
       return request.call();
     } finally {
@@ -316,9 +320,11 @@ public final class LockHandle implements AutoCloseable {
     }
   }
 
+  /** Returns the cleaner's action. It is static, because it must not refer to the handle. */
   private static Runnable free(long number, Calls client) {
     return () -> {
-      LogRecord warning = new Request("lock.free").add(number).call().optional(LogRecord::read);
+      Value result = new Request("lock.free").add("lock", number).call();
+      LogRecord warning = result.optional(LogRecord::read);
       if (warning != null) {
         client.log.publishLater(warning);
       }

@@ -218,12 +218,14 @@ public final class LockOptions {
         (Long) values.getOrDefault(Option.WEIGHT, 1L));
   }
 
-  Request addTo(Request request) {
-    values.forEach((option, value) -> request.addOption(option.label, value));
+  /** Returns the options by their names in a request. A deadline becomes the time that is left. */
+  Map<String, Object> toFields() {
+    var fields = new HashMap<String, Object>();
+    values.forEach((option, value) -> fields.put(option.label, value));
     if (deadline != null) {
-      request.add("deadline").add(Math.max(0, deadline - System.nanoTime()));
+      fields.put("deadline", Math.max(0, deadline - System.nanoTime()));
     }
-    return request;
+    return fields;
   }
 
   private LockOptions withDuration(Option option, Duration duration) {

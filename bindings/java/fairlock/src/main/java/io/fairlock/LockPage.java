@@ -11,13 +11,15 @@ import org.jspecify.annotations.Nullable;
  * @param next the opaque cursor for the next page, or null on the last page
  */
 public record LockPage(List<HeldLock> locks, @Nullable String next) {
-  static LockPage read(Reply reply) {
-    return new LockPage(reply.list(HeldLock::read), reply.optional(LockPage::readCursor));
+  static LockPage read(Value record) {
+    return new LockPage(
+        record.field("locks").list(HeldLock::read),
+        record.field("next").optional(LockPage::readCursor));
   }
 
   /** The cursor is a key, which need not be UTF-8 if a client in another language locked it. */
-  private static String readCursor(Reply reply) {
-    return HexFormat.of().formatHex(reply.array());
+  private static String readCursor(Value key) {
+    return HexFormat.of().formatHex(key.bytes());
   }
 
   static Bytes parseCursor(String cursor) {

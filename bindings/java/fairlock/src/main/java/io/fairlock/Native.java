@@ -13,6 +13,6 @@ final class Native {
   /** Cancels a request, unless {@link #poll} has already taken its reply. */
   static native void cancel(long id);
 
-  /** Waits for at most a second, and returns a reply that lists IDs with their replies. */
+  /** Waits for at most a second, and returns a list of IDs with their replies. */
   static native byte[] poll();
 }

@@ -7,6 +7,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Function;
 
 /**
  * Delivers replies from the native completion queue. Its thread is the only one that blocks in
@@ -85,13 +86,11 @@ final class Poller {
   }
 
   private static void deliverBatch() {
-    var batch = new Reply(Native.poll());
-    long count = batch.number();
-    for (long i = 0; i < count; i++) {
-      Pending pending = PENDING.remove(batch.number());
-      var reply = new Reply(batch.array());
+    var batch = new Value(Native.poll());
+    for (Value completion : batch.list(Function.identity())) {
+      Pending pending = PENDING.remove(completion.field("id").number());
       if (pending != null) {
-        pending.reply.complete(reply);
+        pending.reply.complete(new Reply(completion.field("reply")));
       }
     }
   }

@@ -1,90 +1,52 @@
 package io.fairlock;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import java.nio.ByteBuffer;
-import java.time.Duration;
-import java.util.ArrayList;
-import java.util.Collections;
-import java.util.List;
-import java.util.Locale;
-import java.util.function.Function;
-import org.jspecify.annotations.Nullable;
-
-/** Decodes a reply of the native library, in the format of {@code native/src/wire.rs}. */
+/** The result or the failure of a request to the native library. */
 final class Reply {
-  private final ByteBuffer buffer;
   private final boolean failed;
+  private final Value value;
 
-  Reply(byte[] encoded) {
-    buffer = ByteBuffer.wrap(encoded);
-    failed = flag();
+  Reply(Value reply) {
+    failed = reply.field("failed").flag();
+    value = reply.field("value");
   }
 
   boolean failed() {
     return failed;
   }
 
-  /** Throws a failure. It is created here so that its stack trace shows the caller. */
-  Reply orThrow() {
-    if (!failed) {
-      return this;
+  /**
+   * Returns the result, or throws the failure. The exception is created here so that its stack
+   * trace shows the caller.
+   */
+  Value orThrow() {
+    if (failed) {
+      throw toException(value);
     }
-    String kind = text();
-    String message = text();
-    var details = new FairlockException.Details(message, optional(Reply::text), flag());
-    // This flag precedes the fields of the specific exception, which the kind already implies.
-    flag();
-    throw switch (kind) {
+    return value;
+  }
+
+  private static RuntimeException toException(Value failure) {
+    String message = failure.field("message").text();
+    String key = failure.field("key").optional(Value::text);
+    boolean retryable = failure.field("retryable").flag();
+    var details = new FairlockException.Details(message, key, retryable);
+
+    return switch (failure.field("kind").text()) {
       case "argument" -> new IllegalArgumentException(message);
       case "wait_timeout" ->
-          new WaitTimeoutException(details, optional(HeldLock::read), optional(Reply::number));
+          new WaitTimeoutException(
+              details,
+              failure.field("holder").optional(HeldLock::read),
+              failure.field("position").optional(Value::number));
       case "connection_failed" -> new ConnectionFailedException(details);
-      case "refused" -> new RefusedException(details, text());
-      case "lock_lost" -> new LockLostException(details, constant(LostReason.class));
+      case "refused" -> new RefusedException(details, failure.field("code").text());
+      case "lock_lost" ->
+          new LockLostException(details, failure.field("reason").constant(LostReason.class));
       case "release_unconfirmed" -> new ReleaseUnconfirmedException(details);
       case "stale_token" -> new StaleTokenException(details);
       case "closed" -> new ClientClosedException(details);
       case "server" -> new ServerException(details);
       default -> new IllegalStateException(message);
     };
-  }
-
-  long number() {
-    return buffer.getLong();
-  }
-
-  boolean flag() {
-    return number() != 0;
-  }
-
-  Duration duration() {
-    return Duration.ofNanos(number());
-  }
-
-  byte[] array() {
-    var array = new byte[(int) number()];
-    buffer.get(array);
-    return array;
-  }
-
-  String text() {
-    return new String(array(), UTF_8);
-  }
-
-  <E extends Enum<E>> E constant(Class<E> type) {
-    return Enum.valueOf(type, text().toUpperCase(Locale.ROOT));
-  }
-
-  <T> @Nullable T optional(Function<Reply, T> read) {
-    return flag() ? read.apply(this) : null;
-  }
-
-  <T> List<T> list(Function<Reply, T> read) {
-    var list = new ArrayList<T>();
-    for (long left = number(); left > 0; left--) {
-      list.add(read.apply(this));
-    }
-    return Collections.unmodifiableList(list);
   }
 }

@@ -20,9 +20,9 @@ public final class Server implements AutoCloseable {
   private final long number;
   private final String address;
 
-  private Server(Reply started) {
-    number = started.number();
-    address = started.text();
+  private Server(Value started) {
+    number = started.field("server").number();
+    address = started.field("address").text();
   }
 
   /** Returns a builder for configuring a server. */
@@ -53,7 +53,7 @@ public final class Server implements AutoCloseable {
    */
   @Override
   public void close() {
-    Call.of(new Request("server.stop").add(number)).join();
+    Call.of(new Request("server.stop").add("server", number)).join();
   }
 
   /**
@@ -62,7 +62,7 @@ public final class Server implements AutoCloseable {
    * @throws ServerException if the server had failed
    */
   public void kill() {
-    Call.of(new Request("server.kill").add(number)).join();
+    Call.of(new Request("server.kill").add("server", number)).join();
   }
 
   @Override
@@ -116,7 +116,8 @@ public final class Server implements AutoCloseable {
      */
     public Server start() {
       NativeLibrary.load();
-      return new Call<>(new Request("server.start").addOptions(settings), Server::new).join();
+      Request request = new Request("server.start").add("settings", settings);
+      return new Call<>(request, Server::new).join();
     }
   }
 }

@@ -37,21 +37,21 @@ public record Status(
     @Nullable String clusterId,
     String version) {
 
-  static Status read(Reply reply) {
+  static Status read(Value record) {
     return new Status(
-        reply.text(),
-        reply.text(),
-        reply.optional(Reply::text),
-        reply.number(),
-        reply.number(),
-        reply.number(),
-        reply.number(),
-        reply.list(Reply::text),
-        reply.list(Reply::text),
-        reply.optional(Reply::number),
-        reply.flag(),
-        reply.optional(Reply::text),
-        reply.optional(Reply::text),
-        reply.text());
+        record.field("role").text(),
+        record.field("node").text(),
+        record.field("active").optional(Value::text),
+        record.field("term").number(),
+        record.field("held").number(),
+        record.field("waiting").number(),
+        record.field("connections").number(),
+        record.field("standbys").list(Value::text),
+        record.field("peers").list(Value::text),
+        record.field("voters").optional(Value::number),
+        record.field("preemptionSuspended").flag(),
+        record.field("problem").optional(Value::text),
+        record.field("clusterId").optional(Value::text),
+        record.field("version").text());
   }
 }

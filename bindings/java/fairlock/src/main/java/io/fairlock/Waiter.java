@@ -25,15 +25,15 @@ public record Waiter(
     @Nullable String name,
     String address) {
 
-  static Waiter read(Reply reply) {
+  static Waiter read(Value record) {
     return new Waiter(
-        reply.number(),
-        reply.duration(),
-        reply.constant(Mode.class),
-        reply.optional(Reply::number),
-        reply.number(),
-        reply.optional(Reply::text),
-        reply.optional(Reply::text),
-        reply.text());
+        record.field("position").number(),
+        record.field("waited").duration(),
+        record.field("mode").constant(Mode.class),
+        record.field("limit").optional(Value::number),
+        record.field("weight").number(),
+        record.field("user").optional(Value::text),
+        record.field("name").optional(Value::text),
+        record.field("address").text());
   }
 }

@@ -9,7 +9,7 @@ import java.util.List;
  * @param first its head, in order
  */
 public record Waiters(long count, List<Waiter> first) {
-  static Waiters read(Reply reply) {
-    return new Waiters(reply.number(), reply.list(Waiter::read));
+  static Waiters read(Value record) {
+    return new Waiters(record.field("count").number(), record.field("first").list(Waiter::read));
   }
 }
