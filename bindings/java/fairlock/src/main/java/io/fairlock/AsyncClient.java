@@ -219,9 +219,7 @@ public final class AsyncClient {
               if (failure == null) {
                 result.complete(value);
               } else {
-                boolean wrapped =
-                    failure instanceof CompletionException && failure.getCause() != null;
-                result.completeExceptionally(wrapped ? failure.getCause() : failure);
+                result.completeExceptionally(unwrap(failure));
               }
             });
     return result;
@@ -239,11 +237,21 @@ public final class AsyncClient {
     // A tracer may have blocked since the grant.
     lock.checkOrDiscard();
     CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
-    // A failure of the body takes precedence over a lost lock.
-    return work.handle(
-            (value, failure) ->
-                failure == null ? lock.closeAsync() : lock.closeAsync().exceptionally(lost -> null))
-        .thenCompose(Function.identity())
-        .thenCompose(closed -> work);
+    CompletableFuture<@Nullable Void> closing =
+        work.handle((value, failure) -> closeAfter(lock, failure)).thenCompose(Function.identity());
+    return closing.thenCompose(closed -> work);
+  }
+
+  /** Closes the lock after the body. A failure of the body takes precedence over a lost lock. */
+  private static CompletableFuture<@Nullable Void> closeAfter(
+      LockHandle lock, @Nullable Throwable bodyFailure) {
+    CompletableFuture<@Nullable Void> closing = lock.closeAsync();
+    return bodyFailure == null ? closing : closing.exceptionally(lost -> null);
+  }
+
+  /** Removes the wrapper that a dependent stage puts around a failure. */
+  private static Throwable unwrap(Throwable failure) {
+    boolean wrapped = failure instanceof CompletionException && failure.getCause() != null;
+    return wrapped ? failure.getCause() : failure;
   }
 }

@@ -22,7 +22,7 @@ final class Calls {
   private final Runnable beforeAcquire;
   private final @Nullable AcquireTracer tracer;
   private final Cleaner.Cleanable cleanable;
-  private final AtomicInteger locks = new AtomicInteger();
+  private final AtomicInteger liveLocks = new AtomicInteger();
   private volatile boolean closeCompleted;
 
   Calls(long number, ClientLog log, Runnable beforeAcquire, @Nullable AcquireTracer tracer) {
@@ -135,13 +135,13 @@ final class Calls {
   }
 
   void onLockFreed() {
-    locks.decrementAndGet();
+    liveLocks.decrementAndGet();
     freeIfFinished();
   }
 
   /** The cleaner would never run for a client in a static field, and so pin its class loader. */
   private void freeIfFinished() {
-    if (closeCompleted && locks.get() == 0) {
+    if (closeCompleted && liveLocks.get() == 0) {
       cleanable.clean();
     }
   }
@@ -187,8 +187,9 @@ final class Calls {
     if (tracer == null || keys.length == 0) {
       return call;
     }
-    Bytes key = Collections.min(List.of(keys), (a, b) -> Arrays.compareUnsigned(a.array, b.array));
-    return call.withTrace(new Trace<>(tracer, key.toString(), options, toLock));
+    Bytes smallest =
+        Collections.min(List.of(keys), (a, b) -> Arrays.compareUnsigned(a.array, b.array));
+    return call.withTrace(new Trace<>(tracer, smallest.toString(), options, toLock));
   }
 
   private Optional<LockHandle> readGrant(Value result, LockOptions options) {
@@ -196,7 +197,7 @@ final class Calls {
   }
 
   private LockHandle newHandle(Value granted, LockOptions options) {
-    locks.incrementAndGet();
+    liveLocks.incrementAndGet();
     var lock = new LockHandle(this, granted);
 
     // The lock may have been lost since its grant was delivered.

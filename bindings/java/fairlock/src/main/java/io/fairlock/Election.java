@@ -130,7 +130,10 @@ public final class Election {
       last = null;
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
         // The caller may have completed it with null, as with completeOnTimeout.
-        Optional.ofNullable(previous.join()).ifPresent(this::markDelivered);
+        Optional<Leader> delivered = previous.join();
+        if (delivered != null) {
+          markDelivered(delivered);
+        }
       }
       return nextCall.get();
     }

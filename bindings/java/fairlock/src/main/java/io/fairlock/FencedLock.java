@@ -1,7 +1,5 @@
 package io.fairlock;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import io.fairlock.LockOptions.GrantMode;
 import java.time.Duration;
 import java.util.Collections;
@@ -74,6 +72,19 @@ public final class FencedLock implements Lock {
     boolean admits(GrantMode requested) {
       return mode.equals(requested)
           || (mode.equals(LockOptions.EXCLUSIVE) && requested.equals(LockOptions.SHARED));
+    }
+
+    /** Returns the number of outstanding unlocks in a mode. */
+    int count(GrantMode entered) {
+      return counts.getOrDefault(entered, 0);
+    }
+
+    void increment(GrantMode entered) {
+      counts.merge(entered, 1, Math::addExact);
+    }
+
+    void decrement(GrantMode entered) {
+      counts.computeIfPresent(entered, (unused, count) -> count == 1 ? null : count - 1);
     }
   }
 
@@ -152,9 +163,10 @@ public final class FencedLock implements Lock {
   @Override
   public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
     long nanos = Math.max(0, unit.toNanos(time));
+    LockOptions timed =
+        nanos > MAX_WAIT_NANOS ? options : options.deadlineNanoTime(System.nanoTime() + nanos);
     try {
-      lockInterruptibly(
-          nanos > MAX_WAIT_NANOS ? options : options.deadlineNanoTime(System.nanoTime() + nanos));
+      lockInterruptibly(timed);
       failing = false;
       return true;
     } catch (WaitTimeoutException e) {
@@ -163,9 +175,7 @@ public final class FencedLock implements Lock {
     } catch (ConnectionFailedException | RefusedException | IllegalArgumentException e) {
       // Spring's leader initiator retries forever, and logs errors only at the debug level.
       if (candidate != null && !failing) {
-        String message = "cannot campaign for \"" + key + "\": " + e.getMessage();
-        client.log.publishLater(
-            new LogRecord(WARNING, "outage", message, key.toString(), null, null, null, null));
+        logFailedCampaign(e);
       }
       failing = true;
       throw e;
@@ -181,7 +191,7 @@ public final class FencedLock implements Lock {
   @Override
   public void unlock() {
     Hold hold = requireHold();
-    hold.counts.computeIfPresent(mode, (same, count) -> count == 1 ? null : count - 1);
+    hold.decrement(mode);
     if (hold.counts.isEmpty()) {
       end(hold);
       entered.remove(Thread.currentThread(), hold);
@@ -230,7 +240,7 @@ public final class FencedLock implements Lock {
   /** Returns how many times this thread holds the lock in this mode, or zero after a loss. */
   public int getHoldCount() {
     Hold hold = currentHold();
-    if (hold == null || !hold.counts.containsKey(mode)) {
+    if (hold == null || hold.count(mode) == 0) {
       return 0;
     }
     try {
@@ -238,7 +248,7 @@ public final class FencedLock implements Lock {
     } catch (LockLostException e) {
       return 0;
     }
-    return hold.counts.get(mode);
+    return hold.count(mode);
   }
 
   @Override
@@ -269,10 +279,16 @@ public final class FencedLock implements Lock {
       return client.tryLock(key, options).join();
     }
     try {
-      return Optional.of(acquire(options.deadlineNanoTime(System.nanoTime())).join());
+      LockOptions oneAttempt = options.deadlineNanoTime(System.nanoTime());
+      return Optional.of(acquire(oneAttempt).join());
     } catch (WaitTimeoutException e) {
       return Optional.empty();
     }
+  }
+
+  private void logFailedCampaign(RuntimeException error) {
+    String message = "cannot campaign for \"" + key + "\": " + error.getMessage();
+    client.log.publishLater(LogRecord.warning("outage", message, key.toString()));
   }
 
   private boolean reenter() {
@@ -285,7 +301,7 @@ public final class FencedLock implements Lock {
       // The request would wait for this thread's own grant, and block the key for everyone.
       throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
     }
-    count(hold);
+    countEntry(hold);
     return true;
   }
 
@@ -293,15 +309,15 @@ public final class FencedLock implements Lock {
     Owner owner = owner();
     var hold = new Hold(lock, mode);
     HOLDS.put(owner, hold);
-    count(hold);
+    countEntry(hold);
     if (options.mayExpire()) {
       // The thread may never use this key again.
       lock.onLost(reason -> HOLDS.remove(owner, hold));
     }
   }
 
-  private void count(Hold hold) {
-    hold.counts.merge(mode, 1, Math::addExact);
+  private void countEntry(Hold hold) {
+    hold.increment(mode);
     entered.put(Thread.currentThread(), hold);
   }
 
@@ -334,10 +350,10 @@ public final class FencedLock implements Lock {
   /** Returns the hold that the next unlock applies to, which may have been lost. */
   private Hold requireHold() {
     Hold hold = currentHold();
-    if (hold == null || !hold.counts.containsKey(mode)) {
+    if (hold == null || hold.count(mode) == 0) {
       hold = entered.get(Thread.currentThread());
     }
-    if (hold == null || !hold.counts.containsKey(mode)) {
+    if (hold == null || hold.count(mode) == 0) {
       throw new IllegalMonitorStateException("this thread does not hold lock \"" + key + "\"");
     }
     return hold;

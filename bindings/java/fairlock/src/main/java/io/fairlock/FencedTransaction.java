@@ -1,7 +1,7 @@
 package io.fairlock;
 
-import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -124,6 +124,9 @@ public final class FencedTransaction {
   public static final class Steps {
     private static final String ACTIVE_TRANSACTION = "25001";
 
+    /** The core explains an error with this text as a transaction that its body has ended. */
+    private static final String TRANSACTION_MARKER = "fairlock_transaction";
+
     private final @Nullable Steps enclosing = ENCLOSING.get();
     private final LockHandle lock;
     private final Object source;
@@ -212,19 +215,29 @@ public final class FencedTransaction {
       connection.setAutoCommit(false);
       T result;
       try {
-        result = check(same -> body.run(guardedConnection()));
+        result = check(unguarded -> body.run(guardedConnection()));
         connection.commit();
       } catch (Throwable e) {
-        try {
-          rollBack(connection);
-          // This would commit if the rollback had failed.
-          connection.setAutoCommit(autoCommit);
-          reset(connection);
-        } catch (SQLException failure) {
-          e.addSuppressed(failure);
-        }
+        rollBackAfter(e, autoCommit);
         throw e;
       }
+      restoreAfterCommit(autoCommit);
+      return result;
+    }
+
+    /** Rolls back and restores the connection. An error in doing so is added to {@code cause}. */
+    private void rollBackAfter(Throwable cause, boolean autoCommit) {
+      try {
+        rollBack(connection);
+        // This would commit if the rollback had failed.
+        connection.setAutoCommit(autoCommit);
+        reset(connection);
+      } catch (SQLException e) {
+        cause.addSuppressed(e);
+      }
+    }
+
+    private void restoreAfterCommit(boolean autoCommit) {
       try {
         connection.setAutoCommit(autoCommit);
         reset(connection);
@@ -233,7 +246,6 @@ public final class FencedTransaction {
         System.getLogger("io.fairlock")
             .log(System.Logger.Level.WARNING, "cannot restore the connection after a commit", e);
       }
-      return result;
     }
 
     /** JDBC cannot ask this, so it tries a change that is allowed only between transactions. */
@@ -258,27 +270,35 @@ public final class FencedTransaction {
 
     /** Returns a connection that rolls back and throws if the body tries to end the transaction. */
     private Connection guardedConnection() {
-      InvocationHandler guard =
-          (proxy, method, arguments) -> {
-            String name = method.getName();
-            if (name.equals("commit")
-                || name.equals("close")
-                || (name.equals("rollback") && arguments == null)
-                || (name.equals("setAutoCommit") && (boolean) arguments[0])) {
-              connection.rollback();
-              throw new IllegalStateException(
-                  lock.explainFenceError(dialect, "fairlock_transaction"));
-            }
-            try {
-              return name.equals("equals")
-                  ? proxy == arguments[0]
-                  : method.invoke(connection, arguments);
-            } catch (InvocationTargetException e) {
-              throw e.getCause();
-            }
-          };
       Class<?>[] types = {Connection.class};
-      return (Connection) Proxy.newProxyInstance(getClass().getClassLoader(), types, guard);
+      return (Connection)
+          Proxy.newProxyInstance(getClass().getClassLoader(), types, this::invokeGuarded);
+    }
+
+    private @Nullable Object invokeGuarded(
+        Object proxy, Method method, Object @Nullable [] arguments) throws Throwable {
+      if (endsTransaction(method, arguments)) {
+        connection.rollback();
+        throw new IllegalStateException(lock.explainFenceError(dialect, TRANSACTION_MARKER));
+      }
+      if (method.getName().equals("equals")) {
+        return proxy == arguments[0];
+      }
+      try {
+        return method.invoke(connection, arguments);
+      } catch (InvocationTargetException e) {
+        throw e.getCause();
+      }
+    }
+
+    private static boolean endsTransaction(Method method, Object @Nullable [] arguments) {
+      return switch (method.getName()) {
+        case "commit", "close" -> true;
+        // With an argument, it rolls back only to a savepoint.
+        case "rollback" -> arguments == null;
+        case "setAutoCommit" -> (boolean) arguments[0];
+        default -> false;
+      };
     }
 
     /** A plain statement stays out of the driver's cache of prepared statements. */

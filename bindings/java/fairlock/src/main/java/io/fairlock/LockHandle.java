@@ -220,7 +220,7 @@ public final class LockHandle implements AutoCloseable {
 
   Set<String> claimedUrls(Object source) {
     synchronized (claims) {
-      return claims.computeIfAbsent(source, same -> ConcurrentHashMap.newKeySet());
+      return claims.computeIfAbsent(source, unused -> ConcurrentHashMap.newKeySet());
     }
   }
 
@@ -236,12 +236,9 @@ public final class LockHandle implements AutoCloseable {
 
   /** The listener does not refer to this handle, so a forgotten lock can still be collected. */
   void onLost(Consumer<LostReason> listener) {
-    Poller.submit(request("lock.wait_lost"))
-        .reply()
-        .thenAccept(
-            reply ->
-                readLoss(reply.orThrow())
-                    .ifPresent(reason -> Threads.LOSSES.execute(() -> listener.accept(reason))));
+    Consumer<LostReason> dispatch = reason -> Threads.LOSSES.execute(() -> listener.accept(reason));
+    Poller.Pending pending = Poller.submit(request("lock.wait_lost"));
+    pending.reply().thenAccept(reply -> readLoss(reply.orThrow()).ifPresent(dispatch));
   }
 
   /** Undoes the acquire or attach of a lock that the application never received. */

@@ -43,7 +43,10 @@ public final class LockOptions {
   /** Equal for options that request the same kind of grant. */
   record GrantMode(boolean shared, @Nullable Long limit, long weight) {
     Mode kind() {
-      return limit != null ? Mode.PERMIT : shared ? Mode.SHARED : Mode.EXCLUSIVE;
+      if (limit != null) {
+        return Mode.PERMIT;
+      }
+      return shared ? Mode.SHARED : Mode.EXCLUSIVE;
     }
   }
 
@@ -182,21 +185,22 @@ public final class LockOptions {
   /** Lists the options that are set. */
   @Override
   public String toString() {
-    var set = new TreeMap<String, Object>();
-    values.forEach((option, value) -> set.put(option.label, value));
+    var byName = new TreeMap<String, Object>();
+    values.forEach((option, value) -> byName.put(option.label, value));
     if (deadline != null) {
-      set.put("deadlineNanoTime", deadline);
+      byName.put("deadlineNanoTime", deadline);
     }
     if (onLost != null) {
-      set.put("onLost", onLost);
+      byName.put("onLost", onLost);
     }
-    return "LockOptions" + set;
+    return "LockOptions" + byName;
   }
 
   /** Returns whether a lock may end without a release although nothing has failed. */
   boolean mayExpire() {
-    return values.containsKey(Option.MAX_HOLD)
-        || values.getOrDefault(Option.KEEP_ALIVE, !values.containsKey(Option.LEASE)).equals(false);
+    boolean renewedByDefault = !values.containsKey(Option.LEASE);
+    boolean renewed = (Boolean) values.getOrDefault(Option.KEEP_ALIVE, renewedByDefault);
+    return !renewed || values.containsKey(Option.MAX_HOLD);
   }
 
   Optional<Consumer<LostReason>> lossListener() {
@@ -212,10 +216,10 @@ public final class LockOptions {
   }
 
   GrantMode mode() {
-    return new GrantMode(
-        values.containsKey(Option.SHARED),
-        (Long) values.get(Option.LIMIT),
-        (Long) values.getOrDefault(Option.WEIGHT, 1L));
+    boolean shared = values.containsKey(Option.SHARED);
+    Long limit = (Long) values.get(Option.LIMIT);
+    long weight = (Long) values.getOrDefault(Option.WEIGHT, 1L);
+    return new GrantMode(shared, limit, weight);
   }
 
   /** Returns the options by their names in a request. A deadline becomes the time that is left. */

@@ -66,16 +66,21 @@ final class NativeLibrary {
       if (target.contains("windows")) {
         deleteStaleCopies(parent);
       }
-      // Only this user can write to the new directory, and so replace the library.
-      Path directory = Files.createTempDirectory(parent, COPY_PREFIX);
-      try {
-        Files.copy(library, directory.resolve(FILE_NAME));
-        System.load(directory.resolve(FILE_NAME).toString());
-      } finally {
-        deleteCopy(directory);
-      }
+      loadCopy(library, parent);
     } catch (IOException | UnsatisfiedLinkError e) {
       throw failure(target, parent, e);
+    }
+  }
+
+  private static void loadCopy(InputStream library, Path parent) throws IOException {
+    // Only this user can write to the new directory, and so replace the library.
+    Path directory = Files.createTempDirectory(parent, COPY_PREFIX);
+    try {
+      Path copy = directory.resolve(FILE_NAME);
+      Files.copy(library, copy);
+      System.load(copy.toString());
+    } finally {
+      deleteCopy(directory);
     }
   }
 

@@ -14,6 +14,9 @@ import org.jspecify.annotations.Nullable;
  * class loader alive. Each kind of callback has its own, so that none delays another.
  */
 final class Threads {
+  /** How long an idle thread waits for a task before it ends. */
+  private static final long IDLE_SECONDS = 1;
+
   /** Completes the application's futures. Their stages may block, so it has no size limit. */
   static final Executor COMPLETIONS =
       retrying(pool("fairlock-completion", Integer.MAX_VALUE, new SynchronousQueue<>()));
@@ -61,6 +64,7 @@ final class Threads {
   }
 
   private static ThreadPoolExecutor pool(String name, int size, BlockingQueue<Runnable> queue) {
-    return new ThreadPoolExecutor(0, size, 1, TimeUnit.SECONDS, queue, task -> create(name, task));
+    return new ThreadPoolExecutor(
+        0, size, IDLE_SECONDS, TimeUnit.SECONDS, queue, task -> create(name, task));
   }
 }

@@ -43,20 +43,21 @@ final class Trace<T extends @Nullable Object> {
 
   void succeed(T value) {
     Long token = toLock.apply(value).map(LockHandle::token).orElse(null);
-    end(new Result(key, token == null ? "not_acquired" : "granted", token, null, null));
+    String outcome = token == null ? "not_acquired" : "granted";
+    end(new Result(key, outcome, token, null, null));
   }
 
   void fail(Throwable error) {
-    String named = error instanceof FairlockException e ? e.key().orElse(key) : key;
+    String failedKey = error instanceof FairlockException e ? e.key().orElse(key) : key;
     if (error instanceof InterruptedException || error instanceof ClientClosedException) {
-      end(new Result(named, "cancelled", null, null, null));
+      end(new Result(failedKey, "cancelled", null, null, null));
     } else if (error instanceof WaitTimeoutException && triesOnce) {
-      end(new Result(named, "not_acquired", null, null, null));
+      end(new Result(failedKey, "not_acquired", null, null, null));
     } else if (error instanceof WaitTimeoutException timeout) {
       String holder = timeout.holder().map(HeldLock::name).orElse(null);
-      end(new Result(named, "timeout", null, holder, error));
+      end(new Result(failedKey, "timeout", null, holder, error));
     } else {
-      end(new Result(named, "failed", null, null, error));
+      end(new Result(failedKey, "failed", null, null, error));
     }
   }
 
@@ -66,11 +67,12 @@ final class Trace<T extends @Nullable Object> {
   }
 
   private void end(Result result) {
-    Consumer<Result> first = consumer.getAndSet(null);
+    Consumer<Result> onEnd = consumer.getAndSet(null);
+    if (onEnd == null) {
+      return;
+    }
     try {
-      if (first != null) {
-        first.accept(result);
-      }
+      onEnd.accept(result);
     } catch (Throwable e) {
       ClientLog.logFailure("tracer", e);
     }

@@ -52,7 +52,8 @@ abstract class Fixture {
   }
 
   static <E extends Throwable> E assertFails(Class<E> type, Future<?> future) {
-    return assertInstanceOf(type, assertThrows(ExecutionException.class, future::get).getCause());
+    ExecutionException failure = assertThrows(ExecutionException.class, future::get);
+    return assertInstanceOf(type, failure.getCause());
   }
 
   /** A task on its own thread. */

@@ -85,10 +85,13 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     protected void doUnlock() {
       Instant until = lockConfiguration.getLockAtLeastUntil();
       var rest = Duration.between(ClockProvider.now(), until);
+      boolean minHoldExtended = until.isAfter(minHoldEnd);
       try {
-        if (until.isAfter(minHoldEnd) && rest.toMillis() > 0) {
+        if (minHoldExtended && rest.toMillis() > 0) {
           // The minimum hold does not follow an extension, and only an attach shortens a lease.
-          client.attach(lock.key(), lock.detach(), lease(rest)).detach();
+          long token = lock.detach();
+          LockHandle shortened = client.attach(lock.key(), token, lease(rest));
+          shortened.detach();
         } else {
           lock.release();
         }
@@ -102,9 +105,10 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
     @Override
     protected Optional<SimpleLock> doExtend(LockConfiguration extended) {
       try {
-        return renew(extended.getLockAtMostFor())
-            ? Optional.of(new Grant(extended, lock, minHoldEnd))
-            : Optional.empty();
+        if (!renew(extended.getLockAtMostFor())) {
+          return Optional.empty();
+        }
+        return Optional.of(new Grant(extended, lock, minHoldEnd));
       } catch (FairlockException e) {
         throw new LockException(e);
       }

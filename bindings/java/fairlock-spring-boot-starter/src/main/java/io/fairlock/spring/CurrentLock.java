@@ -52,12 +52,13 @@ public final class CurrentLock {
     if (lock != null) {
       return lock;
     }
-    List<String> held = frames().map(frame -> '"' + frame.key + '"').distinct().toList();
+    List<String> keys = frames().map(frame -> '"' + frame.key + '"').distinct().toList();
+    String held = keys.isEmpty() ? "none" : String.join(", ", keys);
     throw new IllegalStateException(
         ("no @Locked method on this thread holds lock \"%s\" (held: %s); a call from the same bean"
                 + " takes no lock, so call the method from another bean, and check that its"
                 + " annotation yields this key")
-            .formatted(key, held.isEmpty() ? "none" : String.join(", ", held)));
+            .formatted(key, held));
   }
 
   static @Nullable FencedLock find(String key) {

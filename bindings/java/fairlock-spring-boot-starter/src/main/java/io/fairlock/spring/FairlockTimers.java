@@ -18,19 +18,19 @@ final class FairlockTimers implements FairlockClientCustomizer {
     builder.logLocks(true).onLog(this::observe);
   }
 
-  private void observe(LogRecord event) {
-    switch (event.event()) {
-      case "acquire" -> record("fairlock.client.wait", "Time spent waiting for a lock", event);
-      case "release" -> record("fairlock.client.hold", "Time for which a lock was held", event);
+  private void observe(LogRecord entry) {
+    switch (entry.event()) {
+      case "acquire" -> record("fairlock.client.wait", "Time spent waiting for a lock", entry);
+      case "release" -> record("fairlock.client.hold", "Time for which a lock was held", entry);
       default -> {}
     }
   }
 
-  private void record(String name, String description, LogRecord event) {
+  private void record(String name, String description, LogRecord entry) {
     Timer.builder(name)
         .description(description)
-        .tag("outcome", event.outcome())
+        .tag("outcome", entry.outcome())
         .register(registry)
-        .record(event.duration());
+        .record(entry.duration());
   }
 }

@@ -1,9 +1,10 @@
 package io.fairlock.spring;
 
 import java.lang.reflect.Method;
+import java.util.Collections;
 import java.util.HashSet;
 import java.util.Set;
-import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.DisposableBean;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.support.MergedBeanDefinitionPostProcessor;
@@ -43,7 +44,7 @@ final class LifecycleCheck implements MergedBeanDefinitionPostProcessor {
   private static Set<String> callbackNames(RootBeanDefinition definition, Class<?> type) {
     // Spring has already entered the methods with @PostConstruct and @PreDestroy in the definition.
     Set<String> names = new HashSet<>(definition.getExternallyManagedInitMethods());
-    Stream.ofNullable(definition.getInitMethodNames()).flatMap(Stream::of).forEach(names::add);
+    addAll(names, definition.getInitMethodNames());
     if (InitializingBean.class.isAssignableFrom(type)) {
       names.add("afterPropertiesSet");
     }
@@ -51,11 +52,17 @@ final class LifecycleCheck implements MergedBeanDefinitionPostProcessor {
     // Only the application destroys a prototype, and it has the proxy.
     if (!definition.isPrototype()) {
       names.addAll(definition.getExternallyManagedDestroyMethods());
-      Stream.ofNullable(definition.getDestroyMethodNames()).flatMap(Stream::of).forEach(names::add);
+      addAll(names, definition.getDestroyMethodNames());
       if (DisposableBean.class.isAssignableFrom(type)) {
         names.add("destroy");
       }
     }
     return names;
+  }
+
+  private static void addAll(Set<String> names, String @Nullable [] more) {
+    if (more != null) {
+      Collections.addAll(names, more);
+    }
   }
 }

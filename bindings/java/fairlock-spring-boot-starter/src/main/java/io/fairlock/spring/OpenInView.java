@@ -9,6 +9,9 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 final class OpenInView {
   private static final boolean HAS_HIBERNATE = Transactions.isPresent("org.hibernate.Session");
 
+  /** The number of entities in a session that is not Hibernate's. */
+  private static final int UNKNOWN_COUNT = -1;
+
   static final String REMEDY =
       "set spring.jpa.open-in-view=false, or call EntityManager.clear() before the lock";
 
@@ -35,10 +38,10 @@ final class OpenInView {
         .map(holder -> ((EntityManagerHolder) holder).getEntityManager().getDelegate());
   }
 
-  /** Returns -1 if the number is unknown. */
   private static int countEntities(Object session) {
-    return HAS_HIBERNATE && session instanceof Session hibernate
-        ? hibernate.getStatistics().getEntityCount()
-        : -1;
+    if (HAS_HIBERNATE && session instanceof Session hibernate) {
+      return hibernate.getStatistics().getEntityCount();
+    }
+    return UNKNOWN_COUNT;
   }
 }

@@ -38,8 +38,12 @@ final class TransactionWarning implements Runnable {
   }
 
   private void warn(String message) {
+    if (logged.size() >= MAX_WARNINGS) {
+      return;
+    }
     String transaction = TransactionSynchronizationManager.getCurrentTransactionName();
-    if (logged.size() < MAX_WARNINGS && logged.add(new Warning(message, transaction, caller()))) {
+    boolean isNew = logged.add(new Warning(message, transaction, caller()));
+    if (isNew) {
       LOGGER.log(System.Logger.Level.WARNING, message, new Throwable("the lock is acquired here"));
     }
   }
