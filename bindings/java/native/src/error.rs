@@ -6,10 +6,12 @@ use fairlock::{Error, ErrorKind, ServerError};
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
+/// An error that Java throws as an exception.
 pub(crate) struct Failure {
+    /// Selects the exception class.
     kind: &'static str,
     message: String,
-    /// Has the fields of the exception.
+    /// The core's error, which has the exception's other fields.
     details: Option<Error>,
 }
 
@@ -51,6 +53,7 @@ impl From<Error> for Failure {
             // a cancelled call.
             _ => "state",
         };
+
         let message = match error.as_invalid_duration() {
             Some(invalid) => invalid.message(
                 option_name(invalid.option),
@@ -58,6 +61,7 @@ impl From<Error> for Failure {
             ),
             None => error.to_string(),
         };
+
         Self {
             kind,
             message,

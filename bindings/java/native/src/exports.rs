@@ -72,10 +72,13 @@ extern "system" fn JNI_OnLoad(_: *mut jni::sys::JavaVM, _: *mut ()) -> jni::sys:
     unsafe extern "system" {
         fn GetModuleHandleExW(flags: u32, address: *const (), module: *mut *mut ()) -> i32;
     }
+
     const PIN: u32 = 1;
     const FROM_ADDRESS: u32 = 4;
+
     let mut module = std::ptr::null_mut();
     // SAFETY: the address is in this library, and `module` is writable.
     unsafe { GetModuleHandleExW(PIN | FROM_ADDRESS, JNI_OnLoad as *const (), &mut module) };
+
     jni::sys::JNI_VERSION_1_8
 }

@@ -58,6 +58,7 @@ fn unreleased(lock: Option<Lock>) -> Result<Lock> {
     lock.ok_or_else(|| Failure::argument("lock was released or detached".to_owned()))
 }
 
+/// Returns whether the lock was released or detached, as opposed to held or lost.
 fn is_released(lock: &Lock) -> bool {
     lock.check()
         .is_err_and(|error| error.lost_reason().is_none())

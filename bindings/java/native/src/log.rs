@@ -16,7 +16,9 @@ struct Log {
     records: LogBuffer,
     /// The last batch. Java has published it once it asks for the next one.
     unpublished: Vec<LogRecord>,
+    /// Java's pending request for the next batch.
     reader: Option<Completer<Outcome>>,
+    /// Whether the writer has been dropped, so that no more records will arrive.
     ended: bool,
 }
 
@@ -55,7 +57,8 @@ impl Encode for Batch<'_> {
     }
 }
 
-/// Dropping it ends the log. The core does so once the client and all its locks are gone.
+/// Adds records to a log, and ends the log when it is dropped. The core drops it once the client
+/// and all its locks are gone.
 pub(crate) struct LogWriter {
     number: u64,
     log: Arc<Mutex<Log>>,
@@ -96,6 +99,7 @@ impl Drop for LogWriter {
 pub(crate) fn next(id: CompletionId, number: u64) {
     let log = LOGS.get(number).expect("the log has ended");
     let mut log = access(&log);
+
     log.unpublished = Vec::new();
     log.reader = Some(QUEUE.register(id));
     log.flush(number);
@@ -104,10 +108,13 @@ pub(crate) fn next(id: CompletionId, number: u64) {
 /// Runs `close` once the JVM has stopped, then prints the warnings that Java has not published.
 pub(crate) fn print_remaining_after(close: impl FnOnce()) {
     let logs = LOGS.all();
+    // Java no longer polls, so the records that `close` causes must stay in their buffers.
     for log in &logs {
         access(log).reader = None;
     }
+
     close();
+
     for log in &logs {
         let mut log = access(log);
         print_warnings("fairlock", mem::take(&mut log.unpublished));

@@ -13,6 +13,7 @@ use std::time::Duration;
 /// How often an idle poller checks whether it is still needed.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Set when the queue has completions, and cleared by the poller.
 static IS_READY: Mutex<bool> = Mutex::new(false);
 static READY: Condvar = Condvar::new();
 
@@ -22,6 +23,7 @@ pub(crate) static QUEUE: LazyLock<Arc<CompletionQueue<Outcome>>> = LazyLock::new
         *access(&IS_READY) = true;
         READY.notify_one();
     });
+
     // A shutdown hook would end the clients while other hooks still use them. The JVM has stopped
     // all its threads when it calls `exit`.
     queue.at_exit(|queue| log::print_remaining_after(|| queue.close()));
@@ -50,6 +52,7 @@ impl Outcome {
         }
     }
 
+    /// Encodes the outcome when the poller takes it. Only then does a lock get its number.
     fn deliver(self) -> Reply {
         match self {
             Self::Grant(grant) => {
@@ -139,6 +142,7 @@ pub(crate) fn submit<T: Encode + Send + 'static>(id: CompletionId, call: Call<T>
     submit_with(id, call, Outcome::of);
 }
 
+/// Starts a call whose result `wrap` converts.
 pub(crate) fn submit_with<T: Send + 'static>(
     id: CompletionId,
     call: impl Into<Call<T>>,

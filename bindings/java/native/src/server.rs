@@ -56,16 +56,19 @@ pub(crate) fn submit(id: CompletionId, method: &str, request: Value<'_>) -> Resu
 
 fn settings(record: Value<'_>) -> Result<Settings> {
     spell_options_with(option_name);
+
     let mut settings = Settings::default();
     for (name, value) in record.fields() {
         settings
             .set(name.text(), value.text())
             .map_err(ServerError::from)?;
     }
+
     settings.check().map_err(ServerError::from)?;
     Ok(settings)
 }
 
+/// Runs `work` on a new thread, and completes the call with its result.
 fn spawn<T: Encode>(
     id: CompletionId,
     work: impl FnOnce() -> std::result::Result<T, ServerError> + Send + 'static,

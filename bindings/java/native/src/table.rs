@@ -43,6 +43,7 @@ impl<T> Table<T> {
     }
 }
 
+/// Locks a mutex, even if a panic has poisoned it.
 pub(crate) fn access<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

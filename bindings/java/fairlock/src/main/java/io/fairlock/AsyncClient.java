@@ -205,13 +205,16 @@ public final class AsyncClient {
     return calls.close().start();
   }
 
+  /** Acquires a lock, runs {@code body} while it is held, and then closes it. */
   private <T extends @Nullable Object> CompletableFuture<T> scope(
       Call<LockHandle> acquire, Function<LockHandle, ? extends CompletionStage<T>> body) {
     Objects.requireNonNull(body);
     CompletableFuture<LockHandle> grant = acquire.start();
-    // It is separate from the stages below, which would not run if they were cancelled.
+
+    // The caller gets a separate future, because cancelling a stage below would skip its action.
     var result = new CompletableFuture<T>();
     result.whenComplete((value, failure) -> grant.cancel(false));
+
     grant
         .thenCompose(lock -> runAndClose(lock, body, result))
         .whenComplete(
@@ -229,13 +232,16 @@ public final class AsyncClient {
       LockHandle lock,
       Function<LockHandle, ? extends CompletionStage<T>> body,
       CompletableFuture<T> result) {
-    // The caller's own stages run before the one that cancels the acquire.
+    // The caller may have given up without cancelling the acquire yet, because its own stages
+    // run before the one that does so.
     if (result.isDone()) {
       lock.discard();
       throw new CancellationException();
     }
+
     // A tracer may have blocked since the grant.
     lock.checkOrDiscard();
+
     CompletableFuture<T> work = CompletableFuture.completedFuture(lock).thenCompose(body);
     CompletableFuture<@Nullable Void> closing =
         work.handle((value, failure) -> closeAfter(lock, failure)).thenCompose(Function.identity());

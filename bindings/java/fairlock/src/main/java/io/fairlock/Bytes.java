@@ -19,7 +19,7 @@ final class Bytes {
    * @throws IllegalArgumentException if it has an unpaired surrogate
    */
   static Bytes of(String text) {
-    // `getBytes` would replace it with `?`, and so give different strings the same lock.
+    // getBytes would replace an unpaired surrogate with '?', so different keys would collide.
     for (int i = 0; i < text.length(); ) {
       int codePoint = text.codePointAt(i);
       if (codePoint >= Character.MIN_SURROGATE && codePoint <= Character.MAX_SURROGATE) {
@@ -27,6 +27,7 @@ final class Bytes {
       }
       i += Character.charCount(codePoint);
     }
+
     return new Bytes(text.getBytes(UTF_8));
   }
 

@@ -21,6 +21,7 @@ record Call<T extends @Nullable Object>(
     Consumer<T> discard,
     @Nullable Trace<T> trace) {
 
+  /** A way to wait for the result, which can throw {@code E}. */
   private interface Wait<T extends @Nullable Object, E extends Exception> {
     T run() throws E;
   }
@@ -63,10 +64,11 @@ record Call<T extends @Nullable Object>(
     if (trace != null) {
       trace.start();
     }
-    // Overriding `cancel` would miss `orTimeout`.
+
+    // This sees every early completion, whereas overriding cancel would miss orTimeout.
     future.whenComplete(
         (result, failure) -> {
-          // This goes first, or `deliver` could report the cancelled call as failed.
+          // End the trace first, or deliver could report the cancelled call as failed.
           if (trace != null) {
             trace.cancel();
           }
@@ -74,6 +76,7 @@ record Call<T extends @Nullable Object>(
             Native.cancel(pending.id());
           }
         });
+
     // Completing the future runs the application's stages, which the poller must not do.
     pending.reply().thenAcceptAsync(reply -> deliver(reply, future), Threads.COMPLETIONS);
     return future;
@@ -81,6 +84,7 @@ record Call<T extends @Nullable Object>(
 
   private <E extends Exception> T traced(Trace<T> trace, Wait<T, E> wait) throws E {
     trace.start();
+
     T result;
     try {
       result = wait.run();
@@ -88,6 +92,7 @@ record Call<T extends @Nullable Object>(
       trace.fail(e);
       throw e;
     }
+
     trace.succeed(result);
     return result;
   }
@@ -96,14 +101,17 @@ record Call<T extends @Nullable Object>(
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
+
     Poller.Pending pending = Poller.submit(request);
     try {
       arrival(pending).acquire();
     } catch (InterruptedException e) {
       Native.cancel(pending.id());
+      // The cancellation can come too late to prevent a grant.
       pending.reply().thenAccept(this::discardIfSuccessful);
       throw e;
     }
+
     return read.apply(pending.reply().join().orThrow());
   }
 
@@ -134,6 +142,7 @@ record Call<T extends @Nullable Object>(
       future.completeExceptionally(e);
       return;
     }
+
     // The caller's stages run the locked work, so the trace ends before them.
     if (trace != null) {
       trace.succeed(result);

@@ -18,11 +18,17 @@ final class Calls {
   static final int DEFAULT_ROWS = 1000;
 
   final ClientLog log;
+
+  /** Identifies the client in requests to the native library. */
   private final long number;
+
   private final Runnable beforeAcquire;
   private final @Nullable AcquireTracer tracer;
   private final Cleaner.Cleanable cleanable;
+
+  /** The number of this client's locks that have not been freed. */
   private final AtomicInteger liveLocks = new AtomicInteger();
+
   private volatile boolean closeCompleted;
 
   Calls(long number, ClientLog log, Runnable beforeAcquire, @Nullable AcquireTracer tracer) {
@@ -139,7 +145,10 @@ final class Calls {
     freeIfFinished();
   }
 
-  /** The cleaner would never run for a client in a static field, and so pin its class loader. */
+  /**
+   * Frees the native client once it is closed and has no locks. Otherwise the cleaner would never
+   * run for a client in a static field, and would pin its class loader.
+   */
   private void freeIfFinished() {
     if (closeCompleted && liveLocks.get() == 0) {
       cleanable.clean();
@@ -182,11 +191,13 @@ final class Calls {
     return request.add("log", log.logsLocks()).add("options", options.toFields());
   }
 
+  /** Adds a trace to an acquire if the client has a tracer. A set is traced by its smallest key. */
   private <T> Call<T> traced(
       Call<T> call, LockOptions options, Function<T, Optional<LockHandle>> toLock, Bytes... keys) {
     if (tracer == null || keys.length == 0) {
       return call;
     }
+
     Bytes smallest =
         Collections.min(List.of(keys), (a, b) -> Arrays.compareUnsigned(a.array, b.array));
     return call.withTrace(new Trace<>(tracer, smallest.toString(), options, toLock));

@@ -21,18 +21,21 @@ final class ClientLog {
     LOGGER.log(System.Logger.Level.ERROR, callback + " failed", error);
   }
 
+  /** Returns whether an acquire that starts now should log its result and its release. */
   boolean logsLocks() {
     return logLocks || LOGGER.isLoggable(System.Logger.Level.DEBUG);
   }
 
   /**
-   * Fetches one batch at a time, so a slow logger fills the bounded native buffer, not the heap.
+   * Publishes the native client's records until its log ends. It fetches one batch at a time, so a
+   * slow logger fills the bounded native buffer, not the heap.
    */
   void follow() {
     Request request = new Request("log.next").add("log", number);
     Poller.submit(request).reply().thenAcceptAsync(this::publishBatch, Threads.LOGS);
   }
 
+  /** Publishes a record on the logging thread. */
   void publishLater(LogRecord record) {
     Threads.LOGS.execute(() -> publish(record));
   }

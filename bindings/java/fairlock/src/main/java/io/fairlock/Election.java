@@ -125,9 +125,11 @@ public final class Election {
       return next;
     }
 
+    /** Creates the next call, after taking note of the result of the last asynchronous one. */
     private Call<Optional<Leader>> call() {
       CompletableFuture<Optional<Leader>> previous = last;
       last = null;
+
       if (previous != null && previous.isDone() && !previous.isCompletedExceptionally()) {
         // The caller may have completed it with null, as with completeOnTimeout.
         Optional<Leader> delivered = previous.join();
@@ -135,6 +137,7 @@ public final class Election {
           markDelivered(delivered);
         }
       }
+
       return nextCall.get();
     }
 

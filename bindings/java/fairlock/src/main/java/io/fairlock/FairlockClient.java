@@ -452,7 +452,9 @@ public final class FairlockClient implements AutoCloseable {
      */
     public FairlockClient build() {
       NativeLibrary.load();
-      // This can fail for lack of a thread, and nothing would then free the native client.
+
+      // Start the cleaner first. If it failed later for lack of a thread, nothing would free the
+      // native client.
       Threads.cleaner();
 
       Value created = new Request("client.new").add("options", options).call();

@@ -48,12 +48,12 @@ public final class FencedLock implements Lock {
   /** The longest wait that the server accepts. */
   private static final long MAX_WAIT_NANOS = TimeUnit.DAYS.toNanos(365);
 
-  /** It is static so that a held lock stays reachable. A free key has no entry. */
+  /** The current holds. The map is static so that a held lock stays reachable. */
   private static final Map<Owner, Hold> HOLDS = new ConcurrentHashMap<>();
 
   private record Owner(Calls client, Bytes key, Thread thread) {}
 
-  /** Only the owning thread uses it. */
+  /** A thread's grant of a key, and how often it has entered it. Only that thread uses it. */
   private static final class Hold {
     final LockHandle lock;
     final GrantMode mode;
@@ -69,6 +69,7 @@ public final class FencedLock implements Lock {
       this.mode = mode;
     }
 
+    /** Returns whether the thread may enter this hold in the requested mode. */
     boolean admits(GrantMode requested) {
       return mode.equals(requested)
           || (mode.equals(LockOptions.EXCLUSIVE) && requested.equals(LockOptions.SHARED));
@@ -115,6 +116,7 @@ public final class FencedLock implements Lock {
       throw new IllegalArgumentException(
           "maxWait and deadlineNanoTime do not apply to a reentrant lock; use tryLock(time, unit)");
     }
+
     this.client = client;
     this.key = Objects.requireNonNull(key);
     this.candidate = candidate;
@@ -154,6 +156,7 @@ public final class FencedLock implements Lock {
       check(hold);
       return hold.admits(mode) && reenter();
     }
+
     Optional<LockHandle> lock = tryAcquire();
     lock.ifPresent(this::enter);
     return lock.isPresent();
@@ -165,6 +168,7 @@ public final class FencedLock implements Lock {
     long nanos = Math.max(0, unit.toNanos(time));
     LockOptions timed =
         nanos > MAX_WAIT_NANOS ? options : options.deadlineNanoTime(System.nanoTime() + nanos);
+
     try {
       lockInterruptibly(timed);
       failing = false;
@@ -192,6 +196,7 @@ public final class FencedLock implements Lock {
   public void unlock() {
     Hold hold = requireHold();
     hold.decrement(mode);
+
     if (hold.counts.isEmpty()) {
       end(hold);
       entered.remove(Thread.currentThread(), hold);
@@ -243,6 +248,7 @@ public final class FencedLock implements Lock {
     if (hold == null || hold.count(mode) == 0) {
       return 0;
     }
+
     try {
       check(hold);
     } catch (LockLostException e) {
@@ -265,6 +271,7 @@ public final class FencedLock implements Lock {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
+
     if (!reenter()) {
       enter(acquire(options).await());
     }
@@ -278,6 +285,8 @@ public final class FencedLock implements Lock {
     if (candidate == null) {
       return client.tryLock(key, options).join();
     }
+
+    // An election has no tryLock, but a campaign whose deadline has passed makes one attempt.
     try {
       LockOptions oneAttempt = options.deadlineNanoTime(System.nanoTime());
       return Optional.of(acquire(oneAttempt).join());
@@ -291,27 +300,32 @@ public final class FencedLock implements Lock {
     client.log.publishLater(LogRecord.warning("outage", message, key.toString()));
   }
 
+  /** Enters this thread's hold again. Returns false if the thread has none. */
   private boolean reenter() {
     Hold hold = currentHold();
     if (hold == null) {
       return false;
     }
+
     check(hold);
     if (!hold.admits(mode)) {
       // The request would wait for this thread's own grant, and block the key for everyone.
       throw new IllegalStateException("this thread holds lock \"" + key + "\" in another mode");
     }
+
     countEntry(hold);
     return true;
   }
 
+  /** Makes a new grant this thread's hold. */
   private void enter(LockHandle lock) {
     Owner owner = owner();
     var hold = new Hold(lock, mode);
     HOLDS.put(owner, hold);
     countEntry(hold);
+
     if (options.mayExpire()) {
-      // The thread may never use this key again.
+      // The thread may leave the lock to expire and never unlock it, which would leak the entry.
       lock.onLost(reason -> HOLDS.remove(owner, hold));
     }
   }
@@ -321,13 +335,15 @@ public final class FencedLock implements Lock {
     entered.put(Thread.currentThread(), hold);
   }
 
+  /** Throws {@link LockLostException} if the lock was lost, and then ends the hold. */
   private void check(Hold hold) {
     try {
       hold.lock.check();
     } catch (LockLostException e) {
       if (!hold.ended && e.reason() == LostReason.TAKEN) {
-        // After a stale token, the server still has the grant, and a guarded unlock is skipped.
-        // Releasing through the handle would keep a later unlock from reporting the loss.
+        // After a stale token, the server still has the grant, and a caller that first checks
+        // isHeldByCurrentThread will not unlock. Release by token, because releasing through the
+        // handle would keep a later unlock from reporting the loss.
         client.release(key, hold.lock.token()).start();
       }
       end(hold);
@@ -335,7 +351,7 @@ public final class FencedLock implements Lock {
     }
   }
 
-  /** This does not release the lock, because the thread may still be using the resource. */
+  /** Ends a hold without releasing its lock, because the thread may still use the resource. */
   private void end(Hold hold) {
     hold.ended = true;
     HOLDS.remove(owner(), hold);

@@ -68,8 +68,9 @@ public final class FencedTransaction {
    */
   public <T extends @Nullable Object> T execute(DataSource dataSource, Body<T> body)
       throws SQLException {
-    // The pool may have no second connection.
+    // Check before borrowing, because the pool may have no second connection for a nested call.
     refuseNesting(dataSource);
+
     try (Connection connection = dataSource.getConnection()) {
       // Without autocommit, HikariCP leaves the setup of a new connection in an open transaction.
       // It restores the mode itself. Another data source may lend out the caller's transaction.
@@ -106,7 +107,12 @@ public final class FencedTransaction {
     return new Steps(lock, source, connection);
   }
 
-  /** A nested call could wait for its caller's row. The database is a source or a URL. */
+  /**
+   * Throws inside another fenced transaction on the same database, because the nested one could
+   * wait for a row that the outer one has locked.
+   *
+   * @param database a data source or a URL
+   */
   private static void refuseNesting(Object database) {
     for (Steps outer = ENCLOSING.get(); outer != null; outer = outer.enclosing) {
       if (outer.source == database || outer.url.equals(database)) {
@@ -122,6 +128,7 @@ public final class FencedTransaction {
    * @hidden
    */
   public static final class Steps {
+    /** The SQLSTATE of a statement that is not allowed inside a transaction. */
     private static final String ACTIVE_TRANSACTION = "25001";
 
     /** The core explains an error with this text as a transaction that its body has ended. */
@@ -129,18 +136,26 @@ public final class FencedTransaction {
 
     private final @Nullable Steps enclosing = ENCLOSING.get();
     private final LockHandle lock;
+
+    /** The data source, or the connection itself if the caller supplied that. */
     private final Object source;
+
     private final Connection connection;
     private final String url;
     private final String dialect;
     private final FenceSql sql;
+
+    /** Runs after the check, to prepare {@link #verify}. */
     private final @Nullable String mark;
+
+    /** Runs before the commit, and fails unless the transaction is the one that was checked. */
     private final String verify;
 
     private Steps(LockHandle lock, Object source, Connection connection) throws SQLException {
       this.lock = lock;
       this.source = source;
       this.connection = connection;
+
       // One data source may route to several databases.
       url = String.valueOf(connection.getMetaData().getURL());
       refuseNesting(url);
@@ -158,11 +173,13 @@ public final class FencedTransaction {
       if (claimed.contains(url)) {
         return false;
       }
+
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(true);
       try (Undo undo = () -> connection.setAutoCommit(autoCommit)) {
         run(sql.claim());
       }
+
       claimed.add(url);
       return true;
     }
@@ -173,6 +190,7 @@ public final class FencedTransaction {
       if (mark != null) {
         run(mark);
       }
+
       ENCLOSING.set(this);
       try (Undo undo = () -> ENCLOSING.set(enclosing)) {
         T result = body.run(connection);
@@ -210,7 +228,9 @@ public final class FencedTransaction {
         throw new IllegalArgumentException(
             "a fenced transaction cannot run inside an open transaction; end that first");
       }
+
       claim();
+
       boolean autoCommit = connection.getAutoCommit();
       connection.setAutoCommit(false);
       T result;
@@ -221,6 +241,7 @@ public final class FencedTransaction {
         rollBackAfter(e, autoCommit);
         throw e;
       }
+
       restoreAfterCommit(autoCommit);
       return result;
     }
@@ -248,7 +269,10 @@ public final class FencedTransaction {
       }
     }
 
-    /** JDBC cannot ask this, so it tries a change that is allowed only between transactions. */
+    /**
+     * Returns whether the connection has an open transaction. JDBC has no such query, so this tries
+     * a change that is allowed only between transactions.
+     */
     private boolean inTransaction() throws SQLException {
       try {
         switch (dialect) {
@@ -281,9 +305,11 @@ public final class FencedTransaction {
         connection.rollback();
         throw new IllegalStateException(lock.explainFenceError(dialect, TRANSACTION_MARKER));
       }
+
       if (method.getName().equals("equals")) {
         return proxy == arguments[0];
       }
+
       try {
         return method.invoke(connection, arguments);
       } catch (InvocationTargetException e) {
@@ -301,7 +327,10 @@ public final class FencedTransaction {
       };
     }
 
-    /** A plain statement stays out of the driver's cache of prepared statements. */
+    /**
+     * Runs a statement of the fence and translates its errors. It is not prepared, so it stays out
+     * of the driver's cache of prepared statements.
+     */
     private void run(String text) throws SQLException {
       try (var statement = connection.createStatement()) {
         statement.execute(text);
@@ -313,6 +342,7 @@ public final class FencedTransaction {
           staleOrReleased.initCause(e);
           throw staleOrReleased;
         }
+
         if (explanation != null) {
           throw new IllegalStateException(explanation, e);
         }

@@ -35,8 +35,12 @@ import org.jspecify.annotations.Nullable;
  * thread's flag set. The asynchronous methods behave like those of {@link AsyncClient}.
  */
 public final class LockHandle implements AutoCloseable {
+  /** Identifies the lock in requests to the native library. */
   private final long number;
+
+  /** One grant for each key, sorted by the keys' bytes. */
   private final List<Grant> grants;
+
   private final Cleaner.Cleanable cleanable;
 
   /** The URLs of the databases that this grant has claimed, by data source or connection. */
@@ -211,13 +215,18 @@ public final class LockHandle implements AutoCloseable {
     return call(request("lock.fence_sql").add("dialect", dialect));
   }
 
-  /** Throws if the error of a fence's statement means a stale token, and else may explain it. */
+  /**
+   * Returns an explanation for the error of a fence's statement, or null if there is none.
+   *
+   * @throws StaleTokenException if the error means that the token is stale
+   */
   @Nullable String explainFenceError(String dialect, String error) {
     Request request =
         request("lock.explain_fence_error").add("dialect", dialect).add("error", error);
     return call(request).optional(Value::text);
   }
 
+  /** Returns the mutable set of the databases that this grant has claimed through a source. */
   Set<String> claimedUrls(Object source) {
     synchronized (claims) {
       return claims.computeIfAbsent(source, unused -> ConcurrentHashMap.newKeySet());
@@ -234,7 +243,10 @@ public final class LockHandle implements AutoCloseable {
     }
   }
 
-  /** The listener does not refer to this handle, so a forgotten lock can still be collected. */
+  /**
+   * Calls {@code listener} after a loss. The wait does not refer to this handle, so a forgotten
+   * lock can still be collected.
+   */
   void onLost(Consumer<LostReason> listener) {
     Consumer<LostReason> dispatch = reason -> Threads.LOSSES.execute(() -> listener.accept(reason));
     Poller.Pending pending = Poller.submit(request("lock.wait_lost"));
@@ -260,6 +272,7 @@ public final class LockHandle implements AutoCloseable {
     if (lease != null) {
       request.add("lease", Request.nanos("lease", lease));
     }
+
     return new Call<>(
         request,
         result -> {

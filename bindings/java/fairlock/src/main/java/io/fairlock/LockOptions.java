@@ -40,7 +40,7 @@ public final class LockOptions {
     }
   }
 
-  /** Equal for options that request the same kind of grant. */
+  /** The options that determine the kind of grant. Equal values request the same kind. */
   record GrantMode(boolean shared, @Nullable Long limit, long weight) {
     Mode kind() {
       if (limit != null) {
@@ -55,8 +55,12 @@ public final class LockOptions {
   static final GrantMode EXCLUSIVE = DEFAULTS.mode();
   static final GrantMode SHARED = DEFAULTS.shared().mode();
 
+  /** The options that are set. Each is a duration, a {@code Long}, a flag or {@link Bytes}. */
   private final Map<Option, Object> values;
+
+  /** A value of {@link System#nanoTime}. */
   private final @Nullable Long deadline;
+
   private final @Nullable Consumer<LostReason> onLost;
 
   private LockOptions(

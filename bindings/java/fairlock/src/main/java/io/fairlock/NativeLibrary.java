@@ -26,7 +26,10 @@ final class NativeLibrary {
 
   private NativeLibrary() {}
 
-  /** Unlike a static initializer, this reports the cause of a failure every time. */
+  /**
+   * Loads the library unless it is loaded. Unlike a static initializer, this reports the cause of a
+   * failure every time.
+   */
   static void load() {
     LOADING.lock();
     try {
@@ -39,6 +42,7 @@ final class NativeLibrary {
         }
         loaded = true;
       }
+
       checkVersion();
     } finally {
       LOADING.unlock();
@@ -57,12 +61,14 @@ final class NativeLibrary {
     String temporary = System.getProperty("java.io.tmpdir");
     Path parent = Path.of(System.getProperty(DIRECTORY_PROPERTY, temporary)).toAbsolutePath();
     String resource = "native/" + target + "/" + FILE_NAME;
+
     try (InputStream library = NativeLibrary.class.getResourceAsStream(resource)) {
       if (library == null) {
         throw new UnsatisfiedLinkError(
             "the jar has no library for this platform; build one with `mvn install` in"
                 + " bindings/java of the fairlock sources");
       }
+
       if (target.contains("windows")) {
         deleteStaleCopies(parent);
       }
@@ -115,6 +121,7 @@ final class NativeLibrary {
   static String target() {
     String system = System.getProperty("os.name").toLowerCase(Locale.ROOT);
     String cpu = System.getProperty("os.arch").replace("amd64", "x86_64");
+
     if (system.startsWith("windows")) {
       return cpu + "-pc-windows-msvc";
     } else if (system.startsWith("mac")) {

@@ -30,6 +30,7 @@ final class Poller {
   static Pending submit(Request request) {
     var pending = new Pending(LAST_ID.incrementAndGet(), new CompletableFuture<>());
     PENDING.put(pending.id, pending);
+
     try {
       startIfNeeded();
       Native.submit(pending.id, request.toByteArray());
@@ -74,6 +75,7 @@ final class Poller {
     }
   }
 
+  /** Runs the postponed actions in order. One that fails again stays at the head of the queue. */
   private static void runRetries() {
     try {
       while (!RETRIES.isEmpty()) {

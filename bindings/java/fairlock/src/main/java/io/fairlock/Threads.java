@@ -29,7 +29,10 @@ final class Threads {
 
   private Threads() {}
 
-  /** A cleaner starts a thread. In a static initializer, one failure would be permanent. */
+  /**
+   * Returns the cleaner, and creates it on first use. That starts a thread, which can fail, and in
+   * a static initializer one failure would be permanent.
+   */
   static Cleaner cleaner() {
     Cleaner current = cleaner;
     if (current == null) {

@@ -16,6 +16,8 @@ final class Trace<T extends @Nullable Object> {
   private final String key;
   private final LockOptions options;
   private final Function<T, Optional<LockHandle>> toLock;
+
+  /** Whether the deadline had passed before the call, so that a timeout is only a failed try. */
   private final boolean triesOnce;
 
   /** Cleared by the first call to {@link #end}, because a cancellation can race with the reply. */
@@ -48,6 +50,7 @@ final class Trace<T extends @Nullable Object> {
   }
 
   void fail(Throwable error) {
+    // The exception can name another key of a set.
     String failedKey = error instanceof FairlockException e ? e.key().orElse(key) : key;
     if (error instanceof InterruptedException || error instanceof ClientClosedException) {
       end(new Result(failedKey, "cancelled", null, null, null));
@@ -71,6 +74,7 @@ final class Trace<T extends @Nullable Object> {
     if (onEnd == null) {
       return;
     }
+
     try {
       onEnd.accept(result);
     } catch (Throwable e) {

@@ -48,6 +48,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
     Duration minHold = configuration.getLockAtLeastFor();
     LockOptions options = lease(configuration.getLockAtMostFor()).minHold(minHold);
+
     try {
       return client
           .tryLock(configuration.getName(), options)
@@ -58,6 +59,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
   }
 
   /**
+   * Returns when the minimum hold of a new grant ends, but no earlier than the configuration says.
    * ShedLock's clock counts whole milliseconds, so it can be behind the configuration's creation
    * time. Unlocking would take that difference for an extension.
    */
@@ -73,6 +75,8 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
 
   private final class Grant extends AbstractSimpleLock {
     private final LockHandle lock;
+
+    /** When the minimum hold of the original grant ends. An extension does not change it. */
     private final Instant minHoldEnd;
 
     Grant(LockConfiguration configuration, LockHandle lock, Instant minHoldEnd) {
@@ -86,6 +90,7 @@ public final class FairlockLockProvider implements ExtensibleLockProvider {
       Instant until = lockConfiguration.getLockAtLeastUntil();
       var rest = Duration.between(ClockProvider.now(), until);
       boolean minHoldExtended = until.isAfter(minHoldEnd);
+
       try {
         if (minHoldExtended && rest.toMillis() > 0) {
           // The minimum hold does not follow an extension, and only an attach shortens a lease.

@@ -52,6 +52,7 @@ public final class CurrentLock {
     if (lock != null) {
       return lock;
     }
+
     List<String> keys = frames().map(frame -> '"' + frame.key + '"').distinct().toList();
     String held = keys.isEmpty() ? "none" : String.join(", ", keys);
     throw new IllegalStateException(
@@ -65,6 +66,7 @@ public final class CurrentLock {
     return frames().filter(frame -> frame.key.equals(key)).map(Frame::lock).findAny().orElse(null);
   }
 
+  /** Returns this thread's running {@link Locked} methods, innermost first. */
   static Stream<Frame> frames() {
     return Stream.iterate(FRAME.get(), Objects::nonNull, Frame::outer);
   }

@@ -36,6 +36,7 @@ final class FairlockObservations implements AcquireTracer {
     if (result.holder() != null) {
       observation.highCardinalityKeyValue("fairlock.holder", result.holder());
     }
+
     try {
       if (result.error() != null) {
         observation.error(result.error());

@@ -25,6 +25,7 @@ final class OpenInView {
     return sessions().anyMatch(session -> countEntities(session) > 0);
   }
 
+  /** Like {@link #hasEntities}, but also true if the number of entities is unknown. */
   static boolean mayHaveEntities() {
     return sessions().anyMatch(session -> countEntities(session) != 0);
   }

@@ -23,6 +23,7 @@ final class TransactionWarning implements Runnable {
     if (Transactions.belongsToTest()) {
       return;
     }
+
     if (Transactions.isOpen()) {
       warn(
           "a lock is being acquired inside a transaction, which can lose updates by reading before"
@@ -41,6 +42,7 @@ final class TransactionWarning implements Runnable {
     if (logged.size() >= MAX_WARNINGS) {
       return;
     }
+
     String transaction = TransactionSynchronizationManager.getCurrentTransactionName();
     boolean isNew = logged.add(new Warning(message, transaction, caller()));
     if (isNew) {
@@ -48,6 +50,7 @@ final class TransactionWarning implements Runnable {
     }
   }
 
+  /** Returns the class and line of the innermost frame that belongs to the application. */
   private static String caller() {
     return StackWalker.getInstance()
         .walk(frames -> frames.filter(TransactionWarning::isApplication).findFirst())

@@ -33,6 +33,7 @@ final class Transactions {
     if (!HAS_TRANSACTIONS || TransactionSynchronizationManager.isSynchronizationActive()) {
       return false;
     }
+
     // A callback that runs its own transaction clears the flag, but restores the resources.
     return TransactionSynchronizationManager.isActualTransactionActive()
         || TransactionSynchronizationManager.getResourceMap().values().stream()
@@ -57,7 +58,10 @@ final class Transactions {
     }
   }
 
-  /** Other resources prove nothing: a message broker's open transaction has no callbacks either. */
+  /**
+   * Considers only JDBC and JPA. Other resources prove nothing, because a message broker's open
+   * transaction has no callbacks either.
+   */
   private static boolean belongsToDatabaseTransaction(Object resource) {
     if (HAS_JDBC && resource instanceof ConnectionHolder connection) {
       return connection.isSynchronizedWithTransaction();
