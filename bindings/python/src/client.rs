@@ -1,8 +1,9 @@
 //! The client handle behind `fairlock.Client` and `fairlock.AsyncClient`.
 
 use crate::call::Call;
-use crate::convert::{self, duration};
+use crate::convert::{self, duration, optional_duration};
 use crate::lock::Lock;
+use crate::records::{Holders, KeyState, Leader, LockPage, Options, Status, Waiters};
 use crate::{error, log};
 use fairlock::__internal::queue::ClientGroup;
 use fairlock::__internal::{AcquireOptions, ClientOptions, TlsOptions, at_exit};
@@ -12,7 +13,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use std::convert::identity;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
 
@@ -58,35 +58,47 @@ impl Client {
     }
 
     /// `keys` is one key, or a list of them for a lock set.
-    fn acquire(&self, keys: &Bound<'_, PyAny>, options: OptionTuple) -> PyResult<Call> {
+    fn acquire(
+        &self,
+        keys: &Bound<'_, PyAny>,
+        options: Options,
+        time_left: Option<f64>,
+        log: bool,
+    ) -> PyResult<Call> {
         let acquire = match keys.cast::<PyBytes>() {
             Ok(key) => self.0.acquire(key.as_bytes()),
             Err(_) => self.0.acquire_all(keys.extract::<Vec<Vec<u8>>>()?),
         };
-        let acquire = acquire.options(acquire_options(options)?);
+        let acquire = acquire.options(acquire_options(options, time_left, log)?);
         Ok(Call::new(acquire.into(), Lock::new))
     }
 
-    fn try_acquire(&self, keys: &Bound<'_, PyAny>, options: OptionTuple) -> PyResult<Call> {
+    fn try_acquire(&self, keys: &Bound<'_, PyAny>, options: Options, log: bool) -> PyResult<Call> {
         let acquire = match keys.cast::<PyBytes>() {
             Ok(key) => self.0.try_acquire(key.as_bytes()),
             Err(_) => self.0.try_acquire_all(keys.extract::<Vec<Vec<u8>>>()?),
         };
-        let acquire = acquire.options(acquire_options(options)?);
+        let acquire = acquire.options(acquire_options(options, None, log)?);
         Ok(Call::new(acquire.into(), |lock: Option<_>| {
             lock.map(Lock::new)
         }))
     }
 
-    fn campaign(&self, key: &[u8], options: OptionTuple) -> PyResult<Call> {
+    fn campaign(
+        &self,
+        key: &[u8],
+        options: Options,
+        time_left: Option<f64>,
+        log: bool,
+    ) -> PyResult<Call> {
         let campaign = self.0.election(key).campaign([]);
-        let campaign = campaign.options(acquire_options(options)?);
+        let campaign = campaign.options(acquire_options(options, time_left, log)?);
         Ok(Call::new(campaign.into(), Lock::new))
     }
 
-    fn attach(&self, key: &[u8], token: u64, options: OptionTuple) -> PyResult<Call> {
+    fn attach(&self, key: &[u8], token: u64, options: Options, log: bool) -> PyResult<Call> {
         let attach = self.0.attach(key, convert::token(token)?).into_acquire();
-        let attach = attach.options(acquire_options(options)?);
+        let attach = attach.options(acquire_options(options, None, log)?);
         Ok(Call::new(attach.into(), Lock::new))
     }
 
@@ -109,33 +121,35 @@ impl Client {
     }
 
     fn inspect(&self, key: &[u8]) -> Call {
-        Call::new(self.0.inspect(key), convert::key_state)
+        Call::new(self.0.inspect(key), KeyState::from)
     }
 
     fn holders(&self, key: &[u8], limit: u32) -> Call {
-        Call::new(self.0.holders(key, limit), convert::holders)
+        Call::new(self.0.holders(key, limit), Holders::from)
     }
 
     fn leader(&self, key: &[u8]) -> Call {
-        Call::new(self.0.election(key).leader(), convert::leader)
+        let call = self.0.election(key).leader();
+        Call::new(call, |leader| leader.map(Leader::from))
     }
 
     fn leader_changed(&self, key: &[u8], known: Option<u64>) -> PyResult<Call> {
         let known = known.map(convert::token).transpose()?;
         let call = self.0.election(key).changed(known);
-        Ok(Call::new(call, convert::leader))
+        Ok(Call::new(call, |leader| leader.map(Leader::from)))
     }
 
     fn waiters(&self, key: &[u8], limit: u32) -> Call {
-        Call::new(self.0.waiters(key, limit), convert::waiters)
+        Call::new(self.0.waiters(key, limit), Waiters::from)
     }
 
+    #[pyo3(signature = (*, prefix, after, limit))]
     fn locks(&self, prefix: &[u8], after: Option<&[u8]>, limit: u32) -> Call {
-        Call::new(self.0.locks(prefix, after, limit), convert::lock_page)
+        Call::new(self.0.locks(prefix, after, limit), LockPage::from)
     }
 
     fn status(&self) -> Call {
-        Call::new(self.0.status(), convert::status)
+        Call::new(self.0.status(), Status::from)
     }
 
     fn close(&self) -> Call {
@@ -143,38 +157,34 @@ impl Client {
     }
 }
 
-/// The result of `fairlock._options.Options.native`: the mode, durations, flags and value.
-type OptionTuple = (
-    (bool, Option<u32>, Option<u32>),
-    (Seconds, Seconds, Seconds, Seconds, Seconds, Seconds),
-    (Option<bool>, bool),
-    Option<Vec<u8>>,
-);
-
-type Seconds = Option<f64>;
-
-fn acquire_options((mode, durations, flags, value): OptionTuple) -> PyResult<AcquireOptions> {
-    let (shared, limit, weight) = mode;
-    let (lease, wait, deadline, min_hold, max_hold, release_after_disconnect) = durations;
-    let (keep_alive, log) = flags;
+/// Combines a scope's reusable `options` with the two values that Python computes for each call:
+/// the seconds until the deadline, and whether to log the call and the release.
+fn acquire_options(
+    options: Options,
+    time_left: Option<f64>,
+    log: bool,
+) -> PyResult<AcquireOptions> {
     Ok(AcquireOptions {
-        shared,
-        limit,
-        weight,
-        lease: optional_duration(lease)?,
-        wait: optional_duration(wait)?,
-        deadline: optional_duration(deadline)?,
-        min_hold: optional_duration(min_hold)?.unwrap_or_default(),
-        max_hold: optional_duration(max_hold)?,
-        release_after_disconnect: optional_duration(release_after_disconnect)?,
-        keep_alive,
+        shared: options.shared,
+        limit: options.limit,
+        weight: options.weight,
+        lease: optional_duration(options.lease)?,
+        wait: optional_duration(options.wait)?,
+        deadline: optional_duration(time_left)?,
+        min_hold: optional_duration(options.min_hold)?.unwrap_or_default(),
+        max_hold: optional_duration(options.max_hold)?,
+        release_after_disconnect: optional_duration(options.release_after_disconnect)?,
+        keep_alive: options.keep_alive,
         log,
-        value: value.unwrap_or_default(),
+        value: options.value.unwrap_or_default(),
         ..AcquireOptions::default()
     })
 }
 
 /// Converts the arguments of `fairlock.Client`.
+///
+/// `derive(FromPyObject)` would turn every error into a `TypeError`, including the `ValueError`
+/// for a string that cannot be encoded.
 fn client_options(options: &Bound<'_, PyDict>) -> PyResult<ClientOptions> {
     let get = |name| options.call_method1("get", (name,));
     let redirects: Option<String> = get("follow_redirects")?.extract()?;
@@ -195,10 +205,6 @@ fn client_options(options: &Bound<'_, PyDict>) -> PyResult<ClientOptions> {
             server_name: get("server_name")?.extract()?,
         },
     })
-}
-
-fn optional_duration(seconds: Seconds) -> PyResult<Option<Duration>> {
-    seconds.map(duration).transpose()
 }
 
 fn redirect_policy(name: Option<&str>) -> PyResult<FollowRedirects> {

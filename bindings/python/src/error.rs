@@ -1,7 +1,7 @@
 //! Converts Rust errors and panics to the exceptions in `fairlock._errors`.
 
-use crate::convert;
 use crate::globals::globals;
+use crate::records::HeldLock;
 use fairlock::__internal::ErrorExt;
 use fairlock::{ErrorKind, ServerError};
 use pyo3::exceptions::PyValueError;
@@ -31,7 +31,7 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
         exception.setattr("key", error.key())?;
         exception.setattr("key_bytes", error.key_bytes())?;
         if *error.kind() == ErrorKind::WaitTimeout {
-            exception.setattr("_holder", error.holder().cloned().map(convert::held_lock))?;
+            exception.setattr("_holder", error.holder().cloned().map(HeldLock::from))?;
             exception.setattr("position", error.position())?;
         }
         attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))

@@ -30,6 +30,7 @@ mod globals;
 mod lock;
 mod log;
 mod queue;
+mod records;
 mod scope;
 mod server;
 mod wakeup;
@@ -55,7 +56,8 @@ mod _native {
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         crate::client::stop_at_exit();
-        crate::globals::init(module)
+        crate::globals::init(module)?;
+        crate::records::intern_names(module.py())
     }
 
     /// Buffers the requests that this thread submits until `uncork` or a short timeout.

@@ -1,22 +1,13 @@
 //! The lock handle behind `fairlock.Lock` and `fairlock.AsyncLock`.
 
 use crate::call::Call;
+use crate::records::FenceSql;
 use crate::{convert, error};
 use fairlock::{LockEnd, LostReason};
 use pyo3::prelude::*;
 use std::convert::identity;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-
-/// `table`, `claim`, `check`, `reset`, `mark` and `verify`.
-type FenceSql = (
-    String,
-    String,
-    String,
-    Option<String>,
-    Option<String>,
-    String,
-);
 
 /// A granted lock. Until `retain` is called, dropping it has the effect of `discard`.
 #[pyclass(frozen, module = "fairlock._native")]
@@ -95,13 +86,11 @@ impl Lock {
     }
 
     fn fence_sql(&self, py: Python<'_>, dialect: &str) -> PyResult<FenceSql> {
-        let sql = dialect
+        dialect
             .parse()
-            .and_then(|dialect| self.inner.fence_sql(dialect));
-        let sql = sql.map_err(|error| error::from_client(py, &error))?;
-        Ok((
-            sql.table, sql.claim, sql.check, sql.reset, sql.mark, sql.verify,
-        ))
+            .and_then(|dialect| self.inner.fence_sql(dialect))
+            .map(FenceSql::from)
+            .map_err(|error| error::from_client(py, &error))
     }
 
     /// Raises `StaleToken`, or returns an explanation of a database's error if there is one.

@@ -1,31 +1,16 @@
 //! Buffers the log records of all clients until `fairlock._callbacks` passes them to `logging`.
 
 use crate::queue::{CompletionQueue, DeferredResult};
+use crate::records;
 use fairlock::__internal::PerProcess;
 use fairlock::__internal::queue::{Completer, LogBuffer, print_warnings};
-use fairlock::{LogLevel, LogRecord, Token};
+use fairlock::LogRecord;
 use pyo3::prelude::*;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{iter, mem};
 
 /// Further records are counted and dropped.
 const MAX_RECORDS: usize = 10_000;
-
-// The levels of Python's `logging`.
-const DEBUG: u8 = 10;
-const INFO: u8 = 20;
-const WARNING: u8 = 30;
-
-/// `(level, message, event, key, server, timing)`
-type LogTuple = (
-    u8,
-    String,
-    &'static str,
-    Option<Vec<u8>>,
-    Option<String>,
-    // The token, the duration in seconds and the outcome.
-    (Option<u64>, Option<f64>, Option<&'static str>),
-);
 
 struct PendingLogs {
     buffer: LogBuffer,
@@ -71,8 +56,8 @@ pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
 
 /// Removes all records.
 #[pyfunction]
-pub(crate) fn drain_log() -> Vec<LogTuple> {
-    take_records().map(to_tuple).collect()
+pub(crate) fn drain_log() -> Vec<records::LogRecord> {
+    take_records().map(records::LogRecord::from).collect()
 }
 
 /// Prints the warnings that came too late for `logging`.
@@ -83,22 +68,4 @@ pub(crate) fn print_remaining() {
 fn take_records() -> impl Iterator<Item = LogRecord> {
     let mut buffer = mem::replace(&mut pending().buffer, LogBuffer::new(MAX_RECORDS));
     iter::from_fn(move || buffer.pop())
-}
-
-fn to_tuple(record: LogRecord) -> LogTuple {
-    let level = match record.level {
-        LogLevel::Debug => DEBUG,
-        LogLevel::Info => INFO,
-        LogLevel::Warn => WARNING,
-    };
-    let seconds = record.duration.map(|duration| duration.as_secs_f64());
-    let timing = (record.token.map(Token::get), seconds, record.outcome);
-    (
-        level,
-        record.message,
-        record.event,
-        record.key,
-        record.server,
-        timing,
-    )
 }

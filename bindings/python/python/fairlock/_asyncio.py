@@ -21,6 +21,7 @@ from ._options import (
     TryAcquireOptions,
     Unpack,
     parse,
+    should_log,
 )
 from ._types import (
     Duration,
@@ -141,16 +142,18 @@ class AsyncClient(BaseClient):
     async def attach(self, key: Key, token: int, **options: Unpack[AttachOptions]) -> AsyncLock:
         """Take over a detached lock, or raise `LockLost`. See `Client.attach`."""
         parsed = parse(options, AttachOptions)
-        call = self._handle.attach(_convert.encode(key), _convert.token(token), parsed.native())
+        call = self._handle.attach(
+            _convert.encode(key), _convert.token(token), parsed, should_log()
+        )
         return AsyncLock(self, await run(call), parsed)._retain(parsed.on_lost)
 
     async def _acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock:
-        call = self._handle.acquire(keys, options.native())
+        call = self._handle.acquire(keys, options, options.time_left(), should_log())
         handle = await _tracing.acquire_async(run, call, keys, options)
         return AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
-        call = self._handle.try_acquire(keys, options.native())
+        call = self._handle.try_acquire(keys, options, should_log())
         handle = await _tracing.acquire_async(run, call, keys, options)
         return None if handle is None else AsyncLock(self, handle, options)._retain(options.on_lost)
 
@@ -175,17 +178,17 @@ class AsyncClient(BaseClient):
 
     async def inspect(self, key: Key) -> KeyState:
         """Return the key's holder and queue length."""
-        return _convert.key_state(*await run(self._handle.inspect(_convert.encode(key))))
+        return _convert.key_state(await run(self._handle.inspect(_convert.encode(key))))
 
     async def holders(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Holders:
         """Return the key's number of holders and the first `limit` of them (default: 1000)."""
         call = self._handle.holders(_convert.encode(key), _convert.limit(limit))
-        return _convert.holders(*await run(call))
+        return _convert.holders(await run(call))
 
     async def waiters(self, key: Key, *, limit: int = _native.DEFAULT_ROWS) -> Waiters:
         """Return the key's queue length and its first `limit` waiters (default: 1000)."""
         call = self._handle.waiters(_convert.encode(key), _convert.limit(limit))
-        return _convert.waiters(*await run(call))
+        return _convert.waiters(await run(call))
 
     async def locks(
         self,
@@ -195,8 +198,12 @@ class AsyncClient(BaseClient):
         limit: int = _native.DEFAULT_ROWS,
     ) -> LockPage:
         """Return a page of held locks whose keys start with `prefix`. See `Client.locks`."""
-        call = self._handle.locks(*_convert.page_options(prefix, after, limit))
-        return _convert.lock_page(*await run(call))
+        call = self._handle.locks(
+            prefix=_convert.prefix(prefix),
+            after=_convert.cursor(after),
+            limit=_convert.limit(limit),
+        )
+        return _convert.lock_page(await run(call))
 
     async def status(self) -> Status:
         """Return the status of the node that serves this client."""

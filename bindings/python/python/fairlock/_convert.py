@@ -3,6 +3,8 @@
 The Rust client enforces limits such as the key length and the minimum lease.
 """
 
+from __future__ import annotations
+
 import functools
 import inspect
 import math
@@ -10,9 +12,8 @@ import operator
 import os
 import reprlib
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import fields
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ._types import (
     Duration,
@@ -29,6 +30,9 @@ from ._types import (
     Waiters,
     to_text,
 )
+
+if TYPE_CHECKING:  # `_native` imports this module while it is being initialized.
+    from . import _native
 
 # One key, or a lock set.
 Keys = bytes | list[bytes]
@@ -161,17 +165,14 @@ def addresses(value: str | Sequence[str], name: str) -> list[str]:
     return list(value)
 
 
-def page_options(
-    prefix: Key | None, after: str | None, rows: int
-) -> tuple[bytes, bytes | None, int]:
-    return (
-        b"" if prefix is None else encode(prefix, "prefix"),
-        None if after is None else _parse_cursor(after),
-        limit(rows),
-    )
+def prefix(value: Key | None) -> bytes:
+    return b"" if value is None else encode(value, "prefix")
 
 
-def _parse_cursor(after: str) -> bytes | None:
+def cursor(after: str | None) -> bytes | None:
+    """Return the key in the `next` of a `LockPage`, or `None` for the first page."""
+    if after is None:
+        return None
     if not isinstance(after, str):
         raise _type_error("after", "a str", after)
     try:
@@ -196,36 +197,44 @@ def describe(keys: Keys) -> str:
     return ", ".join(repr(decode(key)) for key in (keys if isinstance(keys, list) else [keys]))
 
 
-def held_lock(row: tuple[Any, ...]) -> HeldLock:
-    key, grant, client, *mode, value = row
-    text = None if value is None else to_text(value)
-    return HeldLock(*(to_text(key), *grant, *client, *mode, text))
+def _with_text(record: _native.HeldLock) -> dict[str, Any]:
+    """Return a copy of `record` whose key and value are decoded."""
+    value = None if record["value"] is None else to_text(record["value"])
+    return {**record, "key": to_text(record["key"]), "value": value}
 
 
-def status(row: tuple[Any, ...]) -> Status:
-    return Status(*(*row[:-1], *row[-1]))
+def held_lock(record: _native.HeldLock) -> HeldLock:
+    return HeldLock(**_with_text(record))
 
 
-def key_state(waiters: int, row: tuple[Any, ...] | None) -> KeyState:
-    if row is None:
-        return KeyState(held=False, waiters=waiters)
-    lock = held_lock(row)
-    return KeyState(True, *(getattr(lock, field.name) for field in fields(KeyState)[1:]))
+def status(record: _native.Status) -> Status:
+    return Status(**record)
 
 
-def holders(count: int, rows: list[tuple[Any, ...]]) -> Holders:
-    return Holders(count, [held_lock(row) for row in rows])
+def key_state(record: _native.KeyState) -> KeyState:
+    if record["holder"] is None:
+        return KeyState(held=False, waiters=record["waiters"])
+
+    fields = _with_text(record["holder"])
+    del fields["key"]
+    return KeyState(held=True, **fields)
 
 
-def leader(row: tuple[Any, ...] | None) -> Leader | None:
-    return None if row is None else Leader(to_text(row[0]), *row[1:])
+def holders(record: _native.Holders) -> Holders:
+    return Holders(count=record["count"], first=[held_lock(lock) for lock in record["first"]])
 
 
-def waiters(count: int, rows: list[tuple[Any, ...]]) -> Waiters:
-    return Waiters(count, [Waiter(*row) for row in rows])
+def leader(record: _native.Leader | None) -> Leader | None:
+    if record is None:
+        return None
+    return Leader(value=to_text(record["value"]), token=record["token"], name=record["name"])
 
 
-def lock_page(rows: list[tuple[Any, ...]], next_key: bytes | None) -> LockPage:
+def waiters(record: _native.Waiters) -> Waiters:
+    return Waiters(count=record["count"], first=[Waiter(**waiter) for waiter in record["first"]])
+
+
+def lock_page(record: _native.LockPage) -> LockPage:
     # A key need not be text, but the cursor must survive JSON and URLs.
-    cursor = None if next_key is None else next_key.hex()
-    return LockPage([held_lock(row) for row in rows], cursor)
+    next_cursor = None if record["next"] is None else record["next"].hex()
+    return LockPage(locks=[held_lock(lock) for lock in record["locks"]], next=next_cursor)

@@ -39,7 +39,7 @@ class WaitTimeout(Error, TimeoutError):
     request was not among the first or last 100 waiters.
     """
 
-    _holder: tuple[Any, ...] | None
+    _holder: Any  # A `_native.HeldLock`, which exists only for type checkers, or `None`.
     _defaults = {**Error._defaults, "position": None, "_holder": None}
 
     @property

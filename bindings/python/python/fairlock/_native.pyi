@@ -2,25 +2,119 @@
 
 from collections.abc import Callable
 from types import GenericAlias, TracebackType
-from typing import Any, Generic, TypeAlias, TypeVar, final
+from typing import Any, Generic, Literal, TypedDict, TypeVar, final, type_check_only
 
 from typing_extensions import Self, disjoint_base
 
 from ._convert import Keys
+from ._options import Options
 from ._scope import TaskRef
-from ._types import LockEnd, LostReason
+from ._types import GrantState, LockEnd, LostReason, Mode
 
 _T_co = TypeVar("_T_co", covariant=True)
-_Row: TypeAlias = tuple[Any, ...]
 
 VERSION: str
 DEFAULT_ROWS: int
+
+# The records of `src/records.rs`. At run time they are plain dictionaries.
+
+@type_check_only
+class FenceSql(TypedDict):
+    table: str
+    claim: str
+    check: str
+    reset: str | None
+    mark: str | None
+    verify: str
+
+@type_check_only
+class HeldLock(TypedDict):
+    key: bytes
+    token: int
+    state: GrantState
+    age: float
+    remaining: float
+    waiters: int
+    user: str | None
+    name: str | None
+    address: str
+    mode: Mode
+    limit: int | None
+    weight: int
+    holders: int
+    held_weight: int
+    value: bytes | None
+
+@type_check_only
+class Holders(TypedDict):
+    count: int
+    first: list[HeldLock]
+
+@type_check_only
+class KeyState(TypedDict):
+    waiters: int
+    holder: HeldLock | None
+
+@type_check_only
+class Leader(TypedDict):
+    value: bytes
+    token: int
+    name: str | None
+
+@type_check_only
+class LockPage(TypedDict):
+    locks: list[HeldLock]
+    next: bytes | None
+
+@type_check_only
+class LogRecord(TypedDict):
+    level: int
+    message: str
+    event: str
+    key: bytes | None
+    server: str | None
+    token: int | None
+    duration: float | None
+    outcome: str | None
+
+@type_check_only
+class Status(TypedDict):
+    role: Literal["starting", "standby", "active", "leaving"]
+    node: str
+    active: str | None
+    term: int
+    held: int
+    waiting: int
+    connections: int
+    standbys: list[str]
+    peers: list[str]
+    voters: int | None
+    preemption_suspended: bool
+    problem: str | None
+    cluster_id: str | None
+    version: str
+
+@type_check_only
+class Waiter(TypedDict):
+    position: int
+    waited: float
+    user: str | None
+    name: str | None
+    address: str
+    mode: Mode
+    limit: int | None
+    weight: int
+
+@type_check_only
+class Waiters(TypedDict):
+    count: int
+    first: list[Waiter]
 
 def cork() -> None: ...
 def uncork() -> None: ...
 def fork_generation() -> int: ...
 def notify_log(queue: CompletionQueue, id: int) -> None: ...
-def drain_log() -> list[tuple[int, str, str, bytes | None, str | None, _Row]]: ...
+def drain_log() -> list[LogRecord]: ...
 def panic_for_test(while_blocking: bool) -> None: ...
 
 @final
@@ -54,7 +148,7 @@ class Lock:
     @property
     def lost_reason(self) -> LostReason | None: ...
     def token_for(self, key: bytes) -> int | None: ...
-    def fence_sql(self, dialect: str) -> tuple[str, str, str, str | None, str | None, str]: ...
+    def fence_sql(self, dialect: str) -> FenceSql: ...
     def explain_fence_error(self, dialect: str, message: str) -> str | None: ...
     def renew(self, lease: float | None) -> Call[object]: ...
     def release(self) -> Call[bool]: ...
@@ -69,15 +163,16 @@ def current_task() -> TaskRef: ...
 
 @final
 class ScopeEntry:
-    def __new__(
-        cls,
+    @staticmethod
+    def new(
         lock: object,
         handle: Lock,
+        *,
         raise_on_lost: bool,
         run: Callable[[Call[Any]], Any] | None,
         open: dict[ScopeEntry, TaskRef],
         task: TaskRef,
-    ) -> Self: ...
+    ) -> ScopeEntry: ...
     @property
     def lock(self) -> Any: ...
 
@@ -103,23 +198,25 @@ class Client:
     @property
     def namespace(self) -> bytes: ...
     def connect(self) -> Call[object]: ...
-    def acquire(self, keys: Keys, options: _Row) -> Call[Lock]: ...
-    def try_acquire(self, keys: Keys, options: _Row) -> Call[Lock | None]: ...
-    def campaign(self, key: bytes, options: _Row) -> Call[Lock]: ...
-    def attach(self, key: bytes, token: int, options: _Row) -> Call[Lock]: ...
+    def acquire(
+        self, keys: Keys, options: Options, time_left: float | None, log: bool
+    ) -> Call[Lock]: ...
+    def try_acquire(self, keys: Keys, options: Options, log: bool) -> Call[Lock | None]: ...
+    def campaign(
+        self, key: bytes, options: Options, time_left: float | None, log: bool
+    ) -> Call[Lock]: ...
+    def attach(self, key: bytes, token: int, options: Options, log: bool) -> Call[Lock]: ...
     def locked(self, key: bytes) -> Call[bool]: ...
     def force_release(self, key: bytes) -> Call[bool]: ...
     def release(self, key: bytes, token: int) -> Call[bool]: ...
     def renew(self, key: bytes, token: int, lease: float) -> Call[bool]: ...
-    def inspect(self, key: bytes) -> Call[tuple[int, _Row | None]]: ...
-    def holders(self, key: bytes, limit: int) -> Call[tuple[int, list[_Row]]]: ...
-    def leader(self, key: bytes) -> Call[_Row | None]: ...
-    def leader_changed(self, key: bytes, known: int | None) -> Call[_Row | None]: ...
-    def waiters(self, key: bytes, limit: int) -> Call[tuple[int, list[_Row]]]: ...
-    def locks(
-        self, prefix: bytes, after: bytes | None, limit: int
-    ) -> Call[tuple[list[_Row], bytes | None]]: ...
-    def status(self) -> Call[_Row]: ...
+    def inspect(self, key: bytes) -> Call[KeyState]: ...
+    def holders(self, key: bytes, limit: int) -> Call[Holders]: ...
+    def leader(self, key: bytes) -> Call[Leader | None]: ...
+    def leader_changed(self, key: bytes, known: int | None) -> Call[Leader | None]: ...
+    def waiters(self, key: bytes, limit: int) -> Call[Waiters]: ...
+    def locks(self, *, prefix: bytes, after: bytes | None, limit: int) -> Call[LockPage]: ...
+    def status(self) -> Call[Status]: ...
     def close(self) -> Call[object]: ...
 
 @final

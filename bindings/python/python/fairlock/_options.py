@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
 from . import _convert, _tracing
@@ -26,8 +25,7 @@ else:
     Self = Any
     Unpack = list  # At run time, it only has to accept a subscript.
 
-# Whether to log an acquire that starts now, and its release.
-_logs_locks = partial(logging.getLogger("fairlock").isEnabledFor, logging.DEBUG)
+_logger = logging.getLogger("fairlock")
 
 
 class ClientOptions(TypedDict, total=False):
@@ -148,7 +146,7 @@ def convert(given: Mapping[str, object], accepted: Any) -> dict[str, Any]:
 
 @dataclass(kw_only=True)
 class Options:
-    """The validated options of an acquire or attach."""
+    """The validated options of an acquire or attach. `src/records.rs` reads them by name."""
 
     shared: bool = False
     limit: int | None = None
@@ -167,21 +165,6 @@ class Options:
     reentrant: bool = False
     raise_on_lost: bool = True
 
-    def native(self) -> tuple[Any, ...]:
-        """Return the `OptionTuple` of `src/client.rs` for a call that starts now."""
-        # PyO3 converts tuples of at most 12 items, so the fields are grouped.
-        mode = (self.shared, self.limit, self.weight)
-        durations = (
-            self.lease,
-            self.wait,
-            self.time_left(),
-            self.min_hold,
-            self.max_hold,
-            self.release_after_disconnect,
-        )
-        flags = (self.keep_alive, _tracing.current is not None or _logs_locks())
-        return mode, durations, flags, self.value
-
     def time_left(self) -> float | None:
         """Return the seconds until the deadline, if any. Python's clock may differ from Rust's."""
         if not self.blocking:
@@ -189,6 +172,12 @@ class Options:
         if self.deadline is None or self.deadline == math.inf:
             return None
         return max(0, self.deadline - time.monotonic())
+
+
+def should_log() -> bool:
+    """Return whether to log an acquire that starts now, and its release."""
+    # The instrumentation takes its measurements from the log records.
+    return _tracing.current is not None or _logger.isEnabledFor(logging.DEBUG)
 
 
 def parse(given: Mapping[str, object], accepted: Any, **fixed: Any) -> Options:

@@ -23,8 +23,7 @@ class Statements:
         if not isinstance(lock, BaseLock):
             raise TypeError(f"lock must be a Lock or an AsyncLock, got {type(lock).__name__}")
         self._lock, self._dialect = lock, dialect
-        statements = lock._handle.fence_sql(dialect)
-        _, self._claim, self._check, self._reset, self._mark, self._verify = statements
+        self._sql = lock._handle.fence_sql(dialect)
         self.needs_reset = False
         self._rows = {lock._client.namespace + key for key in lock._handle.keys}
         if any(self._rows & rows for rows in _enclosing.get()):
@@ -42,27 +41,27 @@ class Statements:
             done.add(target)
 
     def claim(self, execute: Execute) -> None:
-        self._run(execute, self._claim)
+        self._run(execute, self._sql["claim"])
 
     @contextmanager
     def checked(self, execute: Execute) -> Iterator[None]:
         """Enclose the application's block, inside a new transaction."""
-        self.needs_reset = self._reset is not None
-        self._run(execute, self._check)
-        if self._mark:
-            self._run(execute, self._mark)
+        self.needs_reset = self._sql["reset"] is not None
+        self._run(execute, self._sql["check"])
+        if self._sql["mark"]:
+            self._run(execute, self._sql["mark"])
         _enclosing.set((*filter(None, _enclosing.get()), self._rows))
         try:
             yield
         finally:
             self._rows.clear()
-        self._run(execute, self._verify)
+        self._run(execute, self._sql["verify"])
 
     def reset(self, execute: Execute) -> None:
         """Call this after the commit or rollback. Idempotent."""
-        if self._reset and self.needs_reset:
+        if self._sql["reset"] and self.needs_reset:
             self.needs_reset = False
-            execute(self._reset)
+            execute(self._sql["reset"])
 
     def ended_early(self) -> Error:
         return Error(self._lock._handle.explain_fence_error(self._dialect, "fairlock_transaction"))

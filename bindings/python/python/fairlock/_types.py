@@ -1,4 +1,4 @@
-"""Type aliases and query results. The field order matches `src/convert.rs`."""
+"""Type aliases and query results. The field names match those in `src/records.rs`."""
 
 import os
 from collections.abc import Callable, Iterable
