@@ -23,6 +23,7 @@ PROFILE = f"--profile={os.environ.get('FAIRLOCK_PROFILE', 'release')}"
 
 
 def cargo(*arguments):
+    """Run Cargo in the workspace, and return its output."""
     if not shutil.which("cargo"):
         sys.exit("cannot build fairlock from source: cargo not found; install Rust")
     return subprocess.check_output(["cargo", *arguments, "--locked"], cwd=WORKSPACE)
@@ -30,13 +31,15 @@ def cargo(*arguments):
 
 @contextmanager
 def bundled_server():
+    """Build the server, and keep it in `DATA` with the guides while the block runs."""
     output = cargo(
         "build", PROFILE, "--package=fairlock-server", "--message-format=json-render-diagnostics"
     )
-    executables = (json.loads(line).get("executable") for line in output.splitlines())
+    messages = (json.loads(line) for line in output.splitlines())
+    executables = (message["executable"] for message in messages if message.get("executable"))
     (DATA / "scripts").mkdir(parents=True, exist_ok=True)
     try:
-        shutil.copy(next(filter(None, executables)), DATA / "scripts")
+        shutil.copy(next(executables), DATA / "scripts")
         shutil.copytree(WORKSPACE / "docs", DATA / "platlib/fairlock/docs", dirs_exist_ok=True)
         yield
     finally:
@@ -44,6 +47,7 @@ def bundled_server():
 
 
 def with_profile(settings):
+    """Return the frontend's `config_settings`, with the profile added to maturin's arguments."""
     arguments = [PROFILE, *maturin.get_maturin_pep517_args(settings)]
     return {**(settings or {}), "maturin.build-args": arguments}
 
@@ -60,11 +64,15 @@ def build_editable(wheel_directory, config_settings=None, metadata_directory=Non
 
 def workspace_sources():
     """Yield the sources of all members, because Cargo.lock is valid only with all of them."""
-    yield from (WORKSPACE / "Cargo.toml", WORKSPACE / "Cargo.lock")
+    yield WORKSPACE / "Cargo.toml"
+    yield WORKSPACE / "Cargo.lock"
     yield from filter(Path.is_file, WORKSPACE.glob("docs/**/*"))
-    for crate in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]:
+
+    metadata = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))
+    for crate in metadata["packages"]:
         directory = Path(crate["manifest_path"]).parent
-        yield from (Path(target["src_path"]) for target in crate["targets"])
+        for target in crate["targets"]:
+            yield Path(target["src_path"])
         for pattern in ("Cargo.toml", "README.md", "src/**/*"):
             yield from filter(Path.is_file, directory.glob(pattern))
 

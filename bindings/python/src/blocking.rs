@@ -33,5 +33,6 @@ fn check_interrupts(py: Python<'_>) -> PyResult<()> {
     py.check_signals()?;
     // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
     let errors = globals().errors.bind(py);
-    errors.call_method0("check_interrupts").map(drop)
+    errors.call_method0("check_interrupts")?;
+    Ok(())
 }

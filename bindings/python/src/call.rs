@@ -16,7 +16,14 @@ pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 #[pyclass(frozen, generic, module = "fairlock._native")]
 pub(crate) struct Call {
     operation: Mutex<Option<Box<dyn ErasedCall>>>,
-    submitted: OnceLock<(Weak<Queue>, u64)>,
+    submission: OnceLock<Submission>,
+}
+
+/// Identifies a submitted call, so that it can be cancelled.
+struct Submission {
+    /// Weak, so that a call does not keep the queue of a closed event loop alive.
+    queue: Weak<Queue>,
+    id: u64,
 }
 
 impl Call {
@@ -36,13 +43,18 @@ impl Call {
     ) -> Self {
         Self {
             operation: Mutex::new(Some(Box::new(Mapped { call, map, recover }))),
-            submitted: OnceLock::new(),
+            submission: OnceLock::new(),
         }
     }
 
+    /// Returns the operation, unless the call has been started.
+    fn try_take(&self) -> Option<Box<dyn ErasedCall>> {
+        self.operation.lock().ok()?.take()
+    }
+
     fn take(&self, py: Python<'_>) -> PyResult<Box<dyn ErasedCall>> {
-        let operation = self.operation.lock().ok().and_then(|mut slot| slot.take());
-        operation.ok_or_else(|| error::internal(py, "call was started twice"))
+        self.try_take()
+            .ok_or_else(|| error::internal(py, "call was started twice"))
     }
 }
 
@@ -63,25 +75,30 @@ impl Call {
     /// Starts the call. `queue` receives exactly one result for `id`, even after `cancel`.
     fn submit(&self, py: Python<'_>, queue: &CompletionQueue, id: u64) -> PyResult<()> {
         let operation = self.take(py)?;
-        let _ = self.submitted.set((Arc::downgrade(&queue.0), id));
+        // This cannot fail, because `take` succeeds only once.
+        let _ = self.submission.set(Submission {
+            queue: Arc::downgrade(&queue.0),
+            id,
+        });
         error::catch_panic(py, || operation.submit(&queue.0, id))
     }
 
     /// Starts the call, unless it has been started, and discards its result.
     pub(crate) fn spawn(&self) {
-        let operation = self.operation.lock().ok().and_then(|mut slot| slot.take());
-        if let Some(operation) = operation {
+        if let Some(operation) = self.try_take() {
             operation.spawn();
         }
     }
 
     /// Cancels a submitted call and discards its result. A release continues in the background.
     fn cancel(&self, py: Python<'_>) -> PyResult<()> {
-        let Some((queue, id)) = self.submitted.get() else {
+        let Some(submission) = self.submission.get() else {
             return Ok(());
         };
         error::catch_panic(py, || {
-            queue.upgrade().iter().for_each(|queue| queue.cancel(*id))
+            if let Some(queue) = submission.queue.upgrade() {
+                queue.cancel(submission.id);
+            }
         })
     }
 }
@@ -114,15 +131,12 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         // An interval that divides the timeout, so that the last one ends on time.
         let intervals = timeout.div_duration_f64(SIGNAL_INTERVAL).ceil().max(1.0);
         let interval = timeout.div_f64(intervals);
-        match call.block_interruptible(interval, || should_continue() && start.elapsed() < timeout)
-        {
+        let keep_waiting = || should_continue() && start.elapsed() < timeout;
+
+        match call.block_interruptible(interval, keep_waiting) {
             Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => DeferredResult::none(),
             result => DeferredResult::new(result.or_else(recover).map(map)),
         }
-    }
-
-    fn spawn(self: Box<Self>) {
-        self.call.submit_inline(drop);
     }
 
     fn submit(self: Box<Self>, queue: &Arc<Queue>, id: u64) {
@@ -130,5 +144,9 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         queue.submit(id, call, move |result| {
             DeferredResult::new(result.or_else(recover).map(map))
         });
+    }
+
+    fn spawn(self: Box<Self>) {
+        self.call.submit_inline(drop);
     }
 }

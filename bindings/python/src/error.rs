@@ -13,29 +13,39 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
         Some(invalid) => invalid.message(invalid.option, invalid.value.as_secs_f64()),
         None => error.to_string(),
     };
-    let (class, attribute) = match error.kind() {
+    let class = match error.kind() {
         ErrorKind::InvalidArgument => return PyValueError::new_err(message),
-        ErrorKind::WaitTimeout => ("WaitTimeout", None),
-        ErrorKind::ConnectionFailed => ("ConnectionFailed", None),
-        ErrorKind::Refused { .. } => ("Refused", Some(("code", error.code().unwrap_or_default()))),
-        ErrorKind::LockLost { reason } => ("LockLost", Some(("reason", reason.as_str()))),
-        ErrorKind::ReleaseUnconfirmed => ("ReleaseUnconfirmed", None),
-        ErrorKind::StaleToken => ("StaleToken", None),
-        ErrorKind::Closed => ("ClientClosed", None),
-        ErrorKind::Forked => ("ForkedClient", None),
+        ErrorKind::WaitTimeout => "WaitTimeout",
+        ErrorKind::ConnectionFailed => "ConnectionFailed",
+        ErrorKind::Refused { .. } => "Refused",
+        ErrorKind::LockLost { .. } => "LockLost",
+        ErrorKind::ReleaseUnconfirmed => "ReleaseUnconfirmed",
+        ErrorKind::StaleToken => "StaleToken",
+        ErrorKind::Closed => "ClientClosed",
+        ErrorKind::Forked => "ForkedClient",
         // Includes `Cancelled`, whose caller sees `CancelledError` or `KeyboardInterrupt` instead.
-        _ => ("Error", None),
+        _ => "Error",
     };
     new_exception(py, class, &message, |exception| {
-        exception.setattr("is_retryable", error.is_retryable())?;
-        exception.setattr("key", error.key())?;
-        exception.setattr("key_bytes", error.key_bytes())?;
-        if *error.kind() == ErrorKind::WaitTimeout {
-            exception.setattr("_holder", error.holder().cloned().map(HeldLock::from))?;
-            exception.setattr("position", error.position())?;
-        }
-        attribute.map_or(Ok(()), |(name, value)| exception.setattr(name, value))
+        set_attributes(exception, error)
     })
+}
+
+/// Copies the fields of `error` to the attributes that the exception's class declares.
+fn set_attributes(exception: &Bound<'_, PyAny>, error: &fairlock::Error) -> PyResult<()> {
+    exception.setattr("is_retryable", error.is_retryable())?;
+    exception.setattr("key", error.key())?;
+    exception.setattr("key_bytes", error.key_bytes())?;
+
+    match error.kind() {
+        ErrorKind::WaitTimeout => {
+            exception.setattr("_holder", error.holder().cloned().map(HeldLock::from))?;
+            exception.setattr("position", error.position())
+        }
+        ErrorKind::Refused { .. } => exception.setattr("code", error.code().unwrap_or_default()),
+        ErrorKind::LockLost { reason } => exception.setattr("reason", reason.as_str()),
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn from_server(py: Python<'_>, error: &ServerError) -> PyErr {

@@ -45,13 +45,17 @@ pub(crate) fn push(record: &LogRecord) {
 /// Completes `id` once a record is buffered, or when the next call replaces this listener.
 #[pyfunction]
 pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
-    let mut listener = Some(queue.0.register(id));
+    let listener = queue.0.register(id);
+
     let mut pending = pending();
-    if pending.buffer.is_empty() {
-        mem::swap(&mut pending.listener, &mut listener);
-    }
+    let ready = if pending.buffer.is_empty() {
+        pending.listener.replace(listener)
+    } else {
+        Some(listener)
+    };
     drop(pending);
-    notify(listener);
+
+    notify(ready);
 }
 
 /// Removes all records.

@@ -32,6 +32,11 @@ impl DeferredResult {
     pub(crate) fn convert(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         self.0(py)
     }
+
+    fn into_value_or_exception(self, py: Python<'_>) -> Py<PyAny> {
+        self.convert(py)
+            .unwrap_or_else(|error| error.into_value(py).into_any())
+    }
 }
 
 impl From<fairlock::Error> for DeferredResult {
@@ -53,8 +58,10 @@ impl CompletionQueue {
     #[staticmethod]
     fn open() -> io::Result<(Self, RawSocket)> {
         let (wakeup_tx, wakeup_rx) = wakeup::socket_pair()?;
-        // This fails only if the reader is closed or already has unread bytes.
-        let queue = Queue::new(move || drop((&wakeup_tx).write(&[0])));
+        let queue = Queue::new(move || {
+            // This fails only if the reader is closed or already has unread bytes.
+            let _ = (&wakeup_tx).write(&[0]);
+        });
         Ok((Self(queue), wakeup_rx))
     }
 
@@ -67,14 +74,14 @@ impl CompletionQueue {
     /// Removes all results and returns them as `(id, value or exception)`, with `None` for a
     /// cancelled call. Read the socket first, or a wake-up can be lost.
     fn drain(&self, py: Python<'_>) -> Vec<(u64, Py<PyAny>)> {
-        let convert = |(id, result): (u64, Option<DeferredResult>)| {
-            let value = result.unwrap_or_else(DeferredResult::none).convert(py);
-            (
-                id,
-                value.unwrap_or_else(|error| error.into_value(py).into_any()),
-            )
-        };
-        self.0.drain().into_iter().map(convert).collect()
+        self.0
+            .drain()
+            .into_iter()
+            .map(|(id, result)| {
+                let result = result.unwrap_or_else(DeferredResult::none);
+                (id, result.into_value_or_exception(py))
+            })
+            .collect()
     }
 }
 

@@ -46,8 +46,11 @@ impl Server {
 
     #[staticmethod]
     fn setting_names() -> Vec<&'static str> {
-        let public = SETTINGS.iter().filter(|setting| !setting.hidden);
-        public.map(|setting| setting.name).collect()
+        SETTINGS
+            .iter()
+            .filter(|setting| !setting.hidden)
+            .map(|setting| setting.name)
+            .collect()
     }
 
     #[staticmethod]
@@ -57,14 +60,18 @@ impl Server {
 
     fn stop(&self, py: Python<'_>) -> PyResult<()> {
         let server = self.take();
-        without_gil(py, || {
-            server.map_or(Ok(()), fairlock::Server::stop_blocking)
+        without_gil(py, || match server {
+            Some(server) => server.stop_blocking(),
+            None => Ok(()),
         })
     }
 
     fn kill(&self, py: Python<'_>) -> PyResult<()> {
         let server = self.take();
-        without_gil(py, || server.map_or(Ok(()), fairlock::Server::kill))
+        without_gil(py, || match server {
+            Some(server) => server.kill(),
+            None => Ok(()),
+        })
     }
 }
 

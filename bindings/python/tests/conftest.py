@@ -93,6 +93,7 @@ def run(
 def start(
     source: str, address: str = "", *arguments: str, strict: bool = True
 ) -> "subprocess.Popen[str]":
+    """Like `run`, but return the running process. It is killed when the test ends."""
     flags = ["-X", "dev", "-W", "error"] if strict else ["-X", "faulthandler"]
     source = textwrap.dedent(source)
     if strict and "asyncio" in source:
@@ -115,7 +116,9 @@ def kill(process: "subprocess.Popen[str]") -> str:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     assert process.stdout is not None and process.stderr is not None
-    return "" if process.stdout.closed or process.stderr.closed else "".join(process.communicate())
+    if process.stdout.closed or process.stderr.closed:
+        return ""
+    return "".join(process.communicate())
 
 
 def expect_line(process: "subprocess.Popen[str]", line: str) -> None:
@@ -198,8 +201,9 @@ def fake_server() -> Iterator[Callable[[Callable[[list[str]], str | None]], Fake
     servers: list[FakeServer] = []
 
     def make(respond: Callable[[list[str]], str | None]) -> FakeServer:
-        servers.append(FakeServer(respond))
-        return servers[-1]
+        server = FakeServer(respond)
+        servers.append(server)
+        return server
 
     yield make
     for server in servers:

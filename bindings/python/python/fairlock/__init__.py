@@ -55,7 +55,7 @@ from ._types import (
 )
 
 _first_import.update(
-    item for item in list(sys.modules.items()) if item[0].split(".")[0] == __name__
+    (name, module) for name, module in list(sys.modules.items()) if name.split(".")[0] == __name__
 )
 
 if TYPE_CHECKING:
@@ -110,6 +110,7 @@ if not TYPE_CHECKING:  # Type checkers would otherwise accept any name.
         if name in ("AsyncClient", "AsyncElection", "AsyncLock", "AsyncLockScope"):
             from . import _asyncio
 
-            globals()[name] = value = getattr(_asyncio, name)
+            value = getattr(_asyncio, name)
+            globals()[name] = value
             return value
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

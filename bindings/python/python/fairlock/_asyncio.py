@@ -71,9 +71,8 @@ class AsyncElection(BaseElection):
         while True:
             yield leader
             known = None if leader is None else leader.token
-            leader = _convert.leader(
-                await run(self._client._handle.leader_changed(self._key, known))
-            )
+            call = self._client._handle.leader_changed(self._key, known)
+            leader = _convert.leader(await run(call))
 
 
 class AsyncClient(BaseClient):
@@ -155,7 +154,9 @@ class AsyncClient(BaseClient):
     async def _try_acquire(self, keys: _convert.Keys, options: Options) -> AsyncLock | None:
         call = self._handle.try_acquire(keys, options, should_log())
         handle = await _tracing.acquire_async(run, call, keys, options)
-        return None if handle is None else AsyncLock(self, handle, options)._retain(options.on_lost)
+        if handle is None:
+            return None
+        return AsyncLock(self, handle, options)._retain(options.on_lost)
 
     async def locked(self, key: Key) -> bool:
         """Return whether any client holds the key. The answer can be outdated when it arrives."""

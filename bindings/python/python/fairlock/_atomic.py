@@ -13,8 +13,11 @@ _warned: set[tuple[str, int]] = set()
 
 def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     """Call this where a lock is released, or where the block that will release it begins."""
-    # Django loads this module with its first connection. A permit protects no data.
-    if "django.db.backends.base.base" not in sys.modules or lock._limit or not _in_atomic_block():
+    # Django loads this module with its first connection.
+    if "django.db.backends.base.base" not in sys.modules:
+        return
+    # A permit protects no data.
+    if lock._limit or not _in_atomic_block():
         return
     module, file, line = find_place(decorated)
     # Python's own filter would repeat the warning for every key.

@@ -37,6 +37,12 @@ if TYPE_CHECKING:  # `_native` imports this module while it is being initialized
 # One key, or a lock set.
 Keys = bytes | list[bytes]
 
+_MAX_SECONDS = 2.0**63  # Exclusive.
+_NANOSECOND = 1e-9
+_MAX_TOKEN = 2**63 - 1
+_MAX_ROWS = 100_000
+_MAX_PERMITS = 2**32 - 1
+
 
 def _type_error(name: str, expected: str, value: object) -> TypeError:
     # Addresses can be URLs that contain a secret.
@@ -59,6 +65,7 @@ def key_set(keys: Iterable[Key]) -> list[bytes]:
 
 
 def scope_keys(keys: Any, convert: Callable[[Any], Keys]) -> Keys | Callable[..., Keys]:
+    """Convert `keys`, or if it is a decorator's function, wrap it to convert its results."""
     if callable(keys):
         # Unlike a closure, this can be pickled.
         return functools.partial(_call_for_keys, keys, convert)
@@ -82,12 +89,15 @@ def seconds(value: Duration, name: str) -> float:
         number = float(value)
     except OverflowError:
         raise ValueError(f"{name} is out of range") from None
-    if not 0 <= number < 2.0**63:
-        problem = "must not be negative" if number < 0 else "is out of range"
-        hint = "; use deadline= for a computed wait" if name == "wait" and number < 0 else ""
-        raise ValueError(f"{name} {problem}, got {value}{hint}")
+
+    if number < 0:
+        hint = "; use deadline= for a computed wait" if name == "wait" else ""
+        raise ValueError(f"{name} must not be negative, got {value}{hint}")
+    if math.isnan(number) or number >= _MAX_SECONDS:
+        raise ValueError(f"{name} is out of range, got {value}")
+
     # A tiny wait must not be rounded to zero, which means no limit.
-    return 1e-9 if 0 < number < 1e-9 else number
+    return _NANOSECOND if 0 < number < _NANOSECOND else number
 
 
 def optional_seconds(value: Duration | None, name: str) -> float | None:
@@ -95,6 +105,7 @@ def optional_seconds(value: Duration | None, name: str) -> float | None:
 
 
 def time_limit(value: Duration | None, name: str) -> float | None:
+    """Like `optional_seconds`, but infinity also means no limit."""
     return None if value is None or value == math.inf else seconds(value, name)
 
 
@@ -107,7 +118,7 @@ def wait(value: Duration, name: str) -> float:
 def deadline(value: float, name: str) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise _type_error(name, "a time.monotonic() value", value)
-    if not (-math.inf <= value < 2.0**63 or value == math.inf):
+    if not (-math.inf <= value < _MAX_SECONDS or value == math.inf):
         raise ValueError(f"{name} is out of range, got {value}")
     return value
 
@@ -143,15 +154,15 @@ def _positive_int(value: int, name: str, maximum: int) -> int:
 
 
 def token(value: int) -> int:
-    return _positive_int(value, "token", 2**63 - 1)
+    return _positive_int(value, "token", _MAX_TOKEN)
 
 
 def limit(value: int) -> int:
-    return _positive_int(value, "limit", 100_000)
+    return _positive_int(value, "limit", _MAX_ROWS)
 
 
 def permits(value: int, name: str = "limit") -> int:
-    return _positive_int(value, name, 2**32 - 1)
+    return _positive_int(value, name, _MAX_PERMITS)
 
 
 def addresses(value: str | Sequence[str], name: str) -> list[str]:
@@ -194,7 +205,9 @@ def decode(data: bytes) -> str:
 
 
 def describe(keys: Keys) -> str:
-    return ", ".join(repr(decode(key)) for key in (keys if isinstance(keys, list) else [keys]))
+    """Return the quoted keys, for a message."""
+    key_list = keys if isinstance(keys, list) else [keys]
+    return ", ".join(repr(decode(key)) for key in key_list)
 
 
 def _with_text(record: _native.HeldLock) -> dict[str, Any]:

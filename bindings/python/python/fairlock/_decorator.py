@@ -21,19 +21,22 @@ class Decorator(BaseLockScope):
         """Decorate a regular or `async` function, so that each call holds the lock."""
         if not callable(function):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if _is_generator_function(function):
             raise TypeError(f"cannot decorate generator {function!r}; {_REMEDY}")
         inner = inspect.unwrap(function)
-        wraps_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
+        wraps_generator = _is_generator_function(inner)
 
         def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
             return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
         def checked(result: Any, awaitable: Any) -> Any:
-            # A wrapper may consume its generator or turn it into a context manager.
-            if isinstance(result, (Generator, AsyncGenerator, awaitable)) or (
-                wraps_generator and any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
-            ):
+            """Return `result`, unless it would do its work after the release."""
+            is_lazy = isinstance(result, (Generator, AsyncGenerator, awaitable))
+            if wraps_generator and not is_lazy:
+                # A wrapper may consume its generator or turn it into a context manager.
+                is_lazy = any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
+
+            if is_lazy:
                 _cancel(result)
                 raise TypeError(
                     f"{function!r} returned {result!r}, which would run without the lock; {_REMEDY}"
@@ -61,6 +64,10 @@ class Decorator(BaseLockScope):
                 return checked(function(*args, **kwargs), Awaitable)
 
         return cast(F, wrapper)
+
+
+def _is_generator_function(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
 
 
 def _cancel(result: object) -> None:

@@ -20,6 +20,8 @@ from ._dispatcher import Dispatcher
 
 T = TypeVar("T")
 
+_GEVENT_READ = 1  # The event mask of a watcher that waits for a readable socket.
+
 
 class HubDispatcher(Dispatcher, ABC):
     """Dispatches results on one hub."""
@@ -36,7 +38,8 @@ class HubDispatcher(Dispatcher, ABC):
     def for_hub(cls, hub: Any) -> HubDispatcher:
         dispatcher: HubDispatcher | None = getattr(hub, "_fairlock_dispatcher", None)
         if dispatcher is None or dispatcher.queue.inherited:
-            dispatcher = hub._fairlock_dispatcher = cls()
+            dispatcher = cls()
+            hub._fairlock_dispatcher = dispatcher
         return dispatcher
 
     @abstractmethod
@@ -71,7 +74,7 @@ class _Gevent(HubDispatcher):
     def _watch(self) -> None:
         loop = modules["gevent"].get_hub().loop
         # An unreferenced watcher does not keep `gevent.wait()` from returning.
-        watcher = loop.io(self.wakeup_rx.fileno(), 1, ref=False)  # 1 selects reading.
+        watcher = loop.io(self.wakeup_rx.fileno(), _GEVENT_READ, ref=False)
 
         def on_readable() -> None:
             if not self._on_readable():
@@ -116,10 +119,14 @@ def _lookup(module: str, name: str) -> Any:
 
 def current_greenlet() -> Any:
     """Return the running greenlet, or `None` in the main greenlet of a thread."""
-    if "greenlet" in modules and (getcurrent := _lookup("greenlet", "getcurrent")):
-        if (current := getcurrent()).parent is not None:
-            return current
-    return None
+    if "greenlet" not in modules:
+        return None
+    getcurrent = _lookup("greenlet", "getcurrent")
+    if not getcurrent:
+        return None
+
+    current = getcurrent()
+    return None if current.parent is None else current
 
 
 def current_dispatcher() -> HubDispatcher | None:
@@ -128,9 +135,12 @@ def current_dispatcher() -> HubDispatcher | None:
         return None
     # The public `get_hub()` functions would create a hub.
     get_hub = _lookup("gevent._hub_local", "get_hub_if_exists")
-    if get_hub and (hub := get_hub()) is not None:
+    hub = get_hub() if get_hub else None
+    if hub is not None:
         return None if current_greenlet() is hub else _Gevent.for_hub(hub)
-    if (hub := getattr(_lookup("eventlet.hubs", "_threadlocal"), "hub", None)) is not None:
+
+    hub = getattr(_lookup("eventlet.hubs", "_threadlocal"), "hub", None)
+    if hub is not None:
         return None if current_greenlet() is hub.greenlet else _Eventlet.for_hub(hub)
     return None
 
@@ -147,9 +157,13 @@ def patched_dispatcher() -> Callable[[], Dispatcher] | None:
     """If `threading` is monkey-patched, return a function that returns the hub's dispatcher."""
     if "greenlet" not in modules:
         return None
-    if (patched := _lookup("gevent.monkey", "is_module_patched")) and patched("threading"):
+
+    is_patched = _lookup("gevent.monkey", "is_module_patched")
+    if is_patched and is_patched("threading"):
         return _gevent_dispatcher
-    if (patched := _lookup("eventlet.patcher", "is_monkey_patched")) and patched("thread"):
+
+    is_patched = _lookup("eventlet.patcher", "is_monkey_patched")
+    if is_patched and is_patched("thread"):
         return _eventlet_dispatcher
     return None
 
@@ -159,22 +173,26 @@ def run(call: _native.Call[T], timeout: float | None = None) -> T:
 
     `timeout` is for calls whose result can be `None`, which is returned when it elapses.
     """
-    if "greenlet" not in modules or (dispatcher := current_dispatcher()) is None:
+    # The check saves a function call in programs without greenlets.
+    dispatcher = current_dispatcher() if "greenlet" in modules else None
+    if dispatcher is None:
         return call.block(timeout)
     future, completion_id = dispatcher.new_future()
     try:
         call.submit(dispatcher.queue, completion_id)
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         while not future.ready():
-            if (remaining := deadline - time.monotonic()) <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 call.cancel()
                 return cast(T, None)
             future.wait(dispatcher.wait_timeout if timeout is None else remaining)
         result: T | BaseException = future.wait()
     except BaseException:
         call.cancel()
-        if future.ready() and isinstance(lock := future.wait(), _native.Lock):
-            lock.discard()
+        received = future.wait() if future.ready() else None
+        if isinstance(received, _native.Lock):
+            received.discard()
         else:
             # The traceback keeps the future alive, so a late grant must not be stored in it.
             dispatcher.ignore(completion_id)

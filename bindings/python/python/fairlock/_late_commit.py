@@ -27,9 +27,15 @@ _warned: set[_Place] = set()
 
 def watch(lock: BaseLock, decorated: object) -> None:
     """Call this where a block begins, if `is_enabled`."""
-    # Permits and shared locks protect no update. A reentered lock ends with its outermost block.
-    if not (lock._limit or lock._shared or lock in _blocks):
-        _blocks[lock] = _Block(find_place(decorated)[1:])
+    # Permits and shared locks protect no update.
+    if lock._limit or lock._shared:
+        return
+    # A reentered lock ends with its outermost block.
+    if lock in _blocks:
+        return
+
+    _module, file, line = find_place(decorated)
+    _blocks[lock] = _Block(place=(file, line))
 
 
 class Transaction:
@@ -42,15 +48,19 @@ class Transaction:
         self._locks: dict[_Place, BaseLock] = {}
 
     def record_statement(self, writes: bool) -> None:
+        """Remember the locks of the blocks that enclose a statement."""
         self._has_written |= writes
         for entry in _enclosing.get():
-            if (lock := entry.lock) is None or (block := _blocks.get(lock)) is None:
+            lock = entry.lock
+            block = None if lock is None else _blocks.get(lock)
+            if block is None:
                 continue
             # After a commit, merely reading an expired attribute begins another transaction.
             if lock.held and (writes or not block.has_committed):
                 self._locks.setdefault(block.place, lock)
 
     def check_commit(self) -> None:
+        """Warn about each remembered lock that was released before this commit."""
         if not self._has_written:
             return
         for place, lock in self._locks.items():

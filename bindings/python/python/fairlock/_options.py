@@ -184,6 +184,6 @@ def parse(given: Mapping[str, object], accepted: Any, **fixed: Any) -> Options:
     """Validate a method's keyword arguments. `fixed` has those that the method itself sets."""
     options = Options(**convert(given, accepted), **fixed)
     # The Rust client checks the other combinations, but has no `blocking` option.
-    if not options.blocking and (options.wait, options.deadline) != (None, None):
+    if not options.blocking and (options.wait is not None or options.deadline is not None):
         raise ValueError("blocking=False cannot be combined with wait or deadline")
     return options

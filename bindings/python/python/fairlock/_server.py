@@ -45,10 +45,10 @@ class Server:
         settings["node"] = None if node is None else _convert.text(node, "node")
         if peers is not None:
             settings["peers"] = ",".join(_convert.addresses(peers, "peers"))
-        self._handle = _native.Server(
-            None if data_dir is None else _convert.path(data_dir, "data_dir"),
-            [(name, _format(value)) for name, value in settings.items() if value is not None],
-        )
+
+        directory = None if data_dir is None else _convert.path(data_dir, "data_dir")
+        pairs = [(name, _format(value)) for name, value in settings.items() if value is not None]
+        self._handle = _native.Server(directory, pairs)
 
     @staticmethod
     def free_address() -> str:
@@ -83,12 +83,14 @@ class Server:
 
 def _check_name(name: str) -> None:
     known = _native.Server.setting_names()
-    if name not in known:
-        import difflib
+    if name in known:
+        return
 
-        matches = difflib.get_close_matches(name, known, n=1)
-        hint = f"; did you mean {matches[0]!r}?" if matches else ""
-        raise TypeError(f"unknown server setting {name!r}{hint}")
+    import difflib  # Only this error needs it.
+
+    matches = difflib.get_close_matches(name, known, n=1)
+    hint = f"; did you mean {matches[0]!r}?" if matches else ""
+    raise TypeError(f"unknown server setting {name!r}{hint}")
 
 
 def _format(value: object) -> str:

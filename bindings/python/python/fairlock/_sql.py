@@ -22,7 +22,8 @@ class Statements:
     def __init__(self, lock: BaseLock, dialect: str) -> None:
         if not isinstance(lock, BaseLock):
             raise TypeError(f"lock must be a Lock or an AsyncLock, got {type(lock).__name__}")
-        self._lock, self._dialect = lock, dialect
+        self._lock = lock
+        self._dialect = dialect
         self._sql = lock._handle.fence_sql(dialect)
         self.needs_reset = False
         self._rows = {lock._client.namespace + key for key in lock._handle.keys}
@@ -50,7 +51,9 @@ class Statements:
         self._run(execute, self._sql["check"])
         if self._sql["mark"]:
             self._run(execute, self._sql["mark"])
-        _enclosing.set((*filter(None, _enclosing.get()), self._rows))
+
+        still_open = [rows for rows in _enclosing.get() if rows]
+        _enclosing.set((*still_open, self._rows))
         try:
             yield
         finally:
@@ -64,9 +67,12 @@ class Statements:
             execute(self._sql["reset"])
 
     def ended_early(self) -> Error:
-        return Error(self._lock._handle.explain_fence_error(self._dialect, "fairlock_transaction"))
+        """Return the error for a block that has committed or rolled back by itself."""
+        message = self._lock._handle.explain_fence_error(self._dialect, "fairlock_transaction")
+        return Error(message)
 
     def _run(self, execute: Execute, statement: str) -> None:
+        """Execute `statement`, and translate the database errors that the fence causes."""
         try:
             execute(statement)
         except Exception as error:

@@ -14,12 +14,17 @@ L = TypeVar("L", bound="Lock | None")
 
 
 class Span(Protocol):
+    """The span of one acquire."""
+
     def end(self, result: Lock | BaseException | None) -> None:
         """End the span, unless it has ended."""
 
 
 class Instrumentation(Protocol):
-    """A span's exceptions reach the caller, because a signal handler may have raised them."""
+    """Traces and measures acquires.
+
+    A span's exceptions reach the caller, because a signal handler may have raised them.
+    """
 
     def start_span(self, keys: Keys, options: Options) -> Span: ...
 
@@ -32,8 +37,10 @@ current: Instrumentation | None = None
 
 def acquire(run: Callable[[Call[L]], L], call: Call[L], keys: Keys, options: Options) -> L:
     """Return `run(call)`, where `call` acquires `keys`."""
-    if (instrumentation := current) is None or options.is_campaign:
+    instrumentation = current
+    if instrumentation is None or options.is_campaign:
         return run(call)
+
     span = instrumentation.start_span(keys, options)
     handle = None
     try:
@@ -49,7 +56,8 @@ def acquire_async(
     run: Callable[[Call[L]], Awaitable[L]], call: Call[L], keys: Keys, options: Options
 ) -> Awaitable[L]:
     """Like `acquire`. This is not a coroutine, so that an untraced call does not pay for one."""
-    if (instrumentation := current) is None or options.is_campaign:
+    instrumentation = current
+    if instrumentation is None or options.is_campaign:
         return run(call)
     return _trace_async(instrumentation, run, call, keys, options)
 

@@ -29,6 +29,7 @@ class _LossyText(str):
 
 
 def to_text(data: bytes) -> str:
+    """Decode `data` so that `_to_bytes` restores it, even if it is not valid UTF-8."""
     try:
         return data.decode()
     except UnicodeDecodeError:

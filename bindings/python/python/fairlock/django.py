@@ -54,7 +54,8 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
     connection = db.connections[alias]
     statements = _sql.Statements(lock, connection.vendor)
     is_manual = not connection.in_atomic_block and not connection.get_autocommit()
-    if is_manual or any(not block._from_testcase for block in connection.atomic_blocks):
+    is_atomic = any(not block._from_testcase for block in connection.atomic_blocks)
+    if is_manual or is_atomic:
         raise _sql.open_transaction_error(_REMEDY)
 
     def execute(statement: str) -> None:

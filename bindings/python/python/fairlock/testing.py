@@ -18,6 +18,8 @@ from ._server import Server
 
 __all__ = ["Cluster"]
 
+_POLL_INTERVAL = 0.005
+
 
 class Cluster:
     """Starts a cluster on loopback addresses and waits until its standbys are in sync.
@@ -61,28 +63,28 @@ class Cluster:
 
     def active(self, timeout: float = 20) -> str:
         """Return the active node's address. Raise `TimeoutError` after `timeout` seconds."""
-        return self._wait(0, timeout)
+        return self._wait(standbys=0, timeout=timeout)
 
     def settle(self, timeout: float = 20) -> str:
         """Like `active`, but also wait until all running standbys are in sync."""
-        return self._wait(len(self._nodes) - 1, timeout)
+        return self._wait(standbys=len(self._nodes) - 1, timeout=timeout)
 
     def close(self) -> None:
         """Kill all nodes."""
         while self._nodes:
-            self._nodes.popitem()[1].kill()
+            _address, node = self._nodes.popitem()
+            node.kill()
 
     def _client(self, address: str) -> Client:
         """Return a client that takes only a missing login or CA from `FAIRLOCK_*` variables."""
         setting = self._settings.get
         tls = setting("tls_cert") is not None
-        fallback = None if setting("users_file") else "unused"
         return Client(
             address,
             follow_redirects="listed",
             retry_for=0,
             namespace="",
-            secret=None if setting("secret_file") else setting("secret") or fallback,
+            secret=self._secret(),
             secret_file=setting("secret_file"),
             tls=tls,
             ca_file=setting("tls_ca") or setting("tls_client_ca"),
@@ -91,7 +93,17 @@ class Cluster:
             server_name=address.rpartition(":")[0] if tls else None,
         )
 
+    def _secret(self) -> Any:
+        """Return the `secret` option for a client of this cluster."""
+        if self._settings.get("secret_file"):
+            return None
+        if secret := self._settings.get("secret"):
+            return secret
+        # `None` selects the login in the environment, which only a `users_file` needs.
+        return None if self._settings.get("users_file") else "unused"
+
     def _wait(self, standbys: int, timeout: float) -> str:
+        """Return the address of an active node once it has at least `standbys` standbys."""
         deadline = time.monotonic() + timeout
         while time.monotonic() < deadline:
             for address in self._nodes:
@@ -102,7 +114,7 @@ class Cluster:
                     continue
                 if status.role == "active" and len(status.standbys) >= standbys:
                     return address
-            time.sleep(0.005)
+            time.sleep(_POLL_INTERVAL)
         raise TimeoutError(f"no active node with {standbys} standbys after {timeout}s")
 
     def __enter__(self) -> Self:
