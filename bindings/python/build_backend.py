@@ -37,6 +37,7 @@ def bundled_server():
     )
     messages = (json.loads(line) for line in output.splitlines())
     executables = (message["executable"] for message in messages if message.get("executable"))
+
     (DATA / "scripts").mkdir(parents=True, exist_ok=True)
     try:
         shutil.copy(next(executables), DATA / "scripts")
@@ -83,10 +84,12 @@ def build_sdist(sdist_directory, config_settings=None):
         name = maturin.build_sdist(stage, config_settings)
         shutil.unpack_archive(Path(stage, name), stage)
         root = Path(stage, name.removesuffix(".tar.gz"))
+
         shutil.copy(__file__, root)
         for source in workspace_sources():
             destination = root / source.relative_to(WORKSPACE)
             destination.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, destination)
+
         shutil.make_archive(os.path.join(sdist_directory, root.name), "gztar", stage, root.name)
     return name

@@ -5,6 +5,7 @@ use crate::globals::globals;
 use pyo3::prelude::*;
 use std::time::Duration;
 
+/// How often a blocked thread runs Python's signal handlers.
 pub(crate) const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs pending signal handlers. Returns false if one raised an exception, or another thread has
@@ -25,12 +26,14 @@ pub(crate) fn run<T: Send>(
         signals = Python::try_attach(check_interrupts).unwrap_or(Ok(()));
         signals.is_ok()
     };
+
     let result = error::catch_panic(py, || py.detach(|| wait(&mut should_continue)));
     signals.and(result)
 }
 
 fn check_interrupts(py: Python<'_>) -> PyResult<()> {
     py.check_signals()?;
+
     // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
     let errors = globals().errors.bind(py);
     errors.call_method0("check_interrupts")?;

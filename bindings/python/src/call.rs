@@ -10,11 +10,13 @@ use pyo3::prelude::*;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+/// Replaces some errors with a result, and returns the others.
 pub(crate) type Recover<T> = fn(fairlock::Error) -> Result<T, fairlock::Error>;
 
 /// An operation that sends nothing until `block` or `submit` starts it.
 #[pyclass(frozen, generic, module = "fairlock._native")]
 pub(crate) struct Call {
+    /// `None` once the call has been started.
     operation: Mutex<Option<Box<dyn ErasedCall>>>,
     submission: OnceLock<Submission>,
 }
@@ -66,6 +68,7 @@ impl Call {
     pub(crate) fn block(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Py<PyAny>> {
         let timeout = timeout.map_or(Ok(Duration::MAX), convert::duration)?;
         let operation = self.take(py)?;
+
         let outcome = blocking::run(py, |should_continue| {
             operation.block(timeout, should_continue)
         })?;
@@ -95,6 +98,7 @@ impl Call {
         let Some(submission) = self.submission.get() else {
             return Ok(());
         };
+
         error::catch_panic(py, || {
             if let Some(queue) = submission.queue.upgrade() {
                 queue.cancel(submission.id);
@@ -110,10 +114,13 @@ trait ErasedCall: Send {
         timeout: Duration,
         should_continue: ShouldContinue<'_>,
     ) -> DeferredResult;
+
     fn submit(self: Box<Self>, queue: &Arc<Queue>, id: u64);
+
     fn spawn(self: Box<Self>);
 }
 
+/// A call and the functions that convert its result.
 struct Mapped<T, V> {
     call: fairlock::Call<T>,
     map: fn(T) -> V,
@@ -127,6 +134,7 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         should_continue: ShouldContinue<'_>,
     ) -> DeferredResult {
         let Self { call, map, recover } = *self;
+
         let start = Instant::now();
         // An interval that divides the timeout, so that the last one ends on time.
         let intervals = timeout.div_duration_f64(SIGNAL_INTERVAL).ceil().max(1.0);

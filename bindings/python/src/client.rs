@@ -14,6 +14,7 @@ use pyo3::types::{PyBytes, PyDict};
 use std::convert::identity;
 use std::sync::LazyLock;
 
+/// All clients of this process.
 static CLIENTS: LazyLock<ClientGroup> = LazyLock::new(ClientGroup::default);
 
 /// Stops all clients at exit. C's `atexit` runs after all Python code that could release a lock.
@@ -22,11 +23,13 @@ pub(crate) fn stop_at_exit() {
         CLIENTS.exit();
         log::print_remaining();
     }
+
     // A fork during a later initialization would leave the child waiting for it forever.
     LazyLock::force(&CLIENTS);
     at_exit(stop);
 }
 
+/// The Rust client. Each operation returns a [`Call`] that has not been started.
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Client(fairlock::Client);
 
@@ -38,6 +41,7 @@ impl Client {
             .options(client_options(options)?)
             .on_log_inline(log::push)
             .group(&CLIENTS);
+
         error::catch_panic(py, || builder.build())?
             .map(Self)
             .map_err(|error| error::from_client(py, &error))
@@ -188,6 +192,7 @@ fn acquire_options(
 fn client_options(options: &Bound<'_, PyDict>) -> PyResult<ClientOptions> {
     let get = |name| options.call_method1("get", (name,));
     let redirects: Option<String> = get("follow_redirects")?.extract()?;
+
     Ok(ClientOptions {
         servers: get("servers")?.extract()?,
         name: get("name")?.extract::<Option<String>>()?.map(Vec::from),

@@ -9,10 +9,12 @@ use pyo3::prelude::*;
 use std::panic::{self, AssertUnwindSafe};
 
 pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
+    // An invalid duration is shown in seconds, which is the unit of the Python API.
     let message = match error.as_invalid_duration() {
         Some(invalid) => invalid.message(invalid.option, invalid.value.as_secs_f64()),
         None => error.to_string(),
     };
+
     let class = match error.kind() {
         ErrorKind::InvalidArgument => return PyValueError::new_err(message),
         ErrorKind::WaitTimeout => "WaitTimeout",
@@ -26,6 +28,7 @@ pub(crate) fn from_client(py: Python<'_>, error: &fairlock::Error) -> PyErr {
         // Includes `Cancelled`, whose caller sees `CancelledError` or `KeyboardInterrupt` instead.
         _ => "Error",
     };
+
     new_exception(py, class, &message, |exception| {
         set_attributes(exception, error)
     })
@@ -72,6 +75,7 @@ pub(crate) fn catch_panic<T>(py: Python<'_>, f: impl FnOnce() -> T) -> PyResult<
     })
 }
 
+/// Instantiates `class` from `fairlock._errors`. If that fails, returns the failure instead.
 fn new_exception(
     py: Python<'_>,
     class: &str,

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Lock {
     pub(crate) inner: fairlock::Lock,
+    /// Whether the application has received the lock.
     retained: AtomicBool,
     /// The number of `with` blocks that are using the lock.
     blocks: AtomicUsize,
@@ -27,6 +28,7 @@ impl Lock {
         }
     }
 
+    /// Counts a `with` block as a user of the lock.
     pub(crate) fn begin_block(&self) {
         self.blocks.fetch_add(1, Relaxed);
         self.retain();

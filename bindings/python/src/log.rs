@@ -14,11 +14,14 @@ const MAX_RECORDS: usize = 10_000;
 
 struct PendingLogs {
     buffer: LogBuffer,
+    /// Completes when the next record is buffered.
     listener: Option<Completer<DeferredResult>>,
 }
 
+/// Locks the records of this process. A forked child starts without any.
 fn pending() -> MutexGuard<'static, PendingLogs> {
     static PENDING: PerProcess<Mutex<PendingLogs>> = PerProcess::new();
+
     let pending = PENDING.get_or_init(|| {
         Mutex::new(PendingLogs {
             buffer: LogBuffer::new(MAX_RECORDS),
@@ -34,11 +37,13 @@ fn notify(listener: Option<Completer<DeferredResult>>) {
     }
 }
 
+/// Buffers `record` and notifies the listener.
 pub(crate) fn push(record: &LogRecord) {
     let mut pending = pending();
     pending.buffer.push(record);
     let listener = pending.listener.take();
     drop(pending);
+
     notify(listener);
 }
 

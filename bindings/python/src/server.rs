@@ -9,10 +9,12 @@ use pyo3::prelude::*;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
+/// An embedded server. Starting and stopping it release the GIL.
 #[pyclass(frozen, module = "fairlock._native")]
 pub(crate) struct Server {
     #[pyo3(get)]
     address: String,
+    /// `None` after `stop` or `kill`.
     running: Mutex<Option<fairlock::Server>>,
 }
 
@@ -33,6 +35,7 @@ impl Server {
                 .set(&name, &value)
                 .map_err(|error| PyValueError::new_err(error.to_string()))?;
         }
+
         let server = without_gil(py, || {
             fairlock::Server::builder()
                 .settings(parsed)

@@ -30,6 +30,7 @@ pub(crate) fn socket_pair() -> io::Result<(Socket, RawSocket)> {
     let writer = Socket::connect(listener.local_addr()?)?;
     writer.set_nodelay(true)?;
     writer.set_nonblocking(true)?;
+
     loop {
         // Another process may have connected first.
         let (reader, peer) = listener.accept()?;

@@ -98,6 +98,7 @@ def start(
     source = textwrap.dedent(source)
     if strict and "asyncio" in source:
         source = _IGNORE_SLOW_STEPS + source
+
     process = subprocess.Popen(
         [sys.executable, *flags, "-c", source, *arguments],
         env={**os.environ, "FAIRLOCK_SERVERS": address},
@@ -115,6 +116,7 @@ def kill(process: "subprocess.Popen[str]") -> str:
     """Kill a script and its children, which would keep its pipes open. Return the unread output."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
+
     assert process.stdout is not None and process.stderr is not None
     if process.stdout.closed or process.stderr.closed:
         return ""
@@ -142,6 +144,7 @@ class FakeServer:
         self.listener = socket.create_server(("127.0.0.1", 0))
         host, port = self.listener.getsockname()
         self.address = f"{host}:{port}"
+
         self.sockets: list[socket.socket] = []
         self.threads = [threading.Thread(target=self.accept)]
         self.threads[0].start()
@@ -152,6 +155,7 @@ class FakeServer:
                 connection, _ = self.listener.accept()
             except OSError:
                 return
+
             self.sockets.append(connection)
             thread = threading.Thread(target=self.serve, args=(connection,))
             self.threads.append(thread)
@@ -187,6 +191,7 @@ class FakeServer:
         self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
         self.threads[0].join()
+
         for connection in self.sockets:
             try:
                 connection.shutdown(socket.SHUT_RDWR)

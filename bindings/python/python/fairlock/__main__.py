@@ -10,10 +10,12 @@ from pathlib import Path
 
 def _find_executable() -> Path:
     name = "fairlock.exe" if sys.platform == "win32" else "fairlock"
+
     # `pip install --target` moves the scripts here without updating their recorded paths.
     candidates = [Path(__file__).parent.parent / "bin" / name]
     recorded = importlib.metadata.files("fairlock") or []
     candidates += [Path(file.locate()) for file in recorded if file.name == name]
+
     for path in candidates:
         if path.is_file():
             return path.resolve()
@@ -27,6 +29,7 @@ def _main() -> None:
         for number in (signal.SIGINT, signal.SIGBREAK):
             signal.signal(number, lambda *_: None)
         sys.exit(subprocess.call(command))
+
     os.execv(command[0], command)
 
 

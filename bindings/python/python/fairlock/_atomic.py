@@ -19,11 +19,13 @@ def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     # A permit protects no data.
     if lock._limit or not _in_atomic_block():
         return
+
     module, file, line = find_place(decorated)
     # Python's own filter would repeat the warning for every key.
     if (file, line) in _warned or len(_warned) >= MAX_PLACES:
         return
     _warned.add((file, line))
+
     message = (
         f"lock {_convert.describe(lock._handle.keys)} is released before Django commits the "
         "enclosing transaction, which can lose updates; put atomic() inside the lock, and "
@@ -38,6 +40,7 @@ def find_place(decorated: object) -> tuple[str, str, int]:
     if isinstance(decorated, FunctionType):
         code = decorated.__code__
         return str(decorated.__module__), code.co_filename, code.co_firstlineno
+
     frame = sys._getframe(1)
     while True:
         module = str(frame.f_globals.get("__name__"))

@@ -79,8 +79,10 @@ def _call_for_keys(
 
 
 def seconds(value: Duration, name: str) -> float:
+    # An ordinary number needs none of the checks below.
     if (type(value) is int or type(value) is float) and 0.001 <= value < 1e9:
         return value
+
     if isinstance(value, timedelta):
         value = value.total_seconds()
     elif isinstance(value, bool) or not hasattr(value, "__float__"):
@@ -118,6 +120,7 @@ def wait(value: Duration, name: str) -> float:
 def deadline(value: float, name: str) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise _type_error(name, "a time.monotonic() value", value)
+    # NaN fails both tests.
     if not (-math.inf <= value < _MAX_SECONDS or value == math.inf):
         raise ValueError(f"{name} is out of range, got {value}")
     return value
@@ -148,6 +151,7 @@ def _positive_int(value: int, name: str, maximum: int) -> int:
         number = operator.index(value)
     except TypeError:
         raise _type_error(name, "int", value) from None
+
     if not 1 <= number <= maximum:
         raise ValueError(f"{name} must be between 1 and {maximum}, got {number}")
     return number
@@ -168,6 +172,7 @@ def permits(value: int, name: str = "limit") -> int:
 def addresses(value: str | Sequence[str], name: str) -> list[str]:
     if isinstance(value, str):
         return [value]
+
     if isinstance(value, bytes) or not isinstance(value, Sequence):
         raise _type_error(name, "a 'host:port' string or a list of them", value)
     for address in value:
@@ -186,6 +191,7 @@ def cursor(after: str | None) -> bytes | None:
         return None
     if not isinstance(after, str):
         raise _type_error("after", "a str", after)
+
     try:
         return bytes.fromhex(after) or None
     except ValueError:

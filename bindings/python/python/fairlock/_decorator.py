@@ -23,6 +23,7 @@ class Decorator(BaseLockScope):
             raise TypeError(f"client.lock() can only decorate a function, got {function!r}")
         if _is_generator_function(function):
             raise TypeError(f"cannot decorate generator {function!r}; {_REMEDY}")
+
         inner = inspect.unwrap(function)
         wraps_generator = _is_generator_function(inner)
 

@@ -18,6 +18,7 @@ WAKEUP_READ_SIZE = 64
 class WakeupSocket(_socket.socket):
     """A socket that is unaffected by monkey-patching."""
 
+    # The fork generation of the process that opened the socket.
     generation: int | None = None
 
     def __del__(self, fork_generation: Callable[[], int] = _native.fork_generation) -> None:
@@ -35,6 +36,7 @@ class Dispatcher:
         self.queue, fileno = _native.CompletionQueue.open()
         self.wakeup_rx = socket_type(fileno=fileno)
         self.wakeup_rx.generation = _native.fork_generation()
+
         self._ids = itertools.count()
         self._handlers: dict[int, Any] = {}  # Functions, and the futures of an event loop.
         self._ready: deque[tuple[int, object]] = deque()
@@ -57,6 +59,7 @@ class Dispatcher:
         """Read from `wakeup_rx`. Return false in a forked child, which must not touch it."""
         if self.queue.inherited:
             return False
+
         try:
             self.wakeup_rx.recv(WAKEUP_READ_SIZE)
         except BlockingIOError:

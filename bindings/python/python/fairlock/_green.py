@@ -133,6 +133,7 @@ def current_dispatcher() -> HubDispatcher | None:
     """Return the dispatcher of this thread's hub, or `None` if the caller cannot yield to one."""
     if "greenlet" not in modules:
         return None
+
     # The public `get_hub()` functions would create a hub.
     get_hub = _lookup("gevent._hub_local", "get_hub_if_exists")
     hub = get_hub() if get_hub else None
@@ -177,9 +178,11 @@ def run(call: _native.Call[T], timeout: float | None = None) -> T:
     dispatcher = current_dispatcher() if "greenlet" in modules else None
     if dispatcher is None:
         return call.block(timeout)
+
     future, completion_id = dispatcher.new_future()
     try:
         call.submit(dispatcher.queue, completion_id)
+
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         while not future.ready():
             remaining = deadline - time.monotonic()
@@ -197,6 +200,7 @@ def run(call: _native.Call[T], timeout: float | None = None) -> T:
             # The traceback keeps the future alive, so a late grant must not be stored in it.
             dispatcher.ignore(completion_id)
         raise
+
     if isinstance(result, BaseException):
         raise result
     return result

@@ -20,6 +20,7 @@ class _Block:
     has_committed: bool = False
 
 
+# `fairlock.sqlalchemy.warn_on_late_commit` sets this.
 is_enabled = False
 _blocks: WeakKeyDictionary[BaseLock, _Block] = WeakKeyDictionary()
 _warned: set[_Place] = set()
@@ -50,11 +51,13 @@ class Transaction:
     def record_statement(self, writes: bool) -> None:
         """Remember the locks of the blocks that enclose a statement."""
         self._has_written |= writes
+
         for entry in _enclosing.get():
             lock = entry.lock
             block = None if lock is None else _blocks.get(lock)
             if block is None:
                 continue
+
             # After a commit, merely reading an expired attribute begins another transaction.
             if lock.held and (writes or not block.has_committed):
                 self._locks.setdefault(block.place, lock)
@@ -63,6 +66,7 @@ class Transaction:
         """Warn about each remembered lock that was released before this commit."""
         if not self._has_written:
             return
+
         for place, lock in self._locks.items():
             _blocks[lock].has_committed = True
             if not (self.is_fenced or lock.held or lock.lost_reason):
@@ -73,6 +77,7 @@ def _warn(lock: BaseLock, place: _Place) -> None:
     if place in _warned or len(_warned) >= MAX_PLACES:
         return
     _warned.add(place)
+
     # A filter can turn a `RuntimeWarning` into an exception, which would fail the commit.
     logging.getLogger("fairlock").warning(
         "lock %s (%s:%d) was released before SQLAlchemy committed, which can lose updates; "

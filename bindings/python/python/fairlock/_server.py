@@ -41,6 +41,7 @@ class Server:
     ) -> None:
         for name in settings:
             _check_name(name)
+
         settings["listen"] = None if listen is None else _convert.text(listen, "listen")
         settings["node"] = None if node is None else _convert.text(node, "node")
         if peers is not None:

@@ -22,10 +22,12 @@ class Statements:
     def __init__(self, lock: BaseLock, dialect: str) -> None:
         if not isinstance(lock, BaseLock):
             raise TypeError(f"lock must be a Lock or an AsyncLock, got {type(lock).__name__}")
+
         self._lock = lock
         self._dialect = dialect
         self._sql = lock._handle.fence_sql(dialect)
         self.needs_reset = False
+
         self._rows = {lock._client.namespace + key for key in lock._handle.keys}
         if any(self._rows & rows for rows in _enclosing.get()):
             raise open_transaction_error(
@@ -37,6 +39,7 @@ class Statements:
         done = self._lock._fenced
         with suppress(TypeError):  # A long-lived lock must not keep connections alive.
             target = weakref.ref(target, done.discard)
+
         if target not in done:
             action()
             done.add(target)
@@ -58,6 +61,7 @@ class Statements:
             yield
         finally:
             self._rows.clear()
+
         self._run(execute, self._sql["verify"])
 
     def reset(self, execute: Execute) -> None:
@@ -98,6 +102,7 @@ def disabled(driver: object, attribute: str) -> Iterator[None]:
     original = getattr(driver, attribute, None)
     if original is not None:
         setattr(driver, attribute, None)
+
     try:
         yield
     finally:

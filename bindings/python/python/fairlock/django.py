@@ -52,6 +52,7 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
     if not isinstance(alias, str):
         raise _sql.connection_error("a database alias or a connection of Django", using)
     connection = db.connections[alias]
+
     statements = _sql.Statements(lock, connection.vendor)
     is_manual = not connection.in_atomic_block and not connection.get_autocommit()
     is_atomic = any(not block._from_testcase for block in connection.atomic_blocks)

@@ -36,6 +36,7 @@ class Cluster:
         """The addresses of all nodes in priority order, including stopped nodes."""
         self._settings = settings
         self._nodes: dict[str, Server] = {}
+
         try:
             for address in self.addresses:
                 self.start(address)
@@ -48,6 +49,7 @@ class Cluster:
         """Start a stopped node. Raise `ValueError` if it runs, or `ServerError` if it fails."""
         if address in self._nodes:
             raise ValueError(f"node {address} is already running")
+
         settings = dict(self._settings)
         if root := settings.get("data_dir"):
             settings["data_dir"] = os.path.join(root, str(self.addresses.index(address)))
@@ -115,6 +117,7 @@ class Cluster:
                 if status.role == "active" and len(status.standbys) >= standbys:
                     return address
             time.sleep(_POLL_INTERVAL)
+
         raise TimeoutError(f"no active node with {standbys} standbys after {timeout}s")
 
     def __enter__(self) -> Self:
