@@ -105,8 +105,7 @@ impl Locks {
     #[napi(catch_unwind)]
     pub fn wait_lost(&self, id: CallId, handle: Handle) -> Result<()> {
         let call = self.get(handle)?.wait_for_end(identity);
-        self.queue
-            .submit(id, call, |loss| loss.map(ErrorInfo::from));
+        self.queue.submit_wait_lost(id, call);
         Ok(())
     }
 

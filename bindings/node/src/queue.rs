@@ -10,6 +10,7 @@ use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Status};
 use napi_derive::napi;
 use std::iter;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Assigned by `lib/queue.js` and never reused.
@@ -80,12 +81,30 @@ impl From<fairlock::Error> for CallValue {
     }
 }
 
+/// Counts a loss from its completion until it is delivered or discarded.
+struct UndeliveredLoss(Arc<AtomicUsize>);
+
+impl UndeliveredLoss {
+    fn new(count: Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Ordering::SeqCst);
+        Self(count)
+    }
+}
+
+impl Drop for UndeliveredLoss {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 /// A shared handle to the queue of one environment.
 #[napi]
 #[derive(Clone)]
 pub(crate) struct CompletionQueue {
     pub(crate) inner: Arc<Queue>,
     waker: Arc<Mutex<Waker>>,
+    /// The number of [`UndeliveredLoss`]es. Log records wait while there are any.
+    undelivered_losses: Arc<AtomicUsize>,
 }
 
 #[napi]
@@ -107,7 +126,11 @@ impl CompletionQueue {
         env.add_env_cleanup_hook(inner.clone(), |queue| close(&queue))?;
         // Cleanup hooks do not run after `process.exit()` or an uncaught exception.
         inner.at_exit(close);
-        Ok(Self { inner, waker })
+        Ok(Self {
+            inner,
+            waker,
+            undelivered_losses: Arc::default(),
+        })
     }
 
     /// Removes all completions, and returns three elements for each: its id, error and value.
@@ -116,9 +139,9 @@ impl CompletionQueue {
     /// are written together. The caller must then call [`uncork`](Self::uncork).
     #[napi(catch_unwind)]
     pub fn drain<'a>(&self, env: &'a Env) -> napi::Result<Array<'a>> {
-        // This is read first, so that the batch has every loss whose record it announces.
-        let has_logs = self.inner.has_logs();
         let batch = self.inner.drain();
+        // This is read last, because a record sends no wake-up while completions are queued.
+        let has_logs = self.inner.has_logs();
         let count =
             batch.iter().filter(|(_, value)| value.is_some()).count() + usize::from(has_logs);
         if count > 1 {
@@ -152,12 +175,14 @@ impl CompletionQueue {
         self.inner.cancel(id as u64);
     }
 
-    /// Removes the oldest log record. Unless the process is `exiting`, that waits until the
-    /// accompanying completions are queued, and [`drain`](Self::drain) then announces it again.
+    /// Removes the oldest log record. Unless the process is `exiting`, a record cannot overtake a
+    /// loss: this returns `None`, and [`drain`](Self::drain) announces the record again.
     #[napi(catch_unwind)]
     pub fn next_log(&self, exiting: bool) -> Option<LogRecord> {
-        let record = (exiting || self.inner.has_logs()).then(|| self.inner.next_log());
-        record.flatten().map(LogRecord::from)
+        if !exiting && !self.has_publishable_logs() {
+            return None;
+        }
+        self.inner.next_log().map(LogRecord::from)
     }
 
     /// Sets whether the queue keeps the event loop alive.
@@ -195,9 +220,28 @@ impl CompletionQueue {
         self.inner.submit(id as u64, call, wrap);
     }
 
+    /// Starts a call that waits for the end of a lock. A loss holds log records back until it is
+    /// delivered.
+    pub(crate) fn submit_wait_lost(&self, id: CallId, call: Call<Option<fairlock::Error>>) {
+        let count = self.undelivered_losses.clone();
+        self.submit_with(id, call, |loss| {
+            let undelivered = loss.is_some().then(|| UndeliveredLoss::new(count));
+            CallValue::new(|| {
+                drop(undelivered);
+                loss.map(ErrorInfo::from)
+            })
+        });
+    }
+
     /// Registers an operation that cannot be cancelled.
     pub(crate) fn register(&self, id: CallId) -> Completer<CallValue> {
         self.inner.register(id as u64)
+    }
+
+    /// Returns whether there are log records, and the losses that they report have been delivered.
+    fn has_publishable_logs(&self) -> bool {
+        // The order matters: a record's loss is certain to be counted only once `has_logs` is true.
+        self.inner.has_logs() && self.undelivered_losses.load(Ordering::SeqCst) == 0
     }
 }
 

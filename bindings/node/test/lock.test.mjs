@@ -4,6 +4,7 @@ import assert from 'node:assert/strict'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import test from 'node:test'
+import { setImmediate } from 'node:timers/promises'
 import { inspect } from 'node:util'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -383,6 +384,58 @@ test('a loss is reported before its log record, in the context of the acquire', 
   await Promise.all([client.forceRelease(key).then(() => rejection(lock.renew())), waiting])
   await eventually(() => events.length === 3)
   assert.deepEqual(events, ['request', 'taken', 'lock_lost'])
+})
+
+/** Calls `listener` with the records of a diagnostics channel until the test ends. */
+function subscribeDuring(t, channel, listener) {
+  subscribe(channel, listener)
+  t.after(() => unsubscribe(channel, listener))
+}
+
+test('a loss is reported before its log record while earlier records are published', async (t) => {
+  const client = newClient(t, server)
+  const earlierKey = newKey()
+  const key = newKey()
+  const events = []
+  const earlierRecords = []
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === earlierKey) earlierRecords.push(record)
+    if (record.key === key) events.push(record.event)
+  })
+  const onLost = (reason) => events.push(reason)
+  const locks = await Promise.all([
+    client.acquire(earlierKey, { leaseMs: SHORT_LEASE_MS }),
+    client.acquire(key, { leaseMs: 2 * SHORT_LEASE_MS, onLost }),
+  ])
+
+  // These immediates run just before those that publish records, with no wake-up in between.
+  while (earlierRecords.length === 0) await setImmediate()
+  block(2 * SHORT_LEASE_MS)
+
+  await eventually(() => events.length === 2)
+  assert.deepEqual(events, ['expired', 'lock_lost'])
+  await Promise.all(locks.map((lock) => lock.release()))
+})
+
+test('a loss is reported before its log record while fairlock:locks has a subscriber', async (t) => {
+  const client = newClient(t, server)
+  const key = newKey()
+  const events = []
+  subscribeDuring(t, 'fairlock:locks', () => {})
+  subscribeDuring(t, 'fairlock', (record) => {
+    if (record.key === key) events.push(record.event)
+  })
+  // A batch publishes at most one record of this channel, so let that of the connection pass first.
+  await client.status()
+  const onLost = (reason) => events.push(reason)
+  const lock = await client.acquire(key, { leaseMs: SHORT_LEASE_MS, onLost })
+
+  // The lease expires during the grant's batch, which ends by publishing the waiting records.
+  block(2 * SHORT_LEASE_MS)
+
+  await eventually(() => events.length === 2)
+  assert.deepEqual(events, ['expired', 'lock_lost'])
+  await lock.release()
 })
 
 test('fairlock:locks reports the acquires that start while it has a subscriber', async (t) => {
