@@ -24,7 +24,7 @@ class Election {
   campaign(value, options, unexpected) {
     return requestLock(options, unexpected, (id) => {
       validate.bytes(value, 'value')
-      this.#client.campaign(id, this.#key, value, packOptions(options))
+      this.#client.campaign(id, this.#key, packOptions(options), value)
     })
   }
 

@@ -14,8 +14,12 @@ const native = require('./native')
 const WAKEUPS_PER_YIELD = 8
 /** The id of the completion that announces log records. */
 const LOG_ID = -1
-/** A batch is a flat array of the id, error and value of each completion. */
-const STRIDE = 3
+
+// A batch is a flat array. These are the positions within each completion, as in src/queue.rs.
+const ID_SLOT = 0
+const ERROR_SLOT = 1
+const VALUE_SLOT = 2
+const SLOT_COUNT = 3
 
 /**
  * The `(error, value)` callbacks of pending operations, by call id.
@@ -82,9 +86,11 @@ function onReady() {
 function drain() {
   inBatch = true
   const batch = queue.drain()
-  for (let i = 0; i < batch.length; i += STRIDE) complete(batch[i], batch[i + 1], batch[i + 2])
+  for (let start = 0; start < batch.length; start += SLOT_COUNT) {
+    complete(batch[start + ID_SLOT], batch[start + ERROR_SLOT], batch[start + VALUE_SLOT])
+  }
   // The addon corks the thread if it returns several completions.
-  const corked = batch.length > STRIDE
+  const corked = batch.length > SLOT_COUNT
   // A tick scheduled by a microtask runs after all microtasks, in the same event loop iteration.
   Promise.resolve().then(() => nextTick(endBatch, corked))
 }

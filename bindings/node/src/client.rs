@@ -1,19 +1,19 @@
 //! The native half of `lib/client.js`.
 
 use crate::convert::{
-    Key, Keys, key_bytes, owned_key_bytes, to_count, to_duration, to_limit, to_token,
+    Key, Keys, key_bytes, owned_key_bytes, to_duration, to_limit, to_optional_duration, to_token,
 };
 use crate::error::{ErrorInfo, Result, option_name};
+use crate::options::unpack_options;
 use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::{HeldLock, Holders, Leader, LockPage, Status, Waiters};
-use fairlock::__internal::{self, AcquireOptions, TlsOptions, spell_options_with};
+use fairlock::__internal::{self, TlsOptions, spell_options_with};
 use fairlock::{FollowRedirects, KeyState};
 use napi::bindgen_prelude::{BigInt, Either, Null, Uint8Array};
 use napi_derive::napi;
 use std::collections::HashMap;
 use std::convert::identity;
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// Documented in `index.d.ts`. The core supplies the defaults.
 #[napi(object, object_to_js = false)]
@@ -31,6 +31,21 @@ pub(crate) struct ClientOptions {
     pub cert_file: Option<String>,
     pub key_file: Option<String>,
     pub server_name: Option<String>,
+}
+
+/// Identifies a grant, which may belong to another client.
+#[napi(object, object_to_js = false)]
+pub(crate) struct KeyAndToken<'a> {
+    pub key: Key<'a>,
+    pub token: BigInt,
+}
+
+/// Selects a page of held locks.
+#[napi(object, object_to_js = false)]
+pub(crate) struct LocksQuery<'a> {
+    pub prefix: Key<'a>,
+    pub after: Option<Key<'a>>,
+    pub limit: Option<f64>,
 }
 
 #[napi]
@@ -111,15 +126,14 @@ impl Client {
     pub fn attach(
         &self,
         id: CallId,
-        key: Key<'_>,
-        token: BigInt,
+        grant: KeyAndToken<'_>,
         options: &[f64],
         value: Option<Key<'_>>,
     ) -> Result<()> {
-        let attach = self.inner.attach(key_bytes(&key), to_token(&token)?);
-        let call = attach
-            .into_acquire()
-            .options(unpack_options(options, value)?);
+        let token = to_token(&grant.token)?;
+        let options = unpack_options(options, value)?;
+        let attach = self.inner.attach(key_bytes(&grant.key), token);
+        let call = attach.into_acquire().options(options);
         self.queue.submit_with(id, call.into(), CallValue::grant);
         Ok(())
     }
@@ -129,8 +143,8 @@ impl Client {
         &self,
         id: CallId,
         key: Key<'_>,
-        value: Key<'_>,
         options: &[f64],
+        value: Key<'_>,
     ) -> Result<()> {
         let campaign = self.inner.election(key_bytes(&key)).campaign([]);
         let call = campaign.options(unpack_options(options, Some(value))?);
@@ -174,16 +188,18 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn release(&self, id: CallId, key: Key<'_>, token: BigInt) -> Result<()> {
-        let call = self.inner.release(key_bytes(&key), to_token(&token)?);
+    pub fn release(&self, id: CallId, grant: KeyAndToken<'_>) -> Result<()> {
+        let token = to_token(&grant.token)?;
+        let call = self.inner.release(key_bytes(&grant.key), token);
         self.queue.submit(id, call, identity);
         Ok(())
     }
 
     #[napi(catch_unwind)]
-    pub fn renew(&self, id: CallId, key: Key<'_>, token: BigInt, lease_ms: f64) -> Result<()> {
+    pub fn renew(&self, id: CallId, grant: KeyAndToken<'_>, lease_ms: f64) -> Result<()> {
         let lease = to_duration("leaseMs", lease_ms)?;
-        let call = self.inner.renew(key_bytes(&key), to_token(&token)?, lease);
+        let token = to_token(&grant.token)?;
+        let call = self.inner.renew(key_bytes(&grant.key), token, lease);
         self.queue.submit(id, call, identity);
         Ok(())
     }
@@ -207,17 +223,10 @@ impl Client {
     }
 
     #[napi(catch_unwind)]
-    pub fn locks(
-        &self,
-        id: CallId,
-        prefix: Key<'_>,
-        after: Option<Key<'_>>,
-        limit: Option<f64>,
-    ) -> Result<()> {
-        let after = after.as_ref().map(key_bytes);
-        let call = self
-            .inner
-            .locks(key_bytes(&prefix), after, to_limit(limit)?);
+    pub fn locks(&self, id: CallId, query: LocksQuery<'_>) -> Result<()> {
+        let prefix = key_bytes(&query.prefix);
+        let after = query.after.as_ref().map(key_bytes);
+        let call = self.inner.locks(prefix, after, to_limit(query.limit)?);
         self.queue.submit(id, call, LockPage::from);
         Ok(())
     }
@@ -231,43 +240,6 @@ impl Client {
     pub fn close(&self, id: CallId) {
         self.queue.submit(id, self.inner.close(), identity);
     }
-}
-
-/// Reverses `packOptions` in `lib/options.js`, which lists the fields in the same order.
-fn unpack_options(packed: &[f64], value: Option<Key<'_>>) -> Result<AcquireOptions> {
-    let mut pairs = packed.chunks_exact(2);
-    let mut next = || {
-        pairs
-            .next()
-            .and_then(|pair| (pair[0] != 0.0).then_some(pair[1]))
-    };
-    let count = |name, value: Option<f64>| value.map(|value| to_count(name, value)).transpose();
-    Ok(AcquireOptions {
-        lease: duration("leaseMs", next())?,
-        wait: match next() {
-            Some(f64::INFINITY) => Some(Duration::MAX),
-            millis => duration("waitMs", millis)?,
-        },
-        deadline: match next() {
-            Some(f64::INFINITY) => None,
-            // The upper bound prevents an overflow. The core rejects it.
-            millis => duration("deadline", millis.map(|millis| millis.clamp(0.0, 1e12)))?,
-        },
-        keep_alive: next().map(|flag| flag != 0.0),
-        shared: next() == Some(1.0),
-        limit: count("limit", next())?,
-        weight: count("weight", next())?,
-        min_hold: duration("minHoldMs", next())?.unwrap_or_default(),
-        release_after_disconnect: duration("releaseAfterDisconnectMs", next())?,
-        max_hold: duration("maxHoldMs", next())?,
-        value: value.map_or_else(Vec::new, |value| key_bytes(&value).to_vec()),
-        log: packed.last() == Some(&1.0),
-        ..AcquireOptions::default()
-    })
-}
-
-fn duration(name: &str, millis: Option<f64>) -> Result<Option<Duration>> {
-    millis.map(|millis| to_duration(name, millis)).transpose()
 }
 
 impl TryFrom<ClientOptions> for __internal::ClientOptions {
@@ -285,8 +257,8 @@ impl TryFrom<ClientOptions> for __internal::ClientOptions {
                 .secret
                 .map(|secret| owned_key_bytes(&secret).to_vec()),
             secret_file: options.secret_file.map(PathBuf::from),
-            connect_timeout: duration("connectTimeoutMs", options.connect_timeout_ms)?,
-            retry_for: duration("retryForMs", options.retry_for_ms)?,
+            connect_timeout: to_optional_duration("connectTimeoutMs", options.connect_timeout_ms)?,
+            retry_for: to_optional_duration("retryForMs", options.retry_for_ms)?,
             follow_redirects: match options.follow_redirects.as_deref() {
                 None | Some("any") => FollowRedirects::Any,
                 Some("listed") => FollowRedirects::Listed,

@@ -40,6 +40,10 @@ pub(crate) fn to_duration(name: &str, millis: f64) -> Result<Duration> {
     }
 }
 
+pub(crate) fn to_optional_duration(name: &str, millis: Option<f64>) -> Result<Option<Duration>> {
+    millis.map(|millis| to_duration(name, millis)).transpose()
+}
+
 pub(crate) fn to_token(value: &BigInt) -> Result<Token> {
     let (negative, number, lossless) = value.get_u64();
     Token::new(number)

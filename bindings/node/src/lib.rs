@@ -19,6 +19,7 @@ mod client;
 mod convert;
 mod error;
 mod lock;
+mod options;
 mod queue;
 mod server;
 mod types;

@@ -6,7 +6,6 @@ use crate::queue::{CallId, CallValue, CompletionQueue};
 use crate::types::to_millis;
 use fairlock::__internal::ErrorExt;
 use fairlock::Lock;
-use napi::Either;
 use napi_derive::napi;
 use std::convert::identity;
 
@@ -20,6 +19,21 @@ pub(crate) struct FenceSql {
     pub reset: Option<String>,
     pub mark: Option<String>,
     pub verify: String,
+}
+
+/// A database's error for one of the statements of [`FenceSql`].
+#[napi(object, object_to_js = false)]
+pub(crate) struct FenceFailure {
+    pub dialect: String,
+    pub message: String,
+}
+
+/// The meaning of a [`FenceFailure`]. Neither field is set if the failure is not recognized.
+#[napi(object, object_from_js = false)]
+pub(crate) struct FenceDiagnosis {
+    pub explanation: Option<String>,
+    /// A `StaleToken` error. It is returned, because a thrown error would lose its key.
+    pub error: Option<ErrorInfo>,
 }
 
 /// The locks of one environment.
@@ -79,19 +93,23 @@ impl Locks {
         })
     }
 
-    /// Returns an explanation of a database's error, or `StaleToken`, which would lose its key if
-    /// it were thrown.
     #[napi(catch_unwind)]
     pub fn explain_fence_error(
         &self,
         handle: Handle,
-        dialect: String,
-        message: String,
-    ) -> Result<Either<Option<String>, ErrorInfo>> {
+        failure: FenceFailure,
+    ) -> Result<FenceDiagnosis> {
         let lock = self.get(handle)?;
-        Ok(match lock.explain_fence_error(dialect.parse()?, &message) {
-            Ok(explanation) => Either::A(explanation),
-            Err(error) => Either::B(error.into()),
+        let dialect = failure.dialect.parse()?;
+        Ok(match lock.explain_fence_error(dialect, &failure.message) {
+            Ok(explanation) => FenceDiagnosis {
+                explanation,
+                error: None,
+            },
+            Err(error) => FenceDiagnosis {
+                explanation: None,
+                error: Some(error.into()),
+            },
         })
     }
 

@@ -466,6 +466,36 @@ test('options from the getters of a class are not coerced', async (t) => {
   })
 })
 
+// The options reach the addon by position. Each has an effect here that no other has, so this fails
+// if the two sides disagree about any position.
+test('each option of an acquire reaches the addon as itself', async (t) => {
+  const client = newClient(t, await startServer())
+  const numbers = [
+    'leaseMs',
+    'waitMs',
+    'deadline',
+    'limit',
+    'weight',
+    'minHoldMs',
+    'releaseAfterDisconnectMs',
+    'maxHoldMs',
+  ]
+  for (const name of numbers) {
+    await assert.rejects(client.acquire(newKey(), { [name]: NaN }), {
+      message: new RegExp(`^${name} must be .*, got NaN$`),
+    })
+  }
+
+  // Without `keepAlive`, this lease would be valid.
+  await assert.rejects(client.acquire(newKey(), { keepAlive: true, leaseMs: 999 }), {
+    message: /^leaseMs must be at least 1 s with keepAlive/,
+  })
+
+  const key = newKey()
+  const state = await client.withLock(key, { shared: true }, () => client.inspect(key))
+  assert.equal(state.mode, 'shared')
+})
+
 test('a lock publishes its value', async (t) => {
   const client = newClient(t, await startServer())
   for (const value of ['é', Buffer.from('é')]) {
