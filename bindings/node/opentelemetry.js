@@ -32,8 +32,10 @@ function startTracing(tracerProvider) {
     spans.set(acquire, tracer.startSpan('fairlock.acquire', { attributes }))
   })
   const onEnd = guarded((acquire) => {
+    // There is no span if the acquire started before `instrument`, or if the tracer threw.
+    if (!spans.has(acquire)) return
     const span = spans.get(acquire)
-    if (!spans.delete(acquire)) return
+    spans.delete(acquire)
     // Unsubscribing during a message can make Node.js skip the next subscriber.
     if (stopped) queueMicrotask(unsubscribeIfIdle)
     endSpan(span, acquire)

@@ -11,31 +11,47 @@ const native = require('./native')
 
 const windows = process.platform === 'win32'
 
+/** Shells report a death by signal as this plus the signal's number. */
+const SIGNAL_EXIT_BASE = 128
+
 function fail(error) {
   console.error(`fairlock: ${error.message}`)
   process.exit(1)
 }
 
 function main() {
-  // A terminal signals the child too. On Windows, forwarding a signal would terminate the child.
-  const keyboard = ['SIGINT', windows ? 'SIGBREAK' : 'SIGQUIT']
-  const interactive = [0, 1, 2].some((descriptor) => isatty(descriptor))
-  const others = windows ? [] : ['SIGHUP', 'SIGTERM', 'SIGUSR1', 'SIGUSR2']
-  for (const signal of [...keyboard, ...others]) {
-    process.on(signal, () => {
-      if (!windows && !(interactive && keyboard.includes(signal))) process.kill(child.pid, signal)
-    })
-  }
+  // The listeners come first, so that no signal can end this process and orphan the child. They
+  // cannot run before this function has returned.
+  relaySignals((signal) => process.kill(child.pid, signal))
+
   const executable = path.join(native.directory(), windows ? 'fairlock.exe' : 'fairlock')
   const child = spawn(executable, process.argv.slice(2), { stdio: 'inherit' })
   child.on('error', fail)
-  child.on('exit', (code, signal) => {
-    // Shells and systemd distinguish these two signals from the exit codes that stand for them.
-    if (!windows && (signal === 'SIGINT' || signal === 'SIGTERM')) {
-      process.removeAllListeners(signal).kill(process.pid, signal)
-    }
-    process.exit(code ?? 128 + constants.signals[signal])
-  })
+  child.on('exit', exitLikeChild)
+}
+
+/** Keeps signals from ending this process, and calls `forward` with those that the child needs. */
+function relaySignals(forward) {
+  const keyboard = ['SIGINT', windows ? 'SIGBREAK' : 'SIGQUIT']
+  const others = windows ? [] : ['SIGHUP', 'SIGTERM', 'SIGUSR1', 'SIGUSR2']
+  const interactive = [0, 1, 2].some((descriptor) => isatty(descriptor))
+
+  for (const signal of [...keyboard, ...others]) {
+    // A terminal signals the child too. On Windows, forwarding a signal would terminate the child.
+    const reachesChild = interactive && keyboard.includes(signal)
+    process.on(signal, () => {
+      if (!windows && !reachesChild) forward(signal)
+    })
+  }
+}
+
+function exitLikeChild(code, signal) {
+  // Shells and systemd distinguish these two signals from the exit codes that stand for them.
+  if (!windows && (signal === 'SIGINT' || signal === 'SIGTERM')) {
+    process.removeAllListeners(signal)
+    process.kill(process.pid, signal)
+  }
+  process.exit(code ?? SIGNAL_EXIT_BASE + constants.signals[signal])
 }
 
 try {

@@ -42,8 +42,9 @@ class Election {
   }
 
   async #query(start, options) {
-    const leader = await call(start, validate.options(options, CALL_OPTIONS).signal)
-    return leader && serializable(leader)
+    const { signal } = validate.options(options, CALL_OPTIONS)
+    const leader = await call(start, signal)
+    return leader === null ? null : serializable(leader)
   }
 }
 

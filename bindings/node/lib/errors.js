@@ -85,10 +85,12 @@ function fromNative(info) {
   if (reason !== undefined) error.reason = reason
   if (holder !== undefined) error.holder = serializable(holder)
   if (position !== undefined) error.position = position
-  if (keyBytes === undefined) return error
-  error.key = Buffer.from(keyBytes).toString()
-  // Not enumerable, so that a printed error shows its key only once.
-  return Object.defineProperty(error, 'keyBytes', { value: keyBytes })
+  if (keyBytes !== undefined) {
+    error.key = Buffer.from(keyBytes).toString()
+    // Not enumerable, so that a printed error shows its key only once.
+    Object.defineProperty(error, 'keyBytes', { value: keyBytes })
+  }
+  return error
 }
 
 /** Runs a synchronous addon call and converts the error it throws. */

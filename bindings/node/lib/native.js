@@ -20,7 +20,9 @@ function packaged(target) {
     if (target === 'linux-x64-gnu') return require('@fairlock/linux-x64-gnu')
     if (target === 'linux-x64-musl') return require('@fairlock/linux-x64-musl')
     if (target === 'win32-x64-msvc') return require('@fairlock/win32-x64-msvc')
-  } catch {}
+  } catch {
+    // The package is not installed.
+  }
 }
 
 function candidates() {
@@ -40,7 +42,8 @@ function load() {
       process.dlopen(addon, path.toNamespacedPath(filename))
       return addon
     } catch (error) {
-      failures += `  ${filename}: ${error.message.replace(`${filename}: `, '').split('\n')[0]}\n`
+      const [reason] = error.message.replace(`${filename}: `, '').split('\n')
+      failures += `  ${filename}: ${reason}\n`
     }
   }
   const abi = { linux: '-gnu (-musl on Alpine)', win32: '-msvc' }[platform] ?? ''
@@ -55,6 +58,18 @@ function load() {
 }
 
 let loaded
-module.exports = () => (loaded ??= load()).exports
+
+function getAddon() {
+  loaded ??= load()
+  return loaded
+}
+
+/** Returns the addon's exports. */
+function native() {
+  return getAddon().exports
+}
+
 /** Returns the directory of the addon, which also contains the `fairlock` executable. */
-module.exports.directory = () => path.dirname((loaded ??= load()).filename)
+native.directory = () => path.dirname(getAddon().filename)
+
+module.exports = native

@@ -51,11 +51,14 @@ const moduleContext = new IdleResource('fairlock')
 
 function createQueue() {
   const created = new (native().CompletionQueue)(onReady)
-  process.once('exit', () => flushLogs(created, true))
+  process.once('exit', () => flushLogs(created, { exiting: true }))
   return created
 }
 
-const getQueue = () => (queue ??= moduleContext.runInAsyncScope(createQueue))
+function getQueue() {
+  queue ??= moduleContext.runInAsyncScope(createQueue)
+  return queue
+}
 
 function refLoop() {
   refCount++
@@ -96,7 +99,10 @@ function drain() {
 }
 
 function complete(id, error, value) {
-  if (id === LOG_ID) return scheduleLogs(queue)
+  if (id === LOG_ID) {
+    scheduleLogs(queue)
+    return
+  }
   const callback = callbacks[id]
   delete callbacks[id]
   // There is none if `start` threw after it had registered the id.

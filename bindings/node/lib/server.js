@@ -24,7 +24,8 @@ class Server {
 
   static async start(options) {
     const settings = toSettings(options)
-    return new Server(internal, await call((id) => native().Server.start(id, getQueue(), settings)))
+    const nativeServer = await call((id) => native().Server.start(id, getQueue(), settings))
+    return new Server(internal, nativeServer)
   }
 
   static freeAddress() {
@@ -75,8 +76,9 @@ class Server {
 function toSettings(options) {
   const schema = { peers: validate.addresses }
   for (const name of native().Server.optionNames()) schema[name] ??= validate.scalar
+  const validated = validate.options(options, schema)
   const settings = {}
-  for (const [name, value] of Object.entries(validate.options(options, schema))) {
+  for (const [name, value] of Object.entries(validated)) {
     if (value !== undefined) settings[name] = Array.isArray(value) ? value.join(',') : value
   }
   return settings

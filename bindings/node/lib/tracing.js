@@ -18,8 +18,9 @@ const hasSubscribers = () =>
 
 /** Calls `request`, and traces it if the channel has subscribers. */
 function traceAcquire(validateKey, key, options, request) {
-  const context = hasSubscribers() && newContext(validateKey, key, options)
-  if (!context) return request()
+  if (!hasSubscribers()) return request()
+  const context = newContext(validateKey, key, options)
+  if (context === null) return request()
   return channel.tracePromise(requestWithOutcome, context, undefined, context, options, request)
 }
 
@@ -27,11 +28,16 @@ function traceAcquire(validateKey, key, options, request) {
 function newContext(validateKey, key, options) {
   try {
     const keys = [validateKey(key)].flat().map((each) => Buffer.from(each))
-    const mode = options?.limit ? 'permit' : options?.shared ? 'shared' : 'exclusive'
-    return { key: keys.sort(Buffer.compare)[0].toString(), mode }
+    const [smallest] = keys.sort(Buffer.compare)
+    return { key: smallest.toString(), mode: modeOf(options) }
   } catch {
     return null
   }
+}
+
+function modeOf(options) {
+  if (options?.limit) return 'permit'
+  return options?.shared ? 'shared' : 'exclusive'
 }
 
 async function requestWithOutcome(context, options, request) {
@@ -45,7 +51,8 @@ async function requestWithOutcome(context, options, request) {
     // The reason of an abort can be the error of another lock, as it is for a `lostSignal`.
     if (failure instanceof FairlockError && failure !== signal?.reason) {
       context.key = failure.key ?? context.key
-      context.outcome = outcomeOf(failure, options?.deadline <= startedAt)
+      const isTry = options?.deadline <= startedAt
+      context.outcome = outcomeOf(failure, isTry)
     } else {
       context.outcome = signal?.aborted ? 'cancelled' : 'failed'
     }

@@ -16,9 +16,14 @@ function formatObject(name, fields, depth, options, inspect) {
 
 /** Copies `fields` with tokens as decimal strings and bytes as arrays of numbers. */
 function toJSON(fields) {
-  const convert = (value) =>
-    typeof value === 'bigint' ? String(value) : ArrayBuffer.isView(value) ? [...value] : value
-  return Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, convert(value)]))
+  const entries = Object.entries(fields).map(([name, value]) => [name, toJSONValue(value)])
+  return Object.fromEntries(entries)
+}
+
+function toJSONValue(value) {
+  if (typeof value === 'bigint') return String(value)
+  if (ArrayBuffer.isView(value)) return [...value]
+  return value
 }
 
 /** Adds a non-enumerable `toJSON` to a result, because `JSON.stringify` rejects a bigint. */

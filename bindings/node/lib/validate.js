@@ -12,10 +12,17 @@ function mayBeSecret(value, name) {
   return /secret$|^servers|^peers/i.test(name) || (name === 'options' && typeof value === 'string')
 }
 
+function typeName(value) {
+  if (value === null) return 'null'
+  if (Array.isArray(value)) return 'array'
+  return typeof value
+}
+
 /** Shows only primitive values, because an object can contain a secret. */
 function invalidType(value, name, expected) {
-  let actual = value === null ? 'null' : Array.isArray(value) ? 'array' : typeof value
-  if (value != null && Object(value) !== value && !mayBeSecret(value, name)) {
+  let actual = typeName(value)
+  const isPrimitive = Object(value) !== value
+  if (value != null && isPrimitive && !mayBeSecret(value, name)) {
     actual += ` (${inspect(value, { maxStringLength: 40 })})`
   }
   return typeError(`${name} must be ${expected}, got ${actual}`)
@@ -38,13 +45,17 @@ function bytes(value, name) {
 
 /** JSON turns the cursor of a page into an array of bytes. */
 function cursor(value, name) {
-  if (!Array.isArray(value) || !value.every(Number.isInteger)) bytes(value, name)
+  const isByteArray = Array.isArray(value) && value.every(Number.isInteger)
+  if (!isByteArray) bytes(value, name)
 }
 
 /** Returns the keys of a lock set as a plain array. */
 function keys(value) {
   if (!Array.isArray(value)) throw invalidType(value, 'keys', 'an array')
-  return Array.from(value, (key) => (bytes(key, 'key'), key))
+  return Array.from(value, (key) => {
+    bytes(key, 'key')
+    return key
+  })
 }
 
 function key(value) {
@@ -56,9 +67,13 @@ function key(value) {
 }
 
 function addresses(value, name) {
-  if (typeof value === 'string') return string(value, name)
-  if (!Array.isArray(value)) throw invalidType(value, name, 'a string or an array of strings')
-  for (const [index, address] of value.entries()) string(address, `${name}[${index}]`)
+  if (typeof value === 'string') {
+    string(value, name)
+  } else if (Array.isArray(value)) {
+    for (const [index, address] of value.entries()) string(address, `${name}[${index}]`)
+  } else {
+    throw invalidType(value, name, 'a string or an array of strings')
+  }
 }
 
 /** Uses duck typing to accept polyfills and signals from other realms. */
@@ -106,8 +121,11 @@ const REPLACEMENTS = new Map([
   ['mode', 'use shared: true, or limit'],
 ])
 
+/** An unknown option is taken for a misspelling of those that share this many first letters. */
+const SIMILAR_PREFIX_LENGTH = 5
+
 function unknownOption(name, known) {
-  const prefix = name.slice(0, 5).toLowerCase()
+  const prefix = name.slice(0, SIMILAR_PREFIX_LENGTH).toLowerCase()
   const similar = known.filter((option) => option.toLowerCase().startsWith(prefix))
   const hint =
     similar.length > 0

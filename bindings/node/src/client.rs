@@ -63,12 +63,12 @@ impl Client {
         environment: HashMap<String, String>,
     ) -> Result<Self> {
         spell_options_with(option_name);
-        let logs = queue.inner.clone();
+        let log_queue = queue.inner.clone();
         let inner = fairlock::Client::builder()
             .options(options.try_into()?)
             .environment(environment)
             .group(queue.inner.clients())
-            .on_log_inline(move |record| logs.log(record))
+            .on_log_inline(move |record| log_queue.log(record))
             .build()?;
         let queue = queue.clone();
         Ok(Self { inner, queue })
@@ -116,8 +116,9 @@ impl Client {
             Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
         };
         let call = acquire.options(unpack_options(options, value)?).into();
-        self.queue.submit_with(id, call, |lock: Option<_>| {
-            lock.map_or_else(|| CallValue::new(|| Null), CallValue::grant)
+        self.queue.submit_with(id, call, |lock| match lock {
+            Some(lock) => CallValue::grant(lock),
+            None => CallValue::new(|| Null),
         });
         Ok(())
     }
@@ -146,6 +147,7 @@ impl Client {
         options: &[f64],
         value: Key<'_>,
     ) -> Result<()> {
+        // The value is set with the other options.
         let campaign = self.inner.election(key_bytes(&key)).campaign([]);
         let call = campaign.options(unpack_options(options, Some(value))?);
         self.queue.submit_with(id, call.into(), CallValue::grant);
@@ -177,14 +179,14 @@ impl Client {
 
     #[napi(catch_unwind)]
     pub fn locked(&self, id: CallId, key: Key<'_>) {
-        self.queue
-            .submit(id, self.inner.locked(key_bytes(&key)), identity);
+        let call = self.inner.locked(key_bytes(&key));
+        self.queue.submit(id, call, identity);
     }
 
     #[napi(catch_unwind)]
     pub fn force_release(&self, id: CallId, key: Key<'_>) {
-        self.queue
-            .submit(id, self.inner.force_release(key_bytes(&key)), identity);
+        let call = self.inner.force_release(key_bytes(&key));
+        self.queue.submit(id, call, identity);
     }
 
     #[napi(catch_unwind)]
@@ -259,15 +261,7 @@ impl TryFrom<ClientOptions> for __internal::ClientOptions {
             secret_file: options.secret_file.map(PathBuf::from),
             connect_timeout: to_optional_duration("connectTimeoutMs", options.connect_timeout_ms)?,
             retry_for: to_optional_duration("retryForMs", options.retry_for_ms)?,
-            follow_redirects: match options.follow_redirects.as_deref() {
-                None | Some("any") => FollowRedirects::Any,
-                Some("listed") => FollowRedirects::Listed,
-                Some(other) => {
-                    return Err(ErrorInfo::range_error(format!(
-                        "followRedirects must be 'any' or 'listed', got {other:?}"
-                    )));
-                }
-            },
+            follow_redirects: to_follow_redirects(options.follow_redirects.as_deref())?,
             tls: TlsOptions {
                 enabled: options.tls,
                 ca_file: options.ca_file.map(PathBuf::from),
@@ -276,5 +270,15 @@ impl TryFrom<ClientOptions> for __internal::ClientOptions {
                 server_name: options.server_name,
             },
         })
+    }
+}
+
+fn to_follow_redirects(option: Option<&str>) -> Result<FollowRedirects> {
+    match option {
+        None | Some("any") => Ok(FollowRedirects::Any),
+        Some("listed") => Ok(FollowRedirects::Listed),
+        Some(other) => Err(ErrorInfo::range_error(format!(
+            "followRedirects must be 'any' or 'listed', got {other:?}"
+        ))),
     }
 }

@@ -46,9 +46,12 @@ pub(crate) fn to_optional_duration(name: &str, millis: Option<f64>) -> Result<Op
 
 pub(crate) fn to_token(value: &BigInt) -> Result<Token> {
     let (negative, number, lossless) = value.get_u64();
-    Token::new(number)
-        .filter(|_| lossless && !negative)
-        .ok_or_else(|| ErrorInfo::range_error("token must be between 1 and 2^63 - 1".to_owned()))
+    match Token::new(number) {
+        Some(token) if lossless && !negative => Ok(token),
+        _ => Err(ErrorInfo::range_error(
+            "token must be between 1 and 2^63 - 1".to_owned(),
+        )),
+    }
 }
 
 /// Converts the limit of a listing.
@@ -58,10 +61,11 @@ pub(crate) fn to_limit(limit: Option<f64>) -> Result<u32> {
 
 /// Converts a number of rows or permits. The core checks its range.
 pub(crate) fn to_count(name: &str, value: f64) -> Result<u32> {
-    match value as u32 {
-        count if f64::from(count) == value => Ok(count),
-        _ => Err(ErrorInfo::range_error(format!(
+    let count = value as u32;
+    if f64::from(count) != value {
+        return Err(ErrorInfo::range_error(format!(
             "{name} must be a positive 32-bit integer, got {value}"
-        ))),
+        )));
     }
+    Ok(count)
 }

@@ -69,19 +69,9 @@ impl From<Error> for ErrorInfo {
             // of a cancelled call.
             _ => ("ERR_INTERNAL", None),
         };
-        let message = match error.as_invalid_duration() {
-            Some(invalid) if invalid.option == "deadline" => {
-                "deadline must be a performance.now() value at most 1 year ahead".to_owned()
-            }
-            Some(invalid) => invalid.message(
-                format_args!("{}Ms", camel_case(invalid.option)),
-                invalid.value.as_secs_f64() * 1000.0,
-            ),
-            None => error.to_string(),
-        };
         Self {
             code,
-            message,
+            message: describe(&error),
             server_code: error.code().map(str::to_owned),
             reason,
             key_bytes: error.key_bytes().map(to_bytes),
@@ -89,6 +79,20 @@ impl From<Error> for ErrorInfo {
             holder: error.holder().cloned().map(HeldLock::from),
             position: error.position().map(|position| position as f64),
         }
+    }
+}
+
+/// Returns the message of an error, with an invalid duration in JavaScript's name and unit.
+fn describe(error: &Error) -> String {
+    match error.as_invalid_duration() {
+        Some(invalid) if invalid.option == "deadline" => {
+            "deadline must be a performance.now() value at most 1 year ahead".to_owned()
+        }
+        Some(invalid) => invalid.message(
+            format_args!("{}Ms", camel_case(invalid.option)),
+            invalid.value.as_secs_f64() * 1000.0,
+        ),
+        None => error.to_string(),
     }
 }
 
@@ -120,12 +124,14 @@ impl From<ErrorInfo> for JsError<&'static str> {
 /// `max_lease` becomes `maxLeaseMs`.
 pub(crate) fn option_name(name: &str) -> String {
     let is_duration = matches!(name, "max_hold" | "retry_for") || is_duration_setting(name);
-    camel_case(name) + if is_duration { "Ms" } else { "" }
+    let suffix = if is_duration { "Ms" } else { "" };
+    camel_case(name) + suffix
 }
 
 fn is_duration_setting(name: &str) -> bool {
-    let setting = SETTINGS.iter().find(|setting| setting.name == name);
-    setting.is_some_and(|setting| setting.kind == SettingKind::Seconds)
+    SETTINGS
+        .iter()
+        .any(|setting| setting.name == name && setting.kind == SettingKind::Seconds)
 }
 
 /// Converts an option name such as `max_hold` to `maxHold`.

@@ -140,16 +140,23 @@ impl Locks {
 
     #[napi(catch_unwind)]
     pub fn release(&self, id: CallId, handle: Handle) -> Result<()> {
-        let wrap = move |held| CallValue::Release(handle as u64, held);
+        let call = self.get(handle)?.release();
         self.queue
-            .submit_with(id, self.get(handle)?.release(), wrap);
+            .submit_with(id, call, move |was_held| CallValue::Release {
+                handle: handle as u64,
+                was_held,
+            });
         Ok(())
     }
 
     #[napi(catch_unwind)]
     pub fn finish(&self, id: CallId, handle: Handle) -> Result<()> {
-        let wrap = move |()| CallValue::Release(handle as u64, true);
-        self.queue.submit_with(id, self.get(handle)?.finish(), wrap);
+        let call = self.get(handle)?.finish();
+        self.queue
+            .submit_with(id, call, move |()| CallValue::Release {
+                handle: handle as u64,
+                was_held: true,
+            });
         Ok(())
     }
 

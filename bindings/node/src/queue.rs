@@ -39,9 +39,11 @@ type Queue = queue::CompletionQueue<CallValue>;
 pub(crate) enum CallValue {
     /// Becomes the result of [`pack_grant`].
     Grant(UndeliveredLock),
-    /// Becomes the lock's lease in milliseconds if this has freed the handle, or else the flag,
-    /// which is whether the lock was held.
-    Release(LockNumber, bool),
+    /// Becomes the lock's lease in milliseconds if this has freed the handle, or else `was_held`.
+    Release {
+        handle: LockNumber,
+        was_held: bool,
+    },
     Other(Convert),
     Failure(Box<ErrorInfo>),
 }
@@ -55,11 +57,11 @@ impl CallValue {
         Self::Grant(lock.into())
     }
 
-    pub(crate) fn of<V: ToNapiValue + Send + 'static>(result: Result<V>) -> Self {
-        result.map_or_else(
-            |error| Self::Failure(Box::new(error)),
-            |value| Self::new(|| value),
-        )
+    pub(crate) fn from_result<V: ToNapiValue + Send + 'static>(result: Result<V>) -> Self {
+        match result {
+            Ok(value) => Self::new(|| value),
+            Err(error) => Self::Failure(Box::new(error)),
+        }
     }
 
     fn deliver<'a>(self, env: &'a Env, queue: &Queue) -> napi::Result<Unknown<'a>> {
@@ -68,7 +70,7 @@ impl CallValue {
                 let (handle, lock) = queue.deliver(grant).expect("Node.js does not fork");
                 pack_grant(env, handle, &lock)?.into_unknown(env)
             }
-            Self::Release(handle, was_held) => match queue.free_if_released(handle) {
+            Self::Release { handle, was_held } => match queue.free_if_released(handle) {
                 Some(lease) => to_millis(lease).into_unknown(env),
                 None => was_held.into_unknown(env),
             },
@@ -134,9 +136,9 @@ impl CompletionQueue {
             .weak::<true>()
             .build_callback(|_| Ok(()))?;
         let waker = Arc::new(Mutex::new(waker));
-        let shared = waker.clone();
+        let shared_waker = waker.clone();
         let inner = Queue::new(move || {
-            let waker = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let waker = shared_waker.lock().unwrap_or_else(PoisonError::into_inner);
             // This fails only while the environment exits, and `close` then drops the result.
             waker.call((), ThreadsafeFunctionCallMode::NonBlocking);
         });
@@ -195,13 +197,20 @@ impl CompletionQueue {
         self.inner.cancel(id as u64);
     }
 
-    /// Removes the oldest log record. Unless the process is `exiting`, a record cannot overtake a
-    /// loss: this returns `None`, and [`drain`](Self::drain) announces the record again.
+    /// Removes the oldest log record, unless it could overtake a loss. In that case,
+    /// [`drain`](Self::drain) announces it again.
     #[napi(catch_unwind)]
-    pub fn next_log(&self, exiting: bool) -> Option<LogRecord> {
-        if !exiting && !self.has_publishable_logs() {
+    pub fn next_log(&self) -> Option<LogRecord> {
+        if !self.has_publishable_logs() {
             return None;
         }
+        self.inner.next_log().map(LogRecord::from)
+    }
+
+    /// Removes the oldest log record without waiting for losses, which an exiting process no longer
+    /// delivers.
+    #[napi(catch_unwind)]
+    pub fn next_log_at_exit(&self) -> Option<LogRecord> {
         self.inner.next_log().map(LogRecord::from)
     }
 
@@ -236,8 +245,10 @@ impl CompletionQueue {
         call: Call<T>,
         wrap: impl FnOnce(T) -> CallValue + Send + 'static,
     ) {
-        let wrap = |result: std::result::Result<T, _>| result.map_or_else(CallValue::from, wrap);
-        self.inner.submit(id as u64, call, wrap);
+        self.inner.submit(id as u64, call, |result| match result {
+            Ok(value) => wrap(value),
+            Err(error) => CallValue::from(error),
+        });
     }
 
     /// Starts a call that waits for the end of a lock. A loss holds log records back until it is

@@ -70,7 +70,7 @@ impl Server {
                 inner: Some(server),
                 queue,
             });
-            completer.complete(CallValue::of(result.map_err(Into::into)));
+            completer.complete(CallValue::from_result(result.map_err(Into::into)));
         });
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Server {
                 Some(server) => server.kill(),
                 None => Ok(()),
             };
-            completer.complete(CallValue::of(result.map_err(Into::into)));
+            completer.complete(CallValue::from_result(result.map_err(Into::into)));
         });
     }
 }
@@ -114,28 +114,34 @@ fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
 fn format_value(kind: SettingKind, name: &str, value: OptionValue) -> Result<String> {
     use SettingKind::{Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
 
-    let actual = match &value {
+    match (kind, value) {
+        (Seconds, Either3::B(millis)) => {
+            let rounded = Millis::at_least(to_duration(name, millis)?);
+            Ok(format!("{}ms", rounded.0))
+        }
+        (Number | Bytes, Either3::B(number)) => Ok(number.to_string()),
+        (Flag, Either3::C(flag)) => Ok(flag.to_string()),
+        (Text | Path | Secret | Choice(_) | Bytes, Either3::A(text)) => Ok(text),
+        (_, value) => Err(invalid_type(kind, name, &value)),
+    }
+}
+
+/// Returns the error for a value of the wrong type, without revealing a secret.
+fn invalid_type(kind: SettingKind, name: &str, value: &OptionValue) -> ErrorInfo {
+    use SettingKind::{Bytes, Choice, Flag, Number, Path, Seconds, Secret, Text};
+
+    let expected = match kind {
+        Seconds | Number => "a number",
+        Flag => "a boolean",
+        Bytes => "a number or a string",
+        Text | Path | Secret | Choice(_) => "a string",
+    };
+    let actual = match value {
         Either3::A(_) if matches!(kind, Secret) => "string".to_owned(),
         Either3::B(_) if matches!(kind, Secret) => "number".to_owned(),
         Either3::A(text) => format!("string ({text:?})"),
         Either3::B(number) => format!("number ({number})"),
         Either3::C(flag) => format!("boolean ({flag})"),
     };
-    let expected = |what| {
-        let message = format!("{name} must be {what}, got {actual}");
-        Err(ErrorInfo::type_error(message))
-    };
-    match (kind, value) {
-        (Seconds, Either3::B(millis)) => Ok(format!(
-            "{}ms",
-            Millis::at_least(to_duration(name, millis)?).0
-        )),
-        (Number | Bytes, Either3::B(number)) => Ok(number.to_string()),
-        (Flag, Either3::C(flag)) => Ok(flag.to_string()),
-        (Text | Path | Secret | Choice(_) | Bytes, Either3::A(text)) => Ok(text),
-        (Seconds | Number, _) => expected("a number"),
-        (Flag, _) => expected("a boolean"),
-        (Bytes, _) => expected("a number or a string"),
-        (Text | Path | Secret | Choice(_), _) => expected("a string"),
-    }
+    ErrorInfo::type_error(format!("{name} must be {expected}, got {actual}"))
 }

@@ -35,7 +35,10 @@ export const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4
 
 let lastKey = 0
 /** Returns a unique key. */
-export const newKey = () => `key-${process.pid}-${++lastKey}`
+export function newKey() {
+  lastKey++
+  return `key-${process.pid}-${lastKey}`
+}
 
 /**
  * Polls until `condition` returns a truthy value, and returns that value. The timeout suits a busy
@@ -101,26 +104,34 @@ export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIM
 export async function mockServer(t, handler) {
   const lines = []
   const sockets = new Set()
+
+  function handleLine(socket, line) {
+    lines.push(line)
+    const fields = line.split(' ')
+    const tag = fields.at(-1).startsWith('#') ? ` ${fields.pop()}` : ''
+    const reply = (text) => socket.write(`${text}${tag}\n`)
+
+    if (fields[0] === 'H') {
+      socket.write(
+        `H 1 role=active node=${address} active=${address} peers=${address} server=test\n`,
+      )
+    } else if (fields[0] === 'P') {
+      reply('P')
+    } else {
+      handler(fields, reply, socket, tag)
+    }
+  }
+
   const server = net.createServer((socket) => {
     sockets.add(socket)
     socket.on('close', () => sockets.delete(socket))
     socket.on('error', () => {})
+
     let rest = ''
     socket.on('data', (data) => {
       const complete = (rest + data).split('\n')
       rest = complete.pop()
-      for (const line of complete) {
-        lines.push(line)
-        const fields = line.split(' ')
-        const tag = fields.at(-1).startsWith('#') ? ` ${fields.pop()}` : ''
-        const reply = (text) => socket.write(`${text}${tag}\n`)
-        if (fields[0] === 'H')
-          socket.write(
-            `H 1 role=active node=${address} active=${address} peers=${address} server=test\n`,
-          )
-        else if (fields[0] === 'P') reply('P')
-        else handler(fields, reply, socket, tag)
-      }
+      for (const line of complete) handleLine(socket, line)
     })
   })
   server.listen(0, '127.0.0.1')
