@@ -1,4 +1,7 @@
 'use strict'
+
+// The admin page. It polls the node's JSON endpoints, and updates the elements of index.html.
+//
 // Keys and client names are untrusted: insert them as text nodes, never as HTML.
 
 const POLL_MS = 1000
@@ -30,9 +33,12 @@ function element(tag, className, ...children) {
   node.append(...children)
   return node
 }
+
 function link(href, className, text) {
   return Object.assign(element('a', className, text), { href })
 }
+
+/** Leaves an unchanged text alone, so that the user's selection survives. */
 function setText(target, text) {
   if (target.textContent !== text) target.textContent = text
 }
@@ -55,6 +61,8 @@ function elide(text, maxLength) {
   const tail = chars.slice(-ELIDED_TAIL_LENGTH).join('')
   return `${head}…${tail}`
 }
+
+// A key that is not valid UTF-8 is `null`, and its bytes are in `key_hex`.
 const keyText = (row) => (row.key === null ? `\\hex{${row.key_hex}}` : escapeText(row.key))
 const keyQuery = (name, row) =>
   row.key === null ? `${name}_hex=${row.key_hex}` : `${name}=${encodeURIComponent(row.key)}`
@@ -124,6 +132,7 @@ function updateTable(body, rows, emptyText) {
     body.dataset.empty = emptyText
     return
   }
+
   if (body.dataset.empty !== undefined) {
     body.replaceChildren()
     delete body.dataset.empty
@@ -272,10 +281,11 @@ function saveSamples() {
     totals,
     histograms,
   }))
+
   try {
     sessionStorage.samples = JSON.stringify(saved)
   } catch {
-    /* not saved */
+    // Storage is disabled or full, so the charts will start empty.
   }
 }
 
@@ -694,8 +704,14 @@ function portOf(address) {
   return Number(address.slice(address.lastIndexOf(':') + 1))
 }
 
-// ---- Views. The URL's fragment selects one: #key=KEY, #key_hex=HEX, #prefix=PREFIX or the overview.
-// A response for an earlier view or page is discarded, so changing either replaces this object.
+// ---- Views
+
+/**
+ * The current view. The URL's fragment selects it: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else
+ * the overview.
+ *
+ * A response for an earlier view or page is discarded, so changing either replaces this object.
+ */
 let view
 
 function navigate() {
@@ -787,6 +803,7 @@ async function searchLocks(after) {
   // Turning a page of incidents replaces `view`, so the array identifies this search instead.
   const { prefix, searchResults } = view
   byId('more').hidden = true
+
   const cursor = after ? `&${keyQuery('after', after)}` : ''
   let page
   try {
@@ -871,7 +888,9 @@ async function refreshIncidents(requestedView) {
 }
 
 // ---- Polling
+
 class NetworkError extends Error {}
+
 async function fetchJson(path) {
   let response
   let text
@@ -940,6 +959,7 @@ function showError(error) {
   const label = isUnreachable ? 'unreachable' : 'error'
   const summary = isUnreachable ? 'The node cannot be reached' : 'The page could not be updated'
   const when = lastUpdated === null ? '' : ` Last updated at ${lastUpdated.toLocaleTimeString()}.`
+
   byId('error').hidden = false
   setText(byId('error'), `${summary} (${error.message}).${when} Retrying…`)
   byId('main').classList.add('stale')
@@ -971,5 +991,6 @@ document.addEventListener('visibilitychange', () => {
   if (document.hidden) setIndicator('', 'paused')
   else poll()
 })
+
 navigate()
 poll()
