@@ -6,6 +6,7 @@ const { channel, tracingChannel } = require('node:diagnostics_channel')
 const { SpanStatusCode, diag, metrics, trace } = require('@opentelemetry/api')
 const { version } = require('./package.json')
 
+/** The upper bounds of the histograms' buckets, in seconds. */
 const BUCKETS = [0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300]
 
 const acquires = tracingChannel('fairlock:acquire')
@@ -23,14 +24,17 @@ function uninstrument() {
   for (const stop of stops.splice(0)) stop()
 }
 
+/** Returns a function that stops the tracing. Spans that have started still end after that. */
 function startTracing(tracerProvider) {
   const spans = new Map()
   let stopped = false
+
   const onStart = guarded((acquire) => {
     const tracer = (tracerProvider ?? trace).getTracer('fairlock', version)
     const attributes = { 'fairlock.key': acquire.key, 'fairlock.mode': acquire.mode }
     spans.set(acquire, tracer.startSpan('fairlock.acquire', { attributes }))
   })
+
   const onEnd = guarded((acquire) => {
     // There is no span if the acquire started before `instrument`, or if the tracer threw.
     if (!spans.has(acquire)) return
@@ -40,6 +44,7 @@ function startTracing(tracerProvider) {
     if (stopped) queueMicrotask(unsubscribeIfIdle)
     endSpan(span, acquire)
   })
+
   function unsubscribeIfIdle() {
     if (spans.size === 0) acquires.asyncEnd.unsubscribe(onEnd)
   }
@@ -63,6 +68,7 @@ function endSpan(span, { key, outcome, result, error }) {
   span.end()
 }
 
+/** Returns a function that stops the measuring. */
 function startMeasuring(meterProvider) {
   const histograms = new WeakMap()
   const onRecord = guarded(({ event, durationMs, outcome }) => {
@@ -71,6 +77,7 @@ function startMeasuring(meterProvider) {
     if (!histograms.has(provider)) histograms.set(provider, createHistograms(provider))
     histograms.get(provider)[event].record(durationMs / 1000, { outcome })
   })
+
   records.subscribe(onRecord)
   return () => records.unsubscribe(onRecord)
 }
@@ -85,7 +92,7 @@ function createHistograms(provider) {
   }
 }
 
-/** An exception from a subscriber would end the process. */
+/** Catches and reports the exceptions of a subscriber, which would end the process. */
 function guarded(subscriber) {
   return (message) => {
     try {

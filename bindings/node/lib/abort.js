@@ -3,6 +3,7 @@
 // AbortSignal support. All calls that use one signal share one event listener, because Node warns
 // about a leak when a signal has more than ten.
 
+/** The callbacks and the shared listener of each signal. */
 const subscriptions = new WeakMap()
 
 /** Returns the reason of an aborted signal. Polyfills may not set one. */
@@ -19,8 +20,10 @@ function throwIfAborted(signal) {
 function onAbort(signal, callback) {
   if (!subscriptions.has(signal)) subscriptions.set(signal, newSubscription(signal))
   const { callbacks, listener } = subscriptions.get(signal)
+
   if (callbacks.size === 0) signal.addEventListener('abort', listener)
   callbacks.add(callback)
+
   return () => {
     callbacks.delete(callback)
     if (callbacks.size === 0) signal.removeEventListener('abort', listener)

@@ -35,6 +35,7 @@ class Election {
   async *observe(options) {
     let leader = await this.leader(options)
     for (;;) {
+      // This is read first, because the caller may modify the object.
       const known = leader?.token
       yield leader
       leader = await this.#query((id) => this.#client.leaderChanged(id, this.#key, known), options)

@@ -78,6 +78,7 @@ function fromNative(info) {
   const { code, message, serverCode, reason, keyBytes, holder, position } = info
   if (code === 'ERR_INVALID_ARG_TYPE') return typeError(message)
   if (code === 'ERR_OUT_OF_RANGE') return rangeError(message)
+
   const Class = classByCode.get(code) ?? FairlockError
   const error = new Class(message)
   error.isRetryable = info.isRetryable ?? false

@@ -25,10 +25,12 @@ function packaged(target) {
   }
 }
 
+/** Returns the paths at which the addon may be, in order of preference. */
 function candidates() {
   if (process.env.FAIRLOCK_NODE_ADDON) return [path.resolve(process.env.FAIRLOCK_NODE_ADDON)]
   // An ES module bundle has no __dirname.
   if (typeof __dirname === 'undefined') return []
+
   // Instead of detecting the C library, use whichever build loads.
   const targets = ['', '-gnu', '-musl', '-msvc'].map((abi) => `${platform}-${arch}${abi}`)
   return [path.join(__dirname, '../build/fairlock.node'), ...targets.map(packaged).filter(Boolean)]
@@ -46,6 +48,7 @@ function load() {
       failures += `  ${filename}: ${reason}\n`
     }
   }
+
   const abi = { linux: '-gnu (-musl on Alpine)', win32: '-msvc' }[platform] ?? ''
   throw new Error(
     `cannot load the fairlock addon for ${platform}-${arch} on Node ${process.version}; tried:\n` +

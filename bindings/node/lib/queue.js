@@ -11,7 +11,9 @@ const { convertErrors, fromNative } = require('./errors')
 const { flushLogs, logsLocks, publishLockRecords, scheduleLogs } = require('./log')
 const native = require('./native')
 
+/** One of this many wake-ups lets timers and I/O run before it drains the queue. */
 const WAKEUPS_PER_YIELD = 8
+
 /** The id of the completion that announces log records. */
 const LOG_ID = -1
 
@@ -34,6 +36,7 @@ let wakeups = 0
 
 /** The number of pending calls and running servers that keep the event loop alive. */
 let refCount = 0
+/** Whether the addon keeps the event loop alive at present. */
 let referenced = false
 /** True from `drain` until the promise continuations that it triggered have run. */
 let inBatch = false
@@ -92,6 +95,7 @@ function drain() {
   for (let start = 0; start < batch.length; start += SLOT_COUNT) {
     complete(batch[start + ID_SLOT], batch[start + ERROR_SLOT], batch[start + VALUE_SLOT])
   }
+
   // The addon corks the thread if it returns several completions.
   const corked = batch.length > SLOT_COUNT
   // A tick scheduled by a microtask runs after all microtasks, in the same event loop iteration.
@@ -103,6 +107,7 @@ function complete(id, error, value) {
     scheduleLogs(queue)
     return
   }
+
   const callback = callbacks[id]
   delete callbacks[id]
   // There is none if `start` threw after it had registered the id.
@@ -135,6 +140,7 @@ function submit(start, callback) {
 function call(start, signal, convert = (value) => value) {
   return new Promise((resolve, reject) => {
     throwIfAborted(signal)
+
     let unsubscribe
     const id = submit(start, (error, value) => {
       unrefLoop()
@@ -142,6 +148,7 @@ function call(start, signal, convert = (value) => value) {
       resolve(error === undefined ? convert(value) : fail(error))
     })
     refLoop()
+
     if (signal === undefined) return
     unsubscribe = onAbort(signal, (reason) => {
       queue.cancel(id)

@@ -47,6 +47,7 @@ class Server {
   async #shutDown({ graceful }) {
     running.delete(this)
     this.unref()
+
     this.#stopped ??= call((id) => this.#native.stop(id, graceful))
     await this.#stopped
   }
@@ -77,6 +78,7 @@ function toSettings(options) {
   const schema = { peers: validate.addresses }
   for (const name of native().Server.optionNames()) schema[name] ??= validate.scalar
   const validated = validate.options(options, schema)
+
   const settings = {}
   for (const [name, value] of Object.entries(validated)) {
     if (value !== undefined) settings[name] = Array.isArray(value) ? value.join(',') : value

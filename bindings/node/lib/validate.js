@@ -93,6 +93,7 @@ function token(value) {
   if (typeof value !== 'string' && typeof value !== 'bigint') {
     throw invalidType(value, 'token', 'a bigint or a decimal string')
   }
+
   const number = BigInt(value)
   if (number < 1n || number >= 2n ** 63n) {
     throw rangeError(`token must be between 1 and 2^63 - 1, got ${number}`)
@@ -115,7 +116,7 @@ function scalar(value, name) {
   }
 }
 
-/** Options that other libraries have. */
+/** Options that other libraries have, and what to use instead. */
 const REPLACEMENTS = new Map([
   ['blocking', 'use tryAcquire(), or deadline: 0 to try once'],
   ['mode', 'use shared: true, or limit'],
@@ -142,6 +143,7 @@ function options(value, schema) {
   if (typeof value !== 'object' || value === null || Array.isArray(value)) {
     throw invalidType(value, 'options', 'an object')
   }
+
   for (const name in value) {
     if (!Object.hasOwn(schema, name)) throw unknownOption(name, Object.keys(schema))
     if (value[name] !== undefined) schema[name](value[name], name)

@@ -48,6 +48,7 @@ pub(crate) struct LocksQuery<'a> {
     pub limit: Option<f64>,
 }
 
+/// A client whose asynchronous methods complete through `queue`.
 #[napi]
 pub(crate) struct Client {
     inner: fairlock::Client,
@@ -56,6 +57,7 @@ pub(crate) struct Client {
 
 #[napi]
 impl Client {
+    /// Creates a client that reads its variables from `environment` instead of the process.
     #[napi(constructor, catch_unwind)]
     pub fn new(
         queue: &CompletionQueue,
@@ -63,6 +65,7 @@ impl Client {
         environment: HashMap<String, String>,
     ) -> Result<Self> {
         spell_options_with(option_name);
+
         let log_queue = queue.inner.clone();
         let inner = fairlock::Client::builder()
             .options(options.try_into()?)
@@ -70,6 +73,7 @@ impl Client {
             .group(queue.inner.clients())
             .on_log_inline(move |record| log_queue.log(record))
             .build()?;
+
         let queue = queue.clone();
         Ok(Self { inner, queue })
     }
@@ -97,6 +101,7 @@ impl Client {
             Keys::B(bytes) => self.inner.acquire(&bytes[..]),
             Keys::C(set) => self.inner.acquire_all(set.iter().map(owned_key_bytes)),
         };
+
         let call = acquire.options(unpack_options(options, value)?).into();
         self.queue.submit_with(id, call, CallValue::grant);
         Ok(())
@@ -115,6 +120,7 @@ impl Client {
             Keys::B(bytes) => self.inner.try_acquire(&bytes[..]),
             Keys::C(set) => self.inner.try_acquire_all(set.iter().map(owned_key_bytes)),
         };
+
         let call = acquire.options(unpack_options(options, value)?).into();
         self.queue.submit_with(id, call, |lock| match lock {
             Some(lock) => CallValue::grant(lock),
@@ -161,6 +167,7 @@ impl Client {
             .submit(id, call, |leader| leader.map(Leader::from));
     }
 
+    /// Completes once the token of the leader, if there is one, differs from `known`.
     #[napi(catch_unwind)]
     pub fn leader_changed(&self, id: CallId, key: Key<'_>, known: Option<BigInt>) -> Result<()> {
         let known = known.as_ref().map(to_token).transpose()?;
@@ -213,6 +220,7 @@ impl Client {
         self.queue.submit(id, call, |state| match state {
             KeyState::Held(lock) => Either::A(HeldLock::from(lock)),
             KeyState::Free { waiters } => Either::B(waiters as f64),
+            // `KeyState` is non-exhaustive.
             _ => Either::B(0.0),
         });
     }

@@ -69,6 +69,7 @@ impl From<Error> for ErrorInfo {
             // of a cancelled call.
             _ => ("ERR_INTERNAL", None),
         };
+
         Self {
             code,
             message: describe(&error),

@@ -9,8 +9,10 @@ use fairlock::Lock;
 use napi_derive::napi;
 use std::convert::identity;
 
+/// A lock's number in the queue. It is signed, because napi would map a `u64` to a bigint.
 type Handle = i64;
 
+/// The statements of [`Lock::fence_sql`].
 #[napi(object, object_from_js = false)]
 pub(crate) struct FenceSql {
     pub table: String,
@@ -149,6 +151,7 @@ impl Locks {
         Ok(())
     }
 
+    /// Releases a lock at the end of its scope. Fails if the lock was lost.
     #[napi(catch_unwind)]
     pub fn finish(&self, id: CallId, handle: Handle) -> Result<()> {
         let call = self.get(handle)?.finish();

@@ -31,6 +31,7 @@ mod slot {
 /// A weak function: it keeps the event loop alive only while it is referenced.
 type Waker = ThreadsafeFunction<(), (), (), Status, false, true>;
 
+/// Builds the JavaScript value of a result.
 type Convert = Box<dyn FnOnce(&Env) -> napi::Result<Unknown<'_>> + Send>;
 
 type Queue = queue::CompletionQueue<CallValue>;
@@ -40,11 +41,10 @@ pub(crate) enum CallValue {
     /// Becomes the result of [`pack_grant`].
     Grant(UndeliveredLock),
     /// Becomes the lock's lease in milliseconds if this has freed the handle, or else `was_held`.
-    Release {
-        handle: LockNumber,
-        was_held: bool,
-    },
+    Release { handle: LockNumber, was_held: bool },
+    /// Any other successful result.
     Other(Convert),
+    /// Becomes the error of the completion instead of its value.
     Failure(Box<ErrorInfo>),
 }
 
@@ -64,6 +64,7 @@ impl CallValue {
         }
     }
 
+    /// Converts the result. This also assigns the handle of a grant, or frees that of a release.
     fn deliver<'a>(self, env: &'a Env, queue: &Queue) -> napi::Result<Unknown<'a>> {
         match self {
             Self::Grant(grant) => {
@@ -136,15 +137,18 @@ impl CompletionQueue {
             .weak::<true>()
             .build_callback(|_| Ok(()))?;
         let waker = Arc::new(Mutex::new(waker));
+
         let shared_waker = waker.clone();
         let inner = Queue::new(move || {
             let waker = shared_waker.lock().unwrap_or_else(PoisonError::into_inner);
             // This fails only while the environment exits, and `close` then drops the result.
             waker.call((), ThreadsafeFunctionCallMode::NonBlocking);
         });
+
         env.add_env_cleanup_hook(inner.clone(), |queue| close(&queue))?;
         // Cleanup hooks do not run after `process.exit()` or an uncaught exception.
         inner.at_exit(close);
+
         Ok(Self {
             inner,
             waker,

@@ -62,6 +62,7 @@ impl Server {
     ) -> Result<()> {
         spell_options_with(option_name);
         let builder = fairlock::Server::builder().settings(to_settings(options)?);
+
         let completer = queue.register(id);
         let queue = queue.clone();
         thread::spawn(move || {
@@ -96,6 +97,7 @@ impl Server {
     }
 }
 
+/// Converts options, which have their JavaScript names, and validates them.
 fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
     let mut settings = Settings::default();
     for setting in SETTINGS.iter() {
@@ -106,6 +108,7 @@ fn to_settings(mut options: HashMap<String, OptionValue>) -> Result<Settings> {
                 .map_err(ServerError::from)?;
         }
     }
+
     settings.check().map_err(ServerError::from)?;
     Ok(settings)
 }

@@ -34,6 +34,7 @@ export const SHORT_LEASE_MS = 500
 export const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
 
 let lastKey = 0
+
 /** Returns a unique key. */
 export function newKey() {
   lastKey++
@@ -83,6 +84,7 @@ export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIM
     },
   )
   const timer = setTimeout(() => child.kill('SIGKILL'), timeoutMs)
+
   let output = ''
   let errors = ''
   child.stdout.on('data', (data) => {
@@ -91,6 +93,7 @@ export async function runScript(source, { env, args = [], timeoutMs = SCRIPT_TIM
   child.stderr.on('data', (data) => {
     errors += data
   })
+
   const [code, signal] = await once(child, 'close')
   clearTimeout(timer)
   assert.ok(!child.killed, `the script timed out after ${timeoutMs} ms:\n${output}${errors}`)
@@ -134,9 +137,11 @@ export async function mockServer(t, handler) {
       for (const line of complete) handleLine(socket, line)
     })
   })
+
   server.listen(0, '127.0.0.1')
   await once(server, 'listening')
   const address = `127.0.0.1:${server.address().port}`
+
   const stop = () => {
     for (const socket of sockets) socket.destroy()
     server.close()
