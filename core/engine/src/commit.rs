@@ -37,7 +37,7 @@ const RETAINED_CAPACITY: usize = 2048;
 /// The same for the bytes of the staged replies.
 const RETAINED_BYTES: usize = 128 << 10;
 /// The number of delayed replies that leave a lane between two timeouts, which bounds a step.
-const RELEASES_PER_STEP: usize = 4096;
+const POPS_PER_STEP: usize = 4096;
 /// The size of the allocations that delayed replies share.
 const ARENA_BYTES: usize = 16 << 10;
 
@@ -57,7 +57,7 @@ enum ReplyKind {
     /// The result of an operation on the lock table that starts no lease.
     Result,
     /// A reply that starts a lease. It can still become an error or a redirect. A renewal or an
-    /// attach has no delivery, and is left to expire if its reply is not sent.
+    /// attach has no unsent_grant, and is left to expire if its reply is not sent.
     Lease(Option<UnsentGrant>),
     /// The size of records that the connection has caused. Its line is empty.
     Charge(usize),
@@ -70,6 +70,13 @@ enum Origin {
     Stage,
     /// It was delayed.
     Lane,
+}
+
+/// Names one of the two lanes of a [`CommitGate`].
+#[derive(Clone, Copy)]
+enum LaneKind {
+    Leases,
+    Others,
 }
 
 /// Which leases must stay at the gate in the node's current state, even if they are ready.
@@ -123,7 +130,7 @@ impl GatedReply {
         matches!(self.kind, ReplyKind::Lease(_))
     }
 
-    fn is_result(&self) -> bool {
+    fn reveals_table(&self) -> bool {
         !matches!(self.kind, ReplyKind::Other)
     }
 
@@ -137,6 +144,27 @@ impl GatedReply {
         }
     }
 
+    fn unsent_grant(&self) -> Option<UnsentGrant> {
+        match self.kind {
+            ReplyKind::Lease(unsent) => unsent,
+            _ => None,
+        }
+    }
+
+    /// Returns the lane in which the reply waits if it cannot leave, or `None` if it never waits.
+    fn lane(&self, watermarks: &Watermarks) -> Option<LaneKind> {
+        if watermarks.is_final {
+            return Some(LaneKind::Others);
+        }
+
+        match self.opcode {
+            Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
+            Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(LaneKind::Leases),
+            None if matches!(self.kind, ReplyKind::Charge(_)) => Some(LaneKind::Leases),
+            _ => Some(LaneKind::Others),
+        }
+    }
+
     /// Restarts the lease of a delayed grant. If a lease can no longer be confirmed, revokes it
     /// where necessary and returns the reply that replaces `line`.
     fn recheck_lease<'a>(
@@ -146,13 +174,13 @@ impl GatedReply {
         store: &'a mut Store,
         origin: Origin,
     ) -> Option<Reply<'a>> {
-        let ReplyKind::Lease(delivery) = self.kind else {
+        let ReplyKind::Lease(unsent) = self.kind else {
             return None;
         };
 
         // Failures are rare, so the line is parsed again instead of storing every reply's key.
         let subject = || Subject::of_lease(line);
-        let grant = delivery.map(|delivery| delivery.grant);
+        let grant = unsent.map(|unsent| unsent.grant);
 
         // The next active node may lack this change, so the client must repeat its request there.
         if !store.engine.is_active() {
@@ -182,16 +210,6 @@ impl GatedReply {
         }
 
         None
-    }
-
-    /// Counts a lease, whose outcome is known only now, and returns its delivery.
-    fn confirm(&self, counters: &mut Counters) -> Option<UnsentGrant> {
-        let ReplyKind::Lease(delivery) = self.kind else {
-            return None;
-        };
-
-        counters.record_outcome(self.opcode, RequestOutcome::Ok);
-        delivery
     }
 }
 
@@ -238,7 +256,7 @@ struct Lane {
     /// a connection has any.
     bytes: BTreeMap<SocketId, usize>,
     /// The number of replies that have left since the last timeout.
-    released: usize,
+    popped: usize,
 }
 
 impl Lane {
@@ -262,7 +280,7 @@ impl Lane {
     }
 
     fn is_throttled(&self) -> bool {
-        self.released >= RELEASES_PER_STEP && !self.replies.is_empty()
+        self.popped >= POPS_PER_STEP && !self.replies.is_empty()
     }
 
     /// Removes the first reply if it is ready. The replies of a leadership that has ended are not
@@ -274,7 +292,7 @@ impl Lane {
             return None;
         }
 
-        self.released += 1;
+        self.popped += 1;
         let DelayedReply { reply, line, .. } = self.replies.pop_front()?;
 
         match self.bytes(reply.socket) - reply.size() {
@@ -286,6 +304,61 @@ impl Lane {
         }
 
         Some((reply, line))
+    }
+}
+
+/// The last checks on the replies that leave the gate in one [`CommitGate::flush`].
+struct GateExit<'a, F> {
+    now: Time,
+    store: &'a mut Store,
+    counters: &'a mut Counters,
+    watermarks: &'a Watermarks,
+    sync_standbys: u32,
+    /// Passes a line to its connection.
+    send: F,
+    /// The connections that have lost a reply, because its outcome is unknown.
+    to_close: BTreeSet<SocketId>,
+}
+
+impl<F: FnMut(SocketId, &[u8], Option<UnsentGrant>)> GateExit<'_, F> {
+    /// Sends a reply that has finished waiting, replaces it with a failure, or drops it.
+    fn emit(&mut self, reply: GatedReply, line: &[u8], origin: Origin) {
+        // The next leader may still commit an in-doubt batch, so neither a result nor an error
+        // would be true (Raft mode 5). Drop the reply and close the connection. Its later replies
+        // are dropped too, because they must not overtake the missing reply.
+        if reply.reveals_table() && self.watermarks.in_doubt.contains(&reply.index) {
+            self.to_close.insert(reply.socket);
+        }
+        if self.to_close.contains(&reply.socket) {
+            return;
+        }
+
+        if !self.watermarks.is_final
+            && let Some(failure) = reply.recheck_lease(line, self.now, self.store, origin)
+        {
+            self.counters.record_reply(&failure);
+            let mut line = Vec::new();
+            failure.encode(&mut line);
+            (self.send)(reply.socket, &line, None);
+            return;
+        }
+
+        if reply.is_lease() {
+            if reply.index > self.watermarks.acknowledged {
+                log_rate_limited!(
+                    self.now,
+                    warn,
+                    sync_standbys = self.sync_standbys,
+                    "too few standbys acknowledged, granting anyway"
+                );
+            }
+
+            // Other replies are counted when they are staged, but a lease could fail until now.
+            self.counters
+                .record_outcome(reply.opcode, RequestOutcome::Ok);
+        }
+
+        (self.send)(reply.socket, line, reply.unsent_grant());
     }
 }
 
@@ -348,11 +421,11 @@ impl CommitGate {
         store: &mut Store,
         socket: SocketId,
         reply: &Reply<'_>,
-        delivery: Option<UnsentGrant>,
+        unsent_grant: Option<UnsentGrant>,
     ) {
         // `Subject::of_lease` relies on this, but runs only if the lease fails.
         debug_assert!(matches!(
-            (reply, delivery),
+            (reply, unsent_grant),
             (Reply::Granted { .. }, Some(_))
                 | (
                     Reply::Renewed { ok: true, .. } | Reply::Attached { token: Some(_), .. },
@@ -362,7 +435,7 @@ impl CommitGate {
 
         let index = store.latest_index();
         store.journal.request_sync(index);
-        self.encode(socket, index, reply, ReplyKind::Lease(delivery));
+        self.encode(socket, index, reply, ReplyKind::Lease(unsent_grant));
     }
 
     #[inline(always)]
@@ -386,25 +459,18 @@ impl CommitGate {
 
         self.stage(GatedReply {
             socket,
-            // It waits in the lane of the grants.
-            opcode: Some(Opcode::Acquire),
+            opcode: None,
             index,
             len: 0,
             kind: ReplyKind::Charge(bytes),
         });
     }
 
-    /// Lets the next batch of delayed replies leave.
-    pub(crate) fn handle_timeout(&mut self) {
-        self.leases.released = 0;
-        self.others.released = 0;
-    }
-
     fn stage(&mut self, reply: GatedReply) {
         // `Lane::bytes` would not show that the connection has a reply.
         debug_assert!(reply.size() > 0);
 
-        if reply.is_result() {
+        if reply.reveals_table() {
             self.awaited_index = reply.index;
         }
         self.staged.bytes += reply.size();
@@ -435,7 +501,7 @@ impl CommitGate {
         now: Time,
         store: &mut Store,
         counters: &mut Counters,
-        mut send: impl FnMut(SocketId, &[u8], Option<UnsentGrant>),
+        send: impl FnMut(SocketId, &[u8], Option<UnsentGrant>),
     ) -> BTreeSet<SocketId> {
         // A standby that misses the deadline no longer counts until it has caught up, so a silent
         // one delays the grants only once (Clustering 5).
@@ -449,67 +515,41 @@ impl CommitGate {
         debug_assert!(!watermarks.is_final || self.leases.replies.is_empty());
         let withheld = WithheldLeases::in_state(store.state());
 
-        let mut to_close = BTreeSet::new();
-        let mut emit = |reply: GatedReply, line: &[u8], origin| {
-            // The next leader may still commit an in-doubt batch, so neither a result nor an error
-            // would be true (Raft mode 5). The connection's later replies are dropped too, because
-            // they must not overtake the missing one.
-            if reply.is_result() && watermarks.in_doubt.contains(&reply.index) {
-                to_close.insert(reply.socket);
-            }
-            if to_close.contains(&reply.socket) {
-                return;
-            }
-
-            if !watermarks.is_final
-                && let Some(failure) = reply.recheck_lease(line, now, store, origin)
-            {
-                counters.record_reply(&failure);
-                let mut line = Vec::new();
-                failure.encode(&mut line);
-                send(reply.socket, &line, None);
-                return;
-            }
-
-            if reply.is_lease() && reply.index > watermarks.acknowledged {
-                log_rate_limited!(
-                    now,
-                    warn,
-                    sync_standbys = self.sync_standbys,
-                    "too few standbys acknowledged, granting anyway"
-                );
-            }
-
-            let delivery = reply.confirm(counters);
-            send(reply.socket, line, delivery);
+        let mut exit = GateExit {
+            now,
+            store,
+            counters,
+            watermarks: &watermarks,
+            sync_standbys: self.sync_standbys,
+            send,
+            to_close: BTreeSet::new(),
         };
 
         // Delayed replies go first, so that staged ones need not queue behind those that can leave.
         if !withheld.delayed {
             while let Some((reply, line)) = self.leases.pop(&watermarks) {
-                emit(reply, &line, Origin::Lane);
+                exit.emit(reply, &line, Origin::Lane);
             }
         }
         while let Some((reply, line)) = self.others.pop(&watermarks) {
-            emit(reply, &line, Origin::Lane);
+            exit.emit(reply, &line, Origin::Lane);
         }
 
         self.staged.drain(|reply, line| {
-            let lane = match reply.opcode {
-                _ if watermarks.is_final => Some(&mut self.others),
-                Some(Opcode::Hello | Opcode::Ping | Opcode::Status) => None,
-                Some(Opcode::Acquire | Opcode::Renew | Opcode::Attach) => Some(&mut self.leases),
-                _ => Some(&mut self.others),
+            let lane = match reply.lane(&watermarks) {
+                Some(LaneKind::Leases) => Some(&mut self.leases),
+                Some(LaneKind::Others) => Some(&mut self.others),
+                None => None,
             };
 
             let ready = reply.is_ready(&watermarks) && !(withheld.staged && reply.is_lease());
             match lane {
                 Some(lane) if !ready || lane.bytes(reply.socket) > 0 => lane.push(now, reply, line),
-                _ => emit(reply, line, Origin::Stage),
+                _ => exit.emit(reply, line, Origin::Stage),
             }
         });
 
-        to_close
+        exit.to_close
     }
 
     /// Returns when [`Self::flush`] must run even if nothing else happens.
@@ -519,6 +559,12 @@ impl CommitGate {
             return Some(Time::IMMEDIATELY);
         }
         self.standby_deadline(store).map(|(deadline, _)| deadline)
+    }
+
+    /// Lets the next batch of delayed replies leave.
+    pub(crate) fn handle_timeout(&mut self) {
+        self.leases.popped = 0;
+        self.others.popped = 0;
     }
 
     /// Returns when the oldest reply stops waiting for standbys (Clustering 5), and its index.

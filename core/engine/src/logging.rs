@@ -24,7 +24,7 @@ impl Rate {
     }
 
     /// Takes a token, if there is one.
-    pub(crate) fn allows(self, full_at: &mut Time, now: Time) -> bool {
+    pub(crate) fn try_take(self, full_at: &mut Time, now: Time) -> bool {
         // Each missing token moves `full_at` one interval further into the future.
         let latest = now.after(Millis(self.interval.0 * (self.burst - 1)));
         if *full_at > latest {
@@ -59,7 +59,7 @@ impl RateLimiter {
     pub fn check(&self, now: Time) -> Option<u64> {
         // Limiters are static, so a forked child can inherit a locked one.
         let mut bucket = self.0.try_lock().ok()?;
-        if !Rate::DEFAULT.allows(&mut bucket.full_at, now) {
+        if !Rate::DEFAULT.try_take(&mut bucket.full_at, now) {
             bucket.suppressed += 1;
             return None;
         }

@@ -284,7 +284,8 @@ impl ClientConnection {
             let recorded_before = cx.store.engine.record_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
                 // A short request can cause a long scan, and only scheduled turns share a budget.
-                if !data.is_empty() {
+                let is_scheduled_turn = data.is_empty();
+                if !is_scheduled_turn {
                     break;
                 }
                 handler.continue_listing(cx);
@@ -347,7 +348,7 @@ impl ClientConnection {
                 }
                 Err(error) => cx.reply(self.endpoint.socket, &error.into()),
             },
-            None => self.process_first_line(cx, line),
+            None => self.process_handshake_line(cx, line),
         }
 
         match self.phase {
@@ -358,7 +359,7 @@ impl ClientConnection {
     }
 
     /// Handles a line from a socket that has not logged in, which may be a client or a peer.
-    fn process_first_line(&mut self, cx: &mut ConnectionContext<'_>, line: &[u8]) {
+    fn process_handshake_line(&mut self, cx: &mut ConnectionContext<'_>, line: &[u8]) {
         if let ConnectionPhase::AwaitingProof(handshake) = &mut self.phase {
             let handshake = std::mem::take(&mut **handshake);
             self.accept_peer(cx, handshake, line);

@@ -30,16 +30,16 @@ pub(super) struct OutputBuffer {
 }
 
 impl OutputBuffer {
-    /// Queues a reply. `delivery` is set if it is a grant.
-    pub(super) fn push(&mut self, line: &[u8], delivery: Option<UnsentGrant>) {
+    /// Queues a reply. `unsent_grant` is set if it is a grant.
+    pub(super) fn push(&mut self, line: &[u8], unsent_grant: Option<UnsentGrant>) {
         if self.unsent() == 0 && !line.is_empty() {
             self.queued.reserve(self.send_len.min(MAX_INITIAL_BYTES));
         }
         self.queued.extend_from_slice(line);
 
-        if let Some(delivery) = delivery {
+        if let Some(unsent_grant) = unsent_grant {
             let end = self.sent + self.unsent() as u64;
-            self.grants.push_back((end, delivery));
+            self.grants.push_back((end, unsent_grant));
         }
     }
 
@@ -62,11 +62,11 @@ impl OutputBuffer {
             self.blocked = false;
         }
 
-        while let Some(&(end, delivery)) = self.grants.front()
+        while let Some(&(end, unsent_grant)) = self.grants.front()
             && end <= self.sent
         {
             self.grants.pop_front();
-            if let Some(start) = delivery.dequeued_at {
+            if let Some(start) = unsent_grant.dequeued_at {
                 delivery_times.record(now.0.saturating_sub(start.0));
             }
         }
@@ -109,6 +109,6 @@ impl OutputBuffer {
         let count = limit.min(self.grants.len());
         self.grants
             .drain(..count)
-            .map(|(_, delivery)| delivery.grant)
+            .map(|(_, unsent_grant)| unsent_grant.grant)
     }
 }

@@ -4,6 +4,7 @@ use super::connection::{ClientConnection, TURN_BYTES};
 use super::context::ConnectionContext;
 use super::handler::Endpoint;
 use super::limits::{TotalUsage, Usage};
+use crate::config::Config;
 use crate::metrics::Limit;
 use crate::replication::PeerOwner;
 use crate::socket::SocketId;
@@ -38,6 +39,29 @@ struct ConnectionEntry {
     dirty: bool,
     /// Whether it is in the `runnable` queue.
     runnable: bool,
+}
+
+impl ConnectionEntry {
+    /// Adds the connection to the `dirty` queue, unless it is there already.
+    fn mark_dirty(&mut self, socket: SocketId, dirty: &mut VecDeque<SocketId>) {
+        if !self.dirty {
+            self.dirty = true;
+            dirty.push_back(socket);
+        }
+    }
+
+    /// Adds the connection to the `runnable` queue if it needs a turn and is not there already.
+    fn schedule_turn(
+        &mut self,
+        cx: &ConnectionContext<'_>,
+        socket: SocketId,
+        runnable: &mut VecDeque<SocketId>,
+    ) {
+        if !self.runnable && self.connection.needs_turn(cx) {
+            self.runnable = true;
+            runnable.push_back(socket);
+        }
+    }
 }
 
 /// All inbound connections, except established peer links.
@@ -75,10 +99,7 @@ impl ClientConnections {
         let entry = self.entries.get_mut(&socket)?;
         let result = change(&mut entry.connection);
 
-        if !entry.dirty {
-            entry.dirty = true;
-            self.dirty.push_back(socket);
-        }
+        entry.mark_dirty(socket, &mut self.dirty);
 
         // Admission needs current slots. Buffers are accounted for in the flush.
         let old = entry.usage;
@@ -86,6 +107,25 @@ impl ClientConnections {
         self.usage.update(socket, old, entry.usage);
 
         Some(result)
+    }
+
+    /// Like [`Self::update`], for a `turn` that processes input, and so may log the connection in.
+    ///
+    /// Other sockets may have logged in since this socket was accepted, so `max_connections` is
+    /// checked again first.
+    fn update_with_turn<T>(
+        &mut self,
+        config: &Config,
+        socket: SocketId,
+        turn: impl FnOnce(&mut ClientConnection) -> T,
+    ) -> Option<T> {
+        let full = self.usage.is_full(config);
+        self.update(socket, |connection| {
+            if full {
+                connection.deny_login();
+            }
+            turn(connection)
+        })
     }
 
     /// Adds a connection. If there is no room, it displaces the oldest socket without a login.
@@ -161,12 +201,7 @@ impl ClientConnections {
         cx.counters.reads += 1;
 
         let budget = self.turn_budget();
-        // Other sockets may have logged in since this one was accepted.
-        let full = self.usage.is_full(cx.config);
-        let peer = self.update(socket, |connection| {
-            if full {
-                connection.deny_login();
-            }
+        let peer = self.update_with_turn(cx.config, socket, |connection| {
             connection.receive(cx, data, budget);
             connection.take_peer()
         })?;
@@ -175,11 +210,8 @@ impl ClientConnections {
         // step, but requests must run in the order in which they were read (Locks 2).
         if cx.holds_back_requests()
             && let Some(entry) = self.entries.get_mut(&socket)
-            && entry.connection.needs_turn(cx)
-            && !entry.runnable
         {
-            entry.runnable = true;
-            self.runnable.push_back(socket);
+            entry.schedule_turn(cx, socket, &mut self.runnable);
         }
 
         peer
@@ -216,10 +248,13 @@ impl ClientConnections {
     pub(crate) fn password_checked(
         &mut self,
         cx: &mut ConnectionContext<'_>,
-        id: u64,
-        matched: Option<usize>,
+        check_id: u64,
+        matched_hash: Option<usize>,
     ) {
-        let (sockets, rejected) = cx.acl.finish_check(id, matched).unwrap_or_default();
+        let (sockets, rejected) = cx
+            .acl
+            .finish_check(check_id, matched_hash)
+            .unwrap_or_default();
         for socket in sockets {
             self.update(socket, |connection| {
                 connection.password_checked(cx, rejected)
@@ -258,11 +293,7 @@ impl ClientConnections {
                 entry.runnable = false;
             }
 
-            let full = self.usage.is_full(cx.config);
-            self.update(socket, |connection| {
-                if full {
-                    connection.deny_login();
-                }
+            self.update_with_turn(cx.config, socket, |connection| {
                 connection.run(cx, &[], budget);
                 cost += connection.turn_cost();
             });
@@ -292,21 +323,18 @@ impl ClientConnections {
 
     /// Sends the replies that the gate releases, with one write per connection.
     pub(crate) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
-        let enqueue = |socket, line: &[u8], delivery| {
+        let enqueue = |socket, line: &[u8], unsent_grant| {
             // Unlike `update`, this runs for every reply, and cannot change the connection's slot.
             let Some(entry) = self.entries.get_mut(&socket) else {
                 return;
             };
-            if !entry.dirty {
-                entry.dirty = true;
-                self.dirty.push_back(socket);
-            }
+            entry.mark_dirty(socket, &mut self.dirty);
 
             let output = entry.connection.output();
             if output.unsent() == 0 {
                 self.writable.push_back(socket);
             }
-            output.push(line, delivery);
+            output.push(line, unsent_grant);
         };
 
         let to_close = cx.gate.flush(cx.now.time, cx.store, cx.counters, enqueue);
@@ -343,11 +371,9 @@ impl ClientConnections {
         let old_usage = std::mem::replace(&mut entry.usage, connection.usage());
         self.usage.update(socket, old_usage, entry.usage);
 
-        if !entry.runnable && connection.needs_turn(cx) {
-            entry.runnable = true;
-            self.runnable.push_back(socket);
-        }
+        entry.schedule_turn(cx, socket, &mut self.runnable);
 
+        let connection = &mut entry.connection;
         let deadline = connection.deadline(cx);
         let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
         if timer != entry.timer {
