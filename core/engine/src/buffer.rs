@@ -4,7 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 
 /// Takes the contents of `buffer` for a send. If its capacity is at most `retained`, the buffer
-/// reclaims the memory once the driver has dropped the bytes.
+/// reuses the memory once the driver has dropped the bytes. A larger allocation is given away with
+/// the bytes, so that an idle buffer stays small.
 pub(crate) fn take(buffer: &mut BytesMut, retained: usize) -> Bytes {
     if buffer.capacity() <= retained {
         buffer.split().freeze()

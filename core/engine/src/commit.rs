@@ -18,6 +18,8 @@
 //!
 //! The gate also applies backpressure. It counts the bytes that it holds for each connection, which
 //! include a *charge* for the records that the connection has caused. A charge waits like a grant.
+//!
+//! Here, *lease* is short for a reply that starts a lease: a grant, a renewal or an attach.
 
 use crate::cluster::ServingState;
 use crate::locks::GrantId;
@@ -34,18 +36,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of replies for which an empty queue keeps its memory.
 const RETAINED_CAPACITY: usize = 2048;
-/// The same for the bytes of the staged replies.
+/// The number of bytes that the empty stage keeps for encoded lines.
 const RETAINED_BYTES: usize = 128 << 10;
-/// The number of delayed replies that leave a lane between two timeouts, which bounds a step.
+/// The number of replies that may leave a lane between two timeouts, which bounds a step. A lane
+/// that reaches it is *throttled*: the gate requests an immediate timeout, which resets the count.
 const POPS_PER_STEP: usize = 4096;
 /// The size of the allocations that delayed replies share.
 const ARENA_BYTES: usize = 16 << 10;
 
-/// A grant that has not been sent to the client yet.
+/// A grant that has not been sent to the client yet. It accompanies the reply as far as the socket,
+/// so that the grant can be revoked if the reply is never sent (Locks 9).
 #[derive(Clone, Copy)]
 pub(crate) struct UnsentGrant {
     pub(crate) grant: GrantId,
-    /// The time of the grant, if it went to a waiter.
+    /// The time of the grant, if it went to a waiter. It is only used for a metric.
     pub(crate) dequeued_at: Option<Time>,
 }
 
@@ -56,10 +60,13 @@ enum ReplyKind {
     Other,
     /// The result of an operation on the lock table that starts no lease.
     Result,
-    /// A reply that starts a lease. It can still become an error or a redirect. A renewal or an
-    /// attach has no unsent_grant, and is left to expire if its reply is not sent.
+    /// A reply that starts a lease. It can still become an error or a redirect.
+    ///
+    /// Only a grant has an [`UnsentGrant`]. If the reply to a renewal or an attach is not sent,
+    /// nothing is revoked, and the lease is left to expire.
     Lease(Option<UnsentGrant>),
-    /// The size of records that the connection has caused. Its line is empty.
+    /// Not a real reply, but the size of records that the connection has caused. It counts towards
+    /// backpressure until those records are safe. Its line is empty.
     Charge(usize),
 }
 
@@ -81,22 +88,28 @@ enum LaneKind {
 
 /// Which leases must stay at the gate in the node's current state, even if they are ready.
 struct WithheldLeases {
+    /// Whether the whole `leases` lane stays.
     delayed: bool,
+    /// Whether the leases of the current step stay.
     staged: bool,
 }
 
 impl WithheldLeases {
     fn in_state(state: ServingState) -> Self {
         match state {
-            // A frozen node cannot restart a lease. Staged grants need no restart, and wait only if
-            // another node may have taken over. In a handoff the successor inherits them, and a
-            // redirect would strand the lock of a client without an ID.
+            // A delayed grant restarts its lease when it leaves. A frozen node cannot do that, so
+            // delayed grants stay.
+            //
+            // Staged grants need no restart, so they stay only if another node may have taken over
+            // during a pause. In a handoff they must leave: the successor inherits the grants, and
+            // a client without an ID could not claim its lock again after a redirect.
             ServingState::Frozen { after_pause } => Self {
                 delayed: true,
                 staged: after_pause,
             },
-            // After a step-down, leases become redirects. A client must not follow one before the
-            // active node has this node's grants (Clustering 17).
+            // After a step-down, leases leave as redirects. A client must not follow a redirect
+            // before the active node has this node's grants, so all leases stay until the merge has
+            // ended (Clustering 17).
             _ => Self {
                 delayed: state.is_merging(),
                 staged: state.is_merging(),
@@ -108,7 +121,7 @@ impl WithheldLeases {
 /// A reply at the gate. The stage or its lane stores the encoded line.
 struct GatedReply {
     socket: SocketId,
-    /// Selects the lane.
+    /// The opcode of the request, which selects the lane. A charge has none.
     opcode: Option<Opcode>,
     /// The log entry or Raft batch that has the latest change as of this reply.
     index: u64,
@@ -130,10 +143,14 @@ impl GatedReply {
         matches!(self.kind, ReplyKind::Lease(_))
     }
 
+    /// Returns whether the reply depends on the state of the lock table. That includes leases and
+    /// charges.
     fn reveals_table(&self) -> bool {
         !matches!(self.kind, ReplyKind::Other)
     }
 
+    /// Returns whether the wait for the watermarks is over. That is also the case for a lease that
+    /// is certain to fail, which [`Self::recheck_lease`] then replaces with an error.
     fn is_ready(&self, watermarks: &Watermarks) -> bool {
         match self.kind {
             ReplyKind::Other => self.index <= watermarks.others,
@@ -165,8 +182,11 @@ impl GatedReply {
         }
     }
 
-    /// Restarts the lease of a delayed grant. If a lease can no longer be confirmed, revokes it
-    /// where necessary and returns the reply that replaces `line`.
+    /// Checks a lease that is about to leave, and returns the error or redirect that replaces
+    /// `line` if the lease can no longer be confirmed. Returns `None` to send `line` unchanged.
+    ///
+    /// It also changes the table: it revokes a grant that the journal has failed to store, and
+    /// restarts the lease of a delayed grant.
     fn recheck_lease<'a>(
         &self,
         line: &'a [u8],
@@ -188,7 +208,8 @@ impl GatedReply {
         }
 
         if store.journal.rejects_grants() && self.index > store.journal.synced_index() {
-            // The client never receives this token, so it cannot release the grant (Durability 6).
+            // The client never receives this token and so cannot release the grant. Revoke the
+            // grant instead (Durability 6).
             if let Some(grant) = grant
                 && let Some(owner) = store.engine.table().owner_of(grant).cloned()
             {
@@ -197,8 +218,8 @@ impl GatedReply {
             return Some(subject().journal_failure());
         }
 
-        // Time at the gate does not count against the lease of a grant. A renewal or an attach has
-        // no `grant`, and is sent unchanged.
+        // Time at the gate does not count against a grant, so its lease starts again. A renewal or
+        // an attach has no `grant`, and is sent unchanged.
         if origin == Origin::Lane
             && let Some(grant) = grant
         {
@@ -255,7 +276,7 @@ struct Lane {
     /// The total size of each connection's replies. No reply has size 0, so this also shows whether
     /// a connection has any.
     bytes: BTreeMap<SocketId, usize>,
-    /// The number of replies that have left since the last timeout.
+    /// The number of replies that have left since the last timeout; see [`POPS_PER_STEP`].
     popped: usize,
 }
 
@@ -283,8 +304,10 @@ impl Lane {
         self.popped >= POPS_PER_STEP && !self.replies.is_empty()
     }
 
-    /// Removes the first reply if it is ready. The replies of a leadership that has ended are not
-    /// throttled, because the watermarks of the next one would not describe them.
+    /// Removes the first reply if it is ready and the lane is not throttled.
+    ///
+    /// The replies of a leadership that has ended are exempt from throttling. They must all leave
+    /// now, because the watermarks of the next leadership would not describe their indexes.
     fn pop(&mut self, watermarks: &Watermarks) -> Option<(GatedReply, BytesMut)> {
         let reply = &self.replies.front()?.reply;
         let throttled = self.is_throttled() && reply.index >= watermarks.ended_before;
@@ -380,9 +403,11 @@ pub(crate) struct CommitGate {
     /// How long a lease waits for standbys.
     standby_timeout: Millis,
     staged: ReplyStage,
+    /// See [`Self::awaited_index`].
     awaited_index: u64,
     /// Delayed replies to acquires, renewals and attaches, with the charges and the notifications
-    /// of ended grants. They have their own lane so that a slow fsync or standby delays no release.
+    /// of ended grants. They have their own lane, so that a slow fsync or standby does not delay
+    /// the replies to other requests, such as releases.
     leases: Lane,
     /// All other delayed replies.
     others: Lane,
@@ -415,7 +440,8 @@ impl CommitGate {
         self.encode(socket, store.latest_index(), reply, kind);
     }
 
-    /// Stages a grant, or a successful renewal or attach.
+    /// Stages a grant, or a successful renewal or attach, and requests the fsync that it may need.
+    /// `unsent_grant` must be set for a grant, and only for a grant.
     pub(crate) fn push_lease(
         &mut self,
         store: &mut Store,
@@ -423,7 +449,8 @@ impl CommitGate {
         reply: &Reply<'_>,
         unsent_grant: Option<UnsentGrant>,
     ) {
-        // `Subject::of_lease` relies on this, but runs only if the lease fails.
+        // `Subject::of_lease` panics on any other reply. It runs only if a lease fails, which is
+        // rare, so check every reply here.
         debug_assert!(matches!(
             (reply, unsent_grant),
             (Reply::Granted { .. }, Some(_))
@@ -452,7 +479,8 @@ impl CommitGate {
         });
     }
 
-    /// Counts `bytes` towards [`Self::delayed_bytes`] until the latest record has been committed.
+    /// Stages a charge, which counts `bytes` towards [`Self::delayed_bytes`] until the latest
+    /// record is safe. Like a lease, it requests the fsync that it waits for.
     pub(crate) fn push_charge(&mut self, store: &mut Store, socket: SocketId, bytes: usize) {
         let index = store.latest_index();
         store.journal.request_sync(index);
@@ -467,7 +495,8 @@ impl CommitGate {
     }
 
     fn stage(&mut self, reply: GatedReply) {
-        // `Lane::bytes` would not show that the connection has a reply.
+        // A lane takes a total of 0 bytes to mean that a connection has no reply in it, so later
+        // replies could overtake an empty one.
         debug_assert!(reply.size() > 0);
 
         if reply.reveals_table() {
@@ -494,8 +523,10 @@ impl CommitGate {
         self.awaited_index
     }
 
-    /// Passes each reply that can leave to `send`, and an empty line for each charge. Returns the
-    /// connections to close, because the outcome of one of their requests is unknown.
+    /// Passes each reply that can leave to `send`, and an empty line for each charge. The staged
+    /// replies that cannot leave move to their lanes. The checks on leases can create records.
+    ///
+    /// Returns the connections to close, because the outcome of one of their requests is unknown.
     pub(crate) fn flush(
         &mut self,
         now: Time,
@@ -535,6 +566,8 @@ impl CommitGate {
             exit.emit(reply, &line, Origin::Lane);
         }
 
+        // A staged reply joins its lane if it is not ready, or if it would otherwise overtake a
+        // reply of the same connection there.
         self.staged.drain(|reply, line| {
             let lane = match reply.lane(&watermarks) {
                 Some(LaneKind::Leases) => Some(&mut self.leases),
@@ -555,7 +588,8 @@ impl CommitGate {
     /// Returns when [`Self::flush`] must run even if nothing else happens.
     pub(crate) fn poll_timeout(&self, store: &Store) -> Option<Time> {
         if self.leases.is_throttled() || self.others.is_throttled() {
-            // The remaining replies may be ready already, so no other event would release them.
+            // The remaining replies may be ready already, so no other event need follow to send
+            // them.
             return Some(Time::IMMEDIATELY);
         }
         self.standby_deadline(store).map(|(deadline, _)| deadline)

@@ -69,7 +69,7 @@ pub enum Input<'a> {
     /// The driver started or stopped falling behind with TLS handshakes. Meanwhile, the node leaves
     /// the active role to others (Limits 10).
     Overloaded(bool),
-    /// The node's timeout has passed. The driver must poll its sockets between two of these.
+    /// The node's timeout has passed. The driver must poll its sockets between two timeouts.
     Timeout,
     /// Starts a graceful shutdown, which ends with [`Output::Stopped`].
     Shutdown,

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// The number of earlier terms whose positions a log recognizes. A term can be renewed every 30 s
-/// while a standby is absent, so this covers more than a day.
+/// The number of earlier terms whose positions a log recognizes. The active node can start a new
+/// term every 30 s, so this covers a standby that is absent for more than a day.
 const MAX_TERM_ENDS: usize = 4096;
-/// The number of earlier terms that a merge receives. It searches them for each entry.
+/// The number of earlier terms in [`Log::history`]. It is small, because the receiver of a merge
+/// request searches them for each entry.
 const RECENT_TERM_ENDS: usize = 64;
 
 /// Identifies an entry and, as in Raft, the whole history that precedes it.
@@ -60,8 +61,9 @@ impl LogEntry {
 pub struct Log {
     /// The position that precedes the first entry of the backlog.
     base: Position,
+    /// The retained entries, each with its creation time.
     backlog: VecDeque<(Time, LogEntry)>,
-    /// The last position of each earlier term.
+    /// The last position of each earlier term, newest first.
     term_ends: VecDeque<Position>,
     /// The total memory size of the backlog's entries.
     bytes: usize,
@@ -92,7 +94,8 @@ impl Log {
             .map_or(self.base, |(_, entry)| entry.position)
     }
 
-    /// Appends the next entry, which the active node created at local time `created`.
+    /// Appends the next entry, which the active node created at local time `created`. Evicts the
+    /// oldest entries if the backlog is then too large.
     pub fn append(&mut self, created: Time, entry: LogEntry) {
         debug_assert_eq!(entry.position.index, self.last().index + 1);
 
@@ -145,6 +148,7 @@ impl Log {
         position: Position,
     ) -> Option<impl Iterator<Item = &(Time, LogEntry)>> {
         let skip = usize::try_from(position.index.checked_sub(self.base.index)?).ok()?;
+        // Compare the whole position, because another history can have the same index.
         let own = if skip == 0 {
             self.base
         } else {

@@ -7,7 +7,9 @@ use std::sync::Mutex;
 /// The parameters of a token bucket, whose only state is the time at which it is full again.
 #[derive(Clone, Copy)]
 pub(crate) struct Rate {
+    /// The number of tokens in a full bucket. It must be at least 1.
     burst: u64,
+    /// The time to regain one token.
     interval: Millis,
 }
 
@@ -18,14 +20,16 @@ impl Rate {
         Self { burst, interval }
     }
 
-    /// Returns a rate with `factor` times the burst and `factor` times the frequency.
+    /// Returns a rate with `factor` times the burst and `factor` times the frequency. `factor` must
+    /// be at least 1, and should divide the interval, which is rounded down.
     pub(crate) const fn times(self, factor: u64) -> Self {
         Self::new(self.burst * factor, Millis(self.interval.0 / factor))
     }
 
-    /// Takes a token, if there is one.
+    /// Takes a token from the bucket whose state is `full_at`. Returns `false` if it is empty.
     pub(crate) fn try_take(self, full_at: &mut Time, now: Time) -> bool {
-        // Each missing token moves `full_at` one interval further into the future.
+        // Each missing token moves `full_at` one interval further into the future. At `latest`,
+        // exactly one token is left.
         let latest = now.after(Millis(self.interval.0 * (self.burst - 1)));
         if *full_at > latest {
             return false;
@@ -57,7 +61,8 @@ impl RateLimiter {
 
     /// If a message is allowed, returns the number suppressed since the previous one.
     pub fn check(&self, now: Time) -> Option<u64> {
-        // Limiters are static, so a forked child can inherit a locked one.
+        // Limiters are static, so a forked child can inherit a locked mutex that no thread will
+        // ever unlock. Rather than block, drop the message without counting it.
         let mut bucket = self.0.try_lock().ok()?;
         if !Rate::DEFAULT.try_take(&mut bucket.full_at, now) {
             bucket.suppressed += 1;

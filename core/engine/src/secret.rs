@@ -16,7 +16,8 @@ impl Secret {
     /// Compares `given` with the secret in constant time. Use this, not `==`, for untrusted input.
     #[must_use]
     pub fn matches(&self, given: &[u8]) -> bool {
-        // Slice comparison returns early if the lengths differ, which would reveal the length.
+        // Slice comparison returns early if the lengths differ, which would reveal the secret's
+        // length. So compare a copy of the same length, and compare the lengths separately.
         let mut padded = given.to_vec();
         padded.resize(self.0.len(), 0);
 

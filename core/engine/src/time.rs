@@ -31,6 +31,7 @@ impl Time {
 pub struct Now {
     /// The monotonic time, which all deadlines use.
     pub time: Time,
-    /// Seconds since 2026-01-01 UTC, or 0 if the wall clock is implausible. No new term is lower.
+    /// Seconds since 2026-01-01 UTC, or 0 if the wall clock is implausible. It is also the lower
+    /// bound for the number of a new term.
     pub wall: u32,
 }

@@ -21,13 +21,14 @@ const MAX_CHECKS: usize = 256;
 /// The maximum number of connections that wait for those checks.
 const MAX_WAITING: usize = 16_384;
 
-// One source cannot use up either limit.
+// One source, which is a host or an IPv6 network (see `source_of`), cannot use up either limit.
 const MAX_CHECKS_PER_SOURCE: usize = MAX_CHECKS / 4;
 const MAX_WAITING_PER_SOURCE: usize = MAX_WAITING / 4;
 
 const IPV6_NETWORK_MASK: Ipv6Addr = Ipv6Addr::from_bits(u128::MAX << 64);
 
-/// A keyed hash of a secret or `user:password`. The time to look one up reveals nothing about them.
+/// A keyed hash of a secret or `user:password`, also called its *fingerprint*. Credentials are
+/// looked up by fingerprint, so that the duration of a lookup reveals nothing about them.
 pub(crate) type CredentialHash = [u8; 32];
 
 /// A request to verify a password against hashes.
@@ -64,7 +65,8 @@ pub(crate) enum AuthResult {
     Rejected,
     /// Too many checks are pending.
     Busy,
-    /// The connection must wait for this new check or, with `None`, for a running one.
+    /// The connection must wait for a password check. The caller must pass a new check to the
+    /// driver. With `None`, a check of the same credentials is running already.
     Pending(Option<PasswordCheck>),
 }
 
@@ -72,9 +74,10 @@ pub(crate) enum AuthResult {
 struct PendingCheck {
     id: u64,
     fingerprint: CredentialHash,
-    /// The user that the client named. Its hashes precede the decoys.
+    /// The user that the client named, if it exists. Its hashes come first in the check, so a match
+    /// at a later index is a decoy's, and does not count.
     user: Option<Arc<User>>,
-    /// Whether the users were reloaded after the check started.
+    /// Whether the users or secrets were reloaded after the check started.
     outdated: bool,
     source: IpAddr,
     /// The connections that wait for the result, each with its source.
@@ -86,10 +89,12 @@ pub(crate) struct Acl {
     requires_auth: bool,
     secrets: Vec<Secret>,
     users: BTreeMap<String, Arc<User>>,
+    /// The credentials that need no check: secrets, plain passwords, and the cached passwords that
+    /// have matched a hash.
     accepted: BTreeMap<CredentialHash, Accepted>,
     fingerprint_key: [u8; 32],
-    /// The longest list of hashes. Checks are padded with it, so that their duration does not
-    /// reveal which names exist.
+    /// The hashes of the user that has the most. Each check is padded to that length with these
+    /// decoys, so that its duration does not reveal which user names exist.
     decoy_hashes: Vec<Secret>,
     checks: Vec<PendingCheck>,
     last_check_id: u64,
@@ -140,7 +145,8 @@ impl Acl {
         self.rebuild();
     }
 
-    /// Recomputes the accepted credentials. Passwords of unchanged hashes stay cached.
+    /// Recomputes the accepted credentials, and marks the pending checks as outdated. A cached
+    /// password stays if its user still has the hash that it matched.
     fn rebuild(&mut self) {
         for (fingerprint, accepted) in std::mem::take(&mut self.accepted) {
             if let Accepted::Hash(user, hash) = accepted {
@@ -178,7 +184,8 @@ impl Acl {
         }
     }
 
-    /// Returns `None` if the credentials are wrong, revoked or not yet verified.
+    /// Returns the login for `fingerprint`, or `None` if the credentials are wrong, revoked or not
+    /// yet verified.
     pub(crate) fn login(&self, fingerprint: &CredentialHash) -> Option<Login> {
         let user = match self.accepted.get(fingerprint)? {
             Accepted::SharedSecret => None,
@@ -302,8 +309,11 @@ impl Acl {
         from_source >= MAX_WAITING_PER_SOURCE
     }
 
-    /// Completes a check. Returns the waiting sockets, and whether they are rejected. If they are
-    /// not, they must call [`Self::authenticate`] again.
+    /// Completes the check `id`, and caches the password if it was correct. `matched` is the index
+    /// of the first hash that the password matches.
+    ///
+    /// Returns the waiting sockets and whether they are rejected, or `None` for an unknown `id`.
+    /// Sockets that are not rejected must call [`Self::authenticate`] again.
     pub(crate) fn finish_check(
         &mut self,
         id: u64,
@@ -318,8 +328,8 @@ impl Acl {
             self.cache(check.fingerprint, user.name(), hash.clone());
         }
 
-        // If the credentials were reloaded, the check may have used outdated hashes, so its failure
-        // is not final.
+        // After a reload, the check may have used outdated hashes, so its failure is not final. The
+        // sockets authenticate again, which starts a new check.
         let rejected = !self.accepted.contains_key(&check.fingerprint) && !check.outdated;
         let sockets = check.waiting.into_iter().map(|(socket, _)| socket);
         Some((sockets.collect(), rejected))
@@ -331,7 +341,8 @@ impl Acl {
     }
 }
 
-/// Returns the IPv4 address or the IPv6 /64 network, within which a host can choose any address.
+/// Returns the *source* against which a client's checks count: its IPv4 address, or its IPv6 /64
+/// network, because a host can choose any address within that network.
 fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(address & IPV6_NETWORK_MASK),

@@ -87,7 +87,8 @@ impl User {
         }
     }
 
-    /// Returns the user's memory limit on a node that has the limit `node` (Limits 8).
+    /// Returns the user's memory limit on a node that has the limit `node` (Limits 8). By default,
+    /// a restricted user gets half of it, and an unrestricted user has no limit of its own.
     pub(crate) fn max_memory(&self, node: u64) -> Option<u64> {
         match self.max_memory {
             Some(limit) => Some(limit),
@@ -207,7 +208,8 @@ impl User {
 
         match table.grant_owner(key, token) {
             Some(owner) => owner.user == Some(self.id),
-            // A retried release no longer owns the key, and must get `stale` rather than `denied`.
+            // The grant is gone, as it is when a release is retried. A user that may lock the key
+            // must then get `stale` rather than `denied`.
             None => self.can(Permission::Lock, key),
         }
     }
@@ -226,7 +228,8 @@ impl User {
     }
 }
 
-/// Derived IDs are journaled and replicated, so changing this function changes both formats.
+/// Returns the first `N` bytes of a hash of `input`. The IDs are journaled and replicated, so
+/// changing this function changes the journal format and the peer protocol.
 fn derive_id<const N: usize>(input: &[u8]) -> [u8; N] {
     let hash = Blake2s256::digest(input);
     std::array::from_fn(|index| hash[index])

@@ -1,4 +1,13 @@
 //! The lifecycle of one inbound connection: framing, authentication, backpressure and closing.
+//!
+//! The first line decides what the socket is. A client logs in, and a [`Handler`] then executes its
+//! requests. A peer proves the cluster secret, and the cluster then takes over the socket.
+//!
+//! An orderly close has three phases: `Flushing` sends the remaining replies and shuts down the
+//! sending side, `Lingering` waits for the client to close its side, and `Closing` waits for the
+//! driver. An abort goes straight to `Closing`.
+//!
+//! The [`table`](super::table) module describes turns and their cost.
 
 use super::context::ConnectionContext;
 use super::handler::{Endpoint, Handler};
@@ -43,7 +52,7 @@ const SHORT_HANDSHAKE_TIMEOUT: Millis = Millis(200);
 const TIMEOUT_GRACE: Millis = Millis(50);
 /// How long a connection discards input after its last reply.
 const LINGER: Millis = Millis(1000);
-/// The same during a shutdown.
+/// Replaces [`LINGER`] during a shutdown.
 const SHUTDOWN_LINGER: Millis = Millis(100);
 
 /// The first bytes that a TLS client sends: the record type and the major version.
@@ -130,7 +139,8 @@ impl ClientConnection {
         &mut self.output
     }
 
-    /// Changes the phase. A connection that stops being open leaves the engine.
+    /// Changes the phase and restarts the timeout. A connection that stops being open leaves the
+    /// engine, and one that starts closing drops its unprocessed input.
     fn enter(&mut self, cx: &mut ConnectionContext<'_>, phase: ConnectionPhase) {
         self.since = cx.now.time;
         self.grace_end = None;
@@ -215,7 +225,8 @@ impl ClientConnection {
         }
 
         match self.phase {
-            // The input may have to be buffered.
+            // In these cases the input may not be processed at once, so read little, to keep the
+            // buffer small.
             ConnectionPhase::AwaitingFirstLine | ConnectionPhase::AwaitingProof(_) => LINE_BYTES,
             ConnectionPhase::Open(_) if self.output.blocked_bytes().is_some() => LINE_BYTES,
             _ => MAX_READ,
@@ -239,13 +250,16 @@ impl ClientConnection {
         (self.has_work() && self.can_run(cx)) || (self.is_closed() && self.output.has_grants())
     }
 
-    /// Applies backpressure: a client can cause more replies and records only as fast as it reads
-    /// the replies and as the records are committed.
+    /// Returns whether the connection may process input now.
+    ///
+    /// This applies backpressure: a client can cause more replies and records only as fast as it
+    /// reads the replies and as the records are committed.
     #[inline(always)]
     fn can_run(&self, cx: &ConnectionContext<'_>) -> bool {
         match self.phase {
-            // Only `ClientConnections::receive` hands over a peer's socket, so a proof must never
-            // be buffered.
+            // A peer's socket is handed over only in `ClientConnections::receive`, and not in a
+            // later turn. The proof is therefore exempt from backpressure, so that it is processed
+            // on arrival.
             ConnectionPhase::AwaitingProof(_) => true,
             ConnectionPhase::AwaitingFirstLine | ConnectionPhase::Open(_) => {
                 self.output.unsent() == 0
@@ -255,6 +269,7 @@ impl ClientConnection {
         }
     }
 
+    /// Restarts the idle timeout, and runs a turn with the newly read `data`.
     pub(super) fn receive(&mut self, cx: &mut ConnectionContext<'_>, data: &[u8], budget: usize) {
         if let ConnectionPhase::Open(_) = self.phase {
             self.since = cx.now.time;
@@ -263,8 +278,10 @@ impl ClientConnection {
         self.run(cx, data, budget);
     }
 
-    /// Processes the buffered input and then `data`, until the turn has cost `budget`. Buffers
-    /// the rest.
+    /// Runs a turn: continues a listing, and processes the buffered input and then `data`, until
+    /// the turn has cost `budget`. Buffers the rest of the input.
+    ///
+    /// `data` is empty in a turn that the table has scheduled from its `runnable` queue.
     pub(super) fn run(&mut self, cx: &mut ConnectionContext<'_>, data: &[u8], budget: usize) {
         let mut buffered = std::mem::take(&mut self.input);
         let mut input = if buffered.is_empty() {
@@ -275,7 +292,8 @@ impl ClientConnection {
         };
 
         while self.turn_cost < budget && self.can_run(cx) {
-            // A first line never waits: it may be from a peer that the commit depends on.
+            // Only open connections are held back. A handshake may come from a peer that is needed
+            // to commit the full batch.
             if cx.holds_back_requests() && self.handler().is_some() {
                 break;
             }
@@ -283,7 +301,8 @@ impl ClientConnection {
             let staged_before = cx.gate.staged_bytes();
             let recorded_before = cx.store.engine.record_bytes();
             if let Some(handler) = self.handler().filter(|handler| handler.is_listing()) {
-                // A short request can cause a long scan, and only scheduled turns share a budget.
+                // A short request can cause a long scan. Only scheduled turns share a budget per
+                // step, so leave the scan to them.
                 let is_scheduled_turn = data.is_empty();
                 if !is_scheduled_turn {
                     break;
@@ -298,7 +317,8 @@ impl ClientConnection {
                 break;
             }
 
-            // A hello can start a term, which seals the records.
+            // Add the replies and records to the cost. The pending records can also shrink, because
+            // a hello can start a term, which seals them into a log entry.
             let recorded_after = cx.store.engine.record_bytes();
             let recorded = recorded_after.saturating_sub(recorded_before);
             let staged = cx.gate.staged_bytes() - staged_before;
@@ -306,7 +326,8 @@ impl ClientConnection {
             self.record_bytes += recorded;
         }
 
-        // Charging in large units keeps the gate out of the way of ordinary requests.
+        // Count the records towards `MAX_DELAYED_BYTES` until they are committed. They are charged
+        // in large units, so that ordinary requests do not pay for an extra entry at the gate.
         if self.record_bytes >= TURN_BYTES {
             let bytes = std::mem::take(&mut self.record_bytes);
             cx.gate.push_charge(cx.store, self.endpoint.socket, bytes);
@@ -342,7 +363,8 @@ impl ClientConnection {
         match self.handler() {
             Some(handler) => match Request::parse(line) {
                 Ok(ref request) => handler.handle(cx, request, line),
-                // The body of an HTTP request must not be executed as lock requests.
+                // Close the connection at an HTTP header too, so that the body of the HTTP request
+                // is not executed as lock requests.
                 Err(error) if error.code.is_fatal() || is_http(line) => {
                     self.fail(cx, &error.into())
                 }
@@ -376,13 +398,15 @@ impl ClientConnection {
 
         match Request::parse(line) {
             Ok(Request::Hello(hello)) => self.authenticate(cx, &hello),
-            // A hello has no tag. What looks like one may be the end of an unescaped secret.
+            // The usual error would echo the tag. A hello has none, and what looks like a tag may
+            // be the end of an unescaped secret, so reply without it.
             Err(error) if error.opcode == Some(Opcode::Hello) => {
                 self.fail(cx, &Subject::HELLO.error(error.code, error.text));
             }
             parsed if cx.acl.requires_auth() => self.reject_missing_hello(cx, parsed),
-            // The sender may be using another protocol, such as HTTP from a browser, with a
-            // payload that an attacker chose to look like requests.
+            // The sender may be using another protocol, such as HTTP from a browser, with a payload
+            // that an attacker chose to look like requests. Close the connection before that
+            // payload.
             Err(error) => self.fail(cx, &error.into()),
             Ok(request) => {
                 let mut handler = Handler::connect(cx, self.endpoint, Login::default());
@@ -433,7 +457,8 @@ impl ClientConnection {
         handshake: InboundHandshake,
         line: &[u8],
     ) {
-        // The proof comes first, because a verdict reveals the peer list and this node's proof.
+        // Verify the peer's proof before anything else, because even a negative verdict reveals the
+        // peer list and this node's proof.
         let config = cx.config;
         let Some(dialer) = handshake.verify(&config.cluster_secrets, line) else {
             self.reject_peer(cx, ErrorCode::Auth, "wrong or missing cluster secret");
@@ -455,7 +480,8 @@ impl ClientConnection {
 
         let verdict = HandshakeVerdict { responder, outcome };
         self.output.push(&dialer.answer(&verdict), None);
-        // An accepted socket leaves the table before the next flush.
+        // Send the verdict now. If the peer is accepted, the cluster takes over the socket before
+        // the next flush.
         self.send(cx);
         self.enter(cx, phase);
     }
@@ -505,6 +531,7 @@ impl ClientConnection {
         }
     }
 
+    /// Rejects the buffered hello, or lets the next turn process it again.
     pub(super) fn password_checked(&mut self, cx: &mut ConnectionContext<'_>, rejected: bool) {
         if !matches!(self.phase, ConnectionPhase::Authenticating) {
             return;
@@ -517,7 +544,8 @@ impl ClientConnection {
             };
             self.reject_credentials(cx, client);
         } else {
-            // The hello is still in the input, and the next turn authenticates it again.
+            // The hello is still in the input, and the next turn authenticates it again. A correct
+            // password is cached by now.
             self.enter(cx, ConnectionPhase::AwaitingFirstLine);
         }
     }
@@ -547,7 +575,8 @@ impl ClientConnection {
         known.unwrap_or_else(|| Owner::anonymous(self.endpoint.remote))
     }
 
-    /// Like [`Self::client`], for a hello that was not accepted.
+    /// Describes the sender of a hello that was not accepted, with the user and name that it
+    /// claims.
     fn claimed_client(&self, cx: &ConnectionContext<'_>, hello: &Hello<'_>) -> Arc<Owner> {
         let user = hello
             .auth
@@ -593,6 +622,7 @@ impl ClientConnection {
         }
     }
 
+    /// Handles the client's half-close. The requests that it has sent are still answered.
     pub(super) fn end_of_input(&mut self, cx: &mut ConnectionContext<'_>) {
         self.eof = true;
         self.close_if_done(cx);
@@ -604,6 +634,7 @@ impl ClientConnection {
         self.close_if_done(cx);
     }
 
+    /// Starts closing if no more requests are expected and the buffered ones have been executed.
     fn close_if_done(&mut self, cx: &mut ConnectionContext<'_>) {
         let ending = match self.phase {
             ConnectionPhase::Connecting
@@ -627,7 +658,8 @@ impl ClientConnection {
         }
     }
 
-    /// Closes the socket because `limit` was reached.
+    /// Closes the socket at once because `limit` was reached, and records an incident unless the
+    /// connection's rejection has recorded one already.
     pub(super) fn evict(&mut self, cx: &mut ConnectionContext<'_>, limit: Limit) {
         let already_rejected = self.is_excess() && self.discards_input();
         if !already_rejected {
@@ -642,6 +674,7 @@ impl ClientConnection {
         self.closed(cx);
     }
 
+    /// Handles the driver's report that the socket is closed.
     pub(super) fn closed(&mut self, cx: &mut ConnectionContext<'_>) {
         tracing::debug!(address = %self.endpoint.remote, eof = self.eof, "connection closed");
         self.enter(cx, ConnectionPhase::Closed);
@@ -657,7 +690,8 @@ impl ClientConnection {
         }
     }
 
-    /// Ends a turn, after the gate has released its replies.
+    /// Ends a turn, after the gate has passed on its replies: sends them, takes the next step of
+    /// closing, and lets the driver read again if the buffered lines have been processed.
     pub(super) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
         let socket = self.endpoint.socket;
         self.turn_cost = 0;
@@ -669,12 +703,14 @@ impl ClientConnection {
                 cx.outputs.push_back(Output::CloseWrite(socket));
                 self.enter(cx, ConnectionPhase::Lingering);
             }
-            // Only now is it certain which grants the client cannot have received (Locks 9).
+            // The driver reports all sent bytes before the close, so it is now certain which grants
+            // the client cannot have received (Locks 9).
             ConnectionPhase::Closed => self.revoke_unsent_grants(cx),
             _ => {}
         }
 
-        // No more input can arrive, so closing cannot reset the connection.
+        // Lingering only protects against unread input. After the client's EOF there is none, so
+        // close at once.
         if self.eof && matches!(self.phase, ConnectionPhase::Lingering) {
             self.abort(cx);
         }
@@ -695,6 +731,7 @@ impl ClientConnection {
         }
     }
 
+    /// Returns what the connection counts against the node's limits.
     pub(super) fn usage(&self) -> Usage {
         if self.is_closing() {
             return Usage::default();
@@ -724,6 +761,7 @@ impl ClientConnection {
         Some(self.grace_end.unwrap_or(self.since.after(timeout)))
     }
 
+    /// Closes the connection if its phase has timed out. It does nothing before the deadline.
     pub(super) fn handle_timeout(&mut self, cx: &mut ConnectionContext<'_>) {
         let now = cx.now.time;
         if self.deadline(cx).is_none_or(|deadline| deadline > now) {
@@ -735,14 +773,16 @@ impl ClientConnection {
             return;
         }
 
-        // The client is not idle: the node has stopped reading.
+        // A complete line is waiting, so the node has stopped reading and the client is not idle.
+        // Restart the timeout.
         if self.has_line() {
             self.since = now;
             self.grace_end = None;
             return;
         }
 
-        // The input may be in the socket already, so the driver gets time to read it.
+        // The input may be in the socket already. Extend the deadline once, so that the driver has
+        // time to read it.
         if self.grace_end.is_none() {
             self.grace_end = Some(now.after(TIMEOUT_GRACE));
             return;

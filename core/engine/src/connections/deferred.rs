@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The queue may use this fraction of the node's `max_memory`, and of each user's.
 const MEMORY_DIVISOR: u64 = 4;
-/// New requests wait until the queue is empty, while leases expire. This limits a user's part of
-/// that delay to about 30,000 requests.
+/// The most that a user with a memory limit can queue, which is about 30,000 requests.
+///
+/// When the node starts serving, new requests wait until the queue is empty, and leases can expire
+/// in the meantime. This limit keeps one user from making that delay long.
 const MAX_USER_BYTES: u64 = 8 << 20;
 /// The approximate memory used per request, in addition to its line.
 const OVERHEAD_BYTES: usize = 250;

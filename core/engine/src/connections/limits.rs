@@ -11,7 +11,7 @@ pub(super) enum SocketClass {
     Connecting,
     /// Has not logged in. If the node needs no credentials, any valid first line is a login.
     Unauthenticated,
-    /// Has logged in. Only these sockets can cause a `busy` error, and they are never displaced.
+    /// Has logged in. Only these sockets count towards a full node, and they are never displaced.
     Client,
     /// Found the node full, so it can only receive an error or authenticate as a peer.
     Excess,
@@ -20,9 +20,10 @@ pub(super) enum SocketClass {
 /// The resources that one connection uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    /// `None` once the connection is closing.
+    /// The connection's place among the node's sockets. `None` once the connection is closing.
     pub(super) slot: Option<SocketClass>,
-    /// The size of its buffers if it is a slow consumer, otherwise 0.
+    /// The size of its buffers if it is a *slow consumer*, one whose socket has blocked. Otherwise
+    /// 0.
     pub(super) blocked_bytes: u64,
 }
 
@@ -67,7 +68,8 @@ impl TotalUsage {
             .copied()
     }
 
-    /// Every connection has a slot until it is closing, so the slots double as an ordered index.
+    /// Returns the lowest ID from `socket` on. Every connection has a slot until it is closing, so
+    /// the slots double as an ordered index of the connections.
     pub(super) fn first_from(&self, socket: SocketId) -> Option<SocketId> {
         self.slots
             .iter()
@@ -91,9 +93,16 @@ impl TotalUsage {
 
     /// Returns whether a slow consumer's buffers may grow from `old` to `new` bytes (Limits 5).
     ///
-    /// Above half of the total limit, each client may use an equal share of that half. Shares
-    /// shrink as clients connect, so that alone is no bound. Above three quarters, the last quarter
-    /// is therefore divided by `max_connections`.
+    /// The answer depends on how much of `max_output_buffer_total` would then be in use:
+    ///
+    /// - Up to half, any client may grow.
+    /// - Up to three quarters, a client may use an equal share of half the limit, divided among the
+    ///   current connections.
+    /// - Above that, a client may use a quarter of the limit divided by `max_connections`.
+    ///
+    /// The second rule alone would not bound the total, because early clients keep their large
+    /// shares while more clients connect. The shares of the third rule fit into the last quarter
+    /// even if every possible client takes one.
     pub(super) fn allows_growth(&self, config: &Config, old: u64, new: u64) -> bool {
         let limit = config.max_output_buffer_total;
         let total = self.blocked_bytes - old + new;

@@ -44,7 +44,8 @@ pub(super) fn execute(
 /// Starts `change`, unless a change is in progress.
 fn start(cx: &mut ConnectionContext<'_>, change: &MemberChange<String>) -> Result<(), Refusal> {
     if let Some(pending) = cx.pending_change {
-        // This may be a retry. Clients repeat it after this error, and so get the result.
+        // This may be a retry of the pending request. Clients repeat a request after `unavailable`,
+        // so the client gets the result once the change has ended.
         if pending.change == *change {
             return Err((ErrorCode::Unavailable, "this change is in progress".into()));
         }
@@ -64,6 +65,7 @@ fn start(cx: &mut ConnectionContext<'_>, change: &MemberChange<String>) -> Resul
     }
 }
 
+/// Starts a membership change. With `None`, it only checks that the node is in Raft mode.
 fn start_change(
     cx: &mut ConnectionContext<'_>,
     change: Option<MembershipChange>,
@@ -86,7 +88,7 @@ fn start_handoff(cx: &mut ConnectionContext<'_>, address: &str) -> Result<(), Re
         .map_err(|text| (ErrorCode::Member, text))
 }
 
-/// Answers the client that requested a change.
+/// Ends the pending change, and answers the client that requested it.
 pub(crate) fn changed(cx: &mut ConnectionContext<'_>, result: Result<(), ChangeError>) {
     let result = result.map_err(|error| match error {
         ChangeError::Refused(text) => (ErrorCode::Member, text),

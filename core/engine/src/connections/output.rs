@@ -18,8 +18,10 @@ const MAX_INITIAL_BYTES: usize = 4096;
 pub(super) struct OutputBuffer {
     /// Bytes that the driver does not have yet.
     queued: BytesMut,
-    /// The size of the driver's incomplete send, and how much of it remains.
+    /// The size of the latest send that was passed to the driver.
     send_len: usize,
+    /// The bytes of that send that the driver has not written yet. The send is *incomplete* until
+    /// this is 0.
     send_remaining: usize,
     /// Whether the socket has blocked during the incomplete send.
     blocked: bool,
@@ -84,13 +86,15 @@ impl OutputBuffer {
         self.send_remaining + self.queued.len()
     }
 
-    /// Returns the memory in use if the socket is blocked.
+    /// Returns the memory in use if the socket is blocked. That includes the written part of the
+    /// incomplete send, which is freed only as a whole.
     pub(super) fn blocked_bytes(&self) -> Option<usize> {
         self.blocked.then_some(self.send_len + self.queued.len())
     }
 
-    /// Returns whether replies have piled up behind a blocked send. A single send is exempt,
-    /// because backpressure already bounds the replies to a client's own requests.
+    /// Returns whether more than `limit` bytes are unsent, and replies have piled up behind a
+    /// blocked send. A single send is exempt, because backpressure already bounds the replies to a
+    /// client's own requests.
     pub(super) fn exceeds(&self, limit: u64) -> bool {
         self.blocked && !self.queued.is_empty() && self.unsent() as u64 > limit
     }

@@ -1,6 +1,13 @@
-//! Work that concerns all connections, done in bounded steps and in this order: applying reloaded
-//! credentials, redirecting waiters, resuming deferred requests, answering observers, and
-//! announcing a new active node or a shutdown.
+//! Work that concerns all connections, and so must be spread over several steps.
+//!
+//! A *sweep* visits the connections in the order of their IDs, a batch per step. [`Sweeper::step`]
+//! does the pending work in this order:
+//!
+//! 1. Apply reloaded credentials.
+//! 2. Redirect the waiters of a node that has stepped down.
+//! 3. Resume deferred requests.
+//! 4. Answer observers.
+//! 5. Announce a new active node, or drain the connections in a shutdown.
 
 use super::connection::ClientConnection;
 use super::context::{ConnectionContext, PendingChange};
@@ -31,7 +38,8 @@ struct Reload {
 }
 
 impl Reload {
-    /// Applies the new credentials to one connection.
+    /// Applies the new credentials to one connection. Closes it if they are revoked, and schedules
+    /// a check of its requests if its user has changed.
     fn refresh(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -66,12 +74,13 @@ impl Reload {
 /// The check of one connection's waiters and observers against its user's new permissions.
 struct RequestCheck {
     socket: SocketId,
-    /// The last observer examined.
+    /// The key and tag number of the last observer examined.
     cursor: Option<(Key, u64)>,
 }
 
 impl RequestCheck {
-    /// Examines up to `limit` requests. Returns their number, which is below `limit` at the end.
+    /// Examines up to `limit` requests, and fails those that are no longer permitted. Returns the
+    /// number examined, which is below `limit` if none are left.
     fn advance(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -92,6 +101,7 @@ pub(crate) struct Sweeper {
     reload: Option<Reload>,
     /// The address of the active node that is being, or was last, announced.
     announced: Option<String>,
+    /// `None` unless an announcement is in progress.
     announce_cursor: Option<SocketId>,
 }
 
@@ -163,7 +173,8 @@ impl Sweeper {
             return;
         }
 
-        // Clients resend in the order of the redirects, so waiters precede deferred requests.
+        // Clients resend their requests in the order of the redirects. The waiters arrived before
+        // the deferred requests, so redirect all waiters first.
         if must_redirect_waiters(cx.store) {
             cx.store.engine.redirect_waiters();
             cx.reply_to_waiters();
@@ -173,7 +184,8 @@ impl Sweeper {
         resume_deferred(cx, connections);
         answer_observers(cx);
 
-        // This is last, because in a shutdown it closes the connections that need those replies.
+        // In a shutdown, the announcement closes the connections. It therefore waits until the
+        // deferred requests and the observers have their replies.
         if cx.deferred.is_empty()
             && !cx.store.state().is_deferring()
             && !must_redirect_observers(cx.store)
@@ -182,11 +194,13 @@ impl Sweeper {
         }
     }
 
-    /// A reload removes waiters, so it must wait while the table is frozen.
+    /// Returns whether a reload is pending and can proceed. A reload removes waiters, so it must
+    /// wait while the table is frozen.
     fn can_reload(&self, store: &Store) -> bool {
         self.reload.is_some() && !store.state().is_frozen()
     }
 
+    /// Continues the reload with one batch of connections and their requests.
     fn reload_users(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -200,6 +214,7 @@ impl Sweeper {
         while work < BATCH {
             if let Some(check) = &mut reload.checking {
                 work += check.advance(cx, connections, BATCH - work);
+                // The check stops short of its limit only when no requests are left.
                 if work < BATCH {
                     reload.checking = None;
                 }
@@ -245,7 +260,10 @@ impl Sweeper {
         }
     }
 
-    /// Returns `false` if the connection needs another call.
+    /// Announces the active node to one connection. In a shutdown, it also drains the connection,
+    /// and first fails its waiters if there is no node to announce.
+    ///
+    /// Returns `false` if the connection has more waiters, and so needs another call.
     fn notify(&self, cx: &mut ConnectionContext<'_>, connection: &mut ClientConnection) -> bool {
         if let Some(handler) = connection.handler() {
             if let Some(address) = &self.announced {
@@ -275,7 +293,7 @@ fn resume_deferred(cx: &mut ConnectionContext<'_>, connections: &mut ClientConne
         };
         let Some(request) = next else { return };
 
-        // The requests of a closed connection end here.
+        // A connection that is no longer open has no handler, so its request is dropped.
         connections.update(request.socket, |connection| {
             if let Some(handler) = connection.handler() {
                 handler.resume(cx, request);
@@ -328,7 +346,10 @@ fn answer_observers(cx: &mut ConnectionContext<'_>) {
     }
 }
 
-/// Treats a handoff request like a new one once this node is not active, which redirects it.
+/// Redirects the pending handoff request once this node is no longer active, so that the target
+/// confirms it (see [`members`](super::members)).
+///
+/// It passes the request to the handler again, which redirects it like any new request.
 pub(crate) fn redirect_handoff(
     cx: &mut ConnectionContext<'_>,
     connections: &mut ClientConnections,

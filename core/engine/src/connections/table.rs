@@ -1,4 +1,13 @@
 //! The table of connections: admission, scheduling and timers.
+//!
+//! A connection executes its requests in *turns*. A turn ends when its *cost*, roughly the bytes of
+//! its requests, replies and records, reaches a budget. A connection gets a turn when input
+//! arrives. If work is left afterwards, it joins the `runnable` queue, from which
+//! [`ClientConnections::run`] gives out further turns in order.
+//!
+//! An event that changes a connection marks it as *dirty*. At the end of the step,
+//! [`ClientConnections::flush`] sends the replies, and updates the usage, the timer and the place
+//! in the `runnable` queue of each dirty connection.
 
 use super::connection::{ClientConnection, TURN_BYTES};
 use super::context::ConnectionContext;
@@ -16,12 +25,14 @@ use std::net::SocketAddr;
 
 /// The number of sockets kept above `max_connections`, to log in or to receive an error.
 const MAX_EXCESS: u64 = 4;
-/// The same on a cluster node, where each of them may be a peer.
+/// The number of such sockets on a cluster node, where each of them may be a peer.
 const MAX_EXCESS_WITH_PEERS: u64 = 64;
 
+/// The number of connection timers that expire in one step.
 const TIMERS_PER_STEP: usize = 256;
-/// The number of turns per step, and their total cost.
+/// The number of turns that runnable connections get in one step.
 const TURNS_PER_STEP: usize = 64;
+/// The total cost, in bytes like [`TURN_BYTES`], after which a step starts no further turn.
 const COST_PER_STEP: usize = 2 * TURN_BYTES;
 
 /// A turn gets `TURN_BYTES / divisor`. The divisor grows by one per this many runnable connections.
@@ -101,7 +112,8 @@ impl ClientConnections {
 
         entry.mark_dirty(socket, &mut self.dirty);
 
-        // Admission needs current slots. Buffers are accounted for in the flush.
+        // Update the slot now, because the next accept or login in this step depends on it. The
+        // size of the buffers can wait for the flush.
         let old = entry.usage;
         entry.usage.slot = entry.connection.usage().slot;
         self.usage.update(socket, old, entry.usage);
@@ -160,8 +172,8 @@ impl ClientConnections {
         self.entries.insert(socket, Box::new(entry));
     }
 
-    /// Closes the oldest socket without a login if there are too many sockets. A client or a peer
-    /// authenticates at once, so idle sockets cannot lock it out.
+    /// Closes the oldest socket without a login if there are too many sockets. A real client or
+    /// peer logs in long before it becomes the oldest, so idle sockets cannot lock it out.
     fn make_room(&mut self, cx: &mut ConnectionContext<'_>) {
         let limit = cx.config.max_connections;
         let excess = if cx.store.cluster.has_peers() {
@@ -206,8 +218,9 @@ impl ClientConnections {
             connection.take_peer()
         })?;
 
-        // The flush would queue the turns in the order of the connections' first changes in this
-        // step, but requests must run in the order in which they were read (Locks 2).
+        // Requests that are held back must later run in the order in which they were read (Locks
+        // 2). The flush would schedule the turns in the order of the `dirty` queue, which other
+        // events also affect, so schedule this turn now.
         if cx.holds_back_requests()
             && let Some(entry) = self.entries.get_mut(&socket)
         {
@@ -245,6 +258,8 @@ impl ClientConnections {
         self.update(socket, |connection| connection.closed(cx));
     }
 
+    /// Passes the result of a password check to the connections that wait for it. `matched_hash` is
+    /// the index of the first hash that the password matches.
     pub(crate) fn password_checked(
         &mut self,
         cx: &mut ConnectionContext<'_>,
@@ -271,7 +286,8 @@ impl ClientConnections {
         }
     }
 
-    /// Turns shrink when many connections are busy, because a request may wait for a turn of each.
+    /// Returns the cost at which a turn ends. It shrinks when many connections are runnable,
+    /// because a request may have to wait for one turn of each.
     fn turn_budget(&self) -> usize {
         let divisor = 1 + self.runnable.len() / RUNNABLE_PER_DIVISOR;
         TURN_BYTES / divisor.min(MAX_TURN_DIVISOR)
@@ -321,10 +337,12 @@ impl ClientConnections {
         }
     }
 
-    /// Sends the replies that the gate releases, with one write per connection.
+    /// Ends a step: sends the replies that can leave the gate, with one write per connection, and
+    /// then flushes each dirty connection.
     pub(crate) fn flush(&mut self, cx: &mut ConnectionContext<'_>) {
         let enqueue = |socket, line: &[u8], unsent_grant| {
-            // Unlike `update`, this runs for every reply, and cannot change the connection's slot.
+            // This runs for every reply and cannot change the connection's slot, so it avoids the
+            // cost of `update`.
             let Some(entry) = self.entries.get_mut(&socket) else {
                 return;
             };
@@ -342,7 +360,8 @@ impl ClientConnections {
             self.update(socket, |connection| connection.close(cx));
         }
 
-        // In this order, a waiter's grant is written before the reply to the release.
+        // Write in the order of each connection's first reply. A release stages the next waiter's
+        // grant before its own reply, so the waiter does not wait for the releaser's write.
         while let Some(socket) = self.writable.pop_front() {
             self.update(socket, |connection| connection.send(cx));
         }
@@ -375,6 +394,8 @@ impl ClientConnections {
 
         let connection = &mut entry.connection;
         let deadline = connection.deadline(cx);
+        // A timer only ever moves earlier. If the deadline has moved later, as it does with each
+        // input, the timer fires early and to no effect, and the next flush sets it again.
         let timer = deadline.map(|deadline| deadline.min(entry.timer.unwrap_or(Time::NEVER)));
         if timer != entry.timer {
             if let Some(previous) = entry.timer {
@@ -386,7 +407,8 @@ impl ClientConnections {
             entry.timer = timer;
         }
 
-        // Grants that are still at the gate or in the buffer need the entry to revoke them.
+        // A closed connection keeps its entry until it has revoked its unsent grants, which can
+        // still be at the gate or in the output buffer.
         if connection.is_closed()
             && cx.gate.delayed_bytes(socket) == 0
             && !connection.output().has_grants()

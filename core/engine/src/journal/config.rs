@@ -24,7 +24,8 @@ impl Durability {
 pub struct JournalConfig {
     /// How much is stored.
     pub durability: Durability,
-    /// This node's entry in `peers`, or `None` if it has no peers.
+    /// This node's entry in `peers`, or `None` if it has no peers. It is stored in the files'
+    /// headers, so that recovery can refuse the journal of another node.
     pub node: Option<String>,
     /// Compaction starts when the segment is larger than both this and the last snapshot.
     pub compaction_bytes: u64,
@@ -38,8 +39,8 @@ impl Default for JournalConfig {
             durability: Durability::default(),
             node: None,
             compaction_bytes: 64 << 20,
-            // The server maps each allocation of 32 KiB or more separately, which costs page
-            // faults.
+            // The server configures its allocator to use a separate `mmap` for each allocation of
+            // 32 KiB or more, which costs page faults. Chunks stay below that size.
             chunk_bytes: 28 << 10,
         }
     }

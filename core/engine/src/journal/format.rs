@@ -163,7 +163,8 @@ pub enum FormatError {
     /// The file has an older or newer format.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedFormat),
-    /// The file belongs to the first node, and this is the second, or a node without peers.
+    /// The file belongs to another node. The fields are the file's owner, and this node if it has
+    /// peers.
     #[error("written by {}, but this node is {}", .0, .1.as_deref().unwrap_or("without `peers`"))]
     OtherNode(String, Option<String>),
     /// The file is damaged at this offset.
@@ -215,7 +216,8 @@ impl<'a> Reader<'a> {
             return Err(FormatError::InvalidHeader);
         };
 
-        // A single node keeps its locks when it becomes a member of a cluster.
+        // A node without peers writes an empty owner. Any node accepts that, so that a single node
+        // keeps its locks when it becomes a member of a cluster.
         if owner.is_empty() || Some(owner) == node.map(str::as_bytes) {
             return Ok(base);
         }
@@ -244,7 +246,9 @@ impl<'a> Reader<'a> {
             return true;
         };
 
-        // The first sector may start with frames that were written earlier.
+        // Look for a zeroed sector between the invalid data and the next valid frame. The first
+        // sector may start with valid frames from an earlier write, so only the rest of it must be
+        // zero.
         let first_end = (self.offset + 1).next_multiple_of(SECTOR_BYTES);
         (first_end..=next_valid).step_by(SECTOR_BYTES).any(|end| {
             let start = self.offset.max(end - SECTOR_BYTES);

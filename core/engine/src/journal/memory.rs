@@ -40,7 +40,8 @@ impl Inode {
             0 => self.data.truncate(unsynced.start),
             1 => self.data.truncate(rng.usize(unsynced.start..=unsynced.end)),
             2 if !unsynced.is_empty() => {
-                // One sector keeps the contents that it had before one of the writes.
+                // One sector keeps the contents that it had before one of the writes, so it is zero
+                // from the start of that write.
                 let offset = rng.usize(unsynced.clone());
                 let sector = offset - offset % SECTOR_BYTES;
                 let write = self.write_ends.iter().rfind(|end| **end <= offset);
@@ -90,6 +91,7 @@ pub struct MemoryDisk {
     names: Names,
     /// The directory entries that are certain to survive power loss.
     synced_names: Names,
+    /// The changes from `synced_names` to `names`. Power loss can keep or lose each of them.
     unsynced_links: Vec<DirectoryChange>,
     /// The remaining operations of each queue's job.
     jobs: BTreeMap<DiskQueue, VecDeque<FileOperation>>,
@@ -110,11 +112,8 @@ impl MemoryDisk {
         self.fault = fault;
     }
 
-    /// Executes an inline job, or queues a background job.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the queue already has a job.
+    /// Executes an inline job and returns its completion, or queues a background job and returns
+    /// `None`.
     pub fn submit(&mut self, DiskJob { queue, operations }: DiskJob) -> Option<DiskCompletion> {
         let previous = self.jobs.insert(queue, operations.into());
         assert!(previous.is_none(), "{queue:?} already has a job");

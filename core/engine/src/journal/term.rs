@@ -4,13 +4,15 @@ use super::format::encode_term;
 use super::io::{DiskDirectory, FileId, FileOperation};
 use std::collections::VecDeque;
 
-/// While the disk is stalled, further requests fail at once.
+/// The number of requests that can wait for a write. Further requests fail at once, so that a
+/// stalled disk cannot grow the queue.
 const MAX_QUEUED: usize = 64;
 
 /// Serializes the writes of the term file, and reports a result for each request.
 #[derive(Debug, Default)]
 pub(super) struct TermWriter {
-    /// The stored term never decreases.
+    /// The highest term that was stored or requested. Each write stores this term, so the term in
+    /// the file never decreases.
     highest: u32,
     /// The requests that wait for the next write.
     queued: Vec<u32>,
