@@ -54,7 +54,7 @@ impl AcquireOptions {
     /// Validates the options, and returns the command that acquires `target` with them.
     pub fn command(&self, target: Target) -> Result<Command, Error> {
         let options = self.request(matches!(target, Target::Campaign(_)))?;
-        let lease_only = options.wait == Wait::Forever
+        let applies_to_attach = options.wait == Wait::Forever
             && options.mode == Mode::Exclusive
             && options.min_hold.is_none()
             && options.release_after_disconnect.is_none()
@@ -64,7 +64,7 @@ impl AcquireOptions {
             Target::Key(key) => Ok(Command::Acquire { key, options }),
             Target::Set(keys) => Ok(Command::AcquireAll { keys, options }),
             Target::Campaign(key) => Ok(Command::Campaign { key, options }),
-            Target::Attach(key, token) if lease_only => Ok(Command::Attach {
+            Target::Attach(key, token) if applies_to_attach => Ok(Command::Attach {
                 key,
                 token,
                 options,

@@ -241,8 +241,8 @@ impl ReleaseOp {
         cx: &mut OpContext,
     ) {
         let is_first_reply = self.stale_deadline.is_none();
-        let earliest = exchange.unanswered().map(|sent| sent.sent_at).min();
-        let may_be_overtaken = earliest.is_some_and(|at| at > request.sent_at);
+        let oldest_unanswered = exchange.unanswered().map(|sent| sent.sent_at).min();
+        let may_be_overtaken = oldest_unanswered.is_some_and(|at| at > request.sent_at);
         if !ok && exchange.call.is_some() && may_be_overtaken {
             // A later transmission may have released the lock, so wait two round trips for it.
             let deadline = cx.now + 2 * (cx.now - request.sent_at);

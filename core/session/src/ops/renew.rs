@@ -121,9 +121,9 @@ impl RenewOp {
         cx.check_expiry(id);
 
         // After a reported loss, only automatic renewal can continue.
-        let is_held =
+        let may_renew =
             |lock: &&TrackedLock| lock.is_held(cx.now) && (call.is_none() || lock.loss.is_none());
-        let Some(lock) = cx.locks.get(id).filter(is_held) else {
+        let Some(lock) = cx.locks.get(id).filter(may_renew) else {
             if let Some(call) = call {
                 cx.complete(call, Err(not_held(cx.locks.get(id))));
             }
