@@ -2,6 +2,10 @@
 //!
 //! The statements contain only constants, integers and hexadecimal digits, so no key can inject
 //! SQL. They avoid `?`, `%` and `:`, which drivers and ORMs treat as placeholders.
+//!
+//! A holder first *claims* its keys, which raises their tokens in the fence table. Each of its
+//! transactions then *checks* that the table still has those tokens. An SQL expression cannot raise
+//! an error directly, so each dialect provokes an error that quotes the message. See [`FenceSql`].
 
 use crate::error::{Error, ErrorExt, ErrorKind};
 use crate::text::quote_key;
@@ -15,7 +19,8 @@ const STALE: &str = "stale fencing token ";
 const MARKER: &str = "fairlock_transaction";
 /// The limit on the idle time that a transaction gets from its lease.
 const MAX_IDLE_SECONDS: u64 = 24 * 60 * 60;
-/// A short lease must not fail a claim that waits for an ordinary transaction.
+/// The least time that a claim waits for an earlier holder's transaction. A claim normally waits
+/// for one lease, which may be shorter than an ordinary transaction.
 const MIN_CLAIM_WAIT_SECONDS: u64 = 10;
 /// The clause that keeps a claim from lowering a token, in PostgreSQL and SQLite.
 const KEEP_HIGHER_TOKEN: &str = "ON CONFLICT (name) DO UPDATE SET token = excluded.token \
@@ -86,7 +91,8 @@ impl SqlDialect {
             Self::Sqlite => format!("NOT EXISTS (SELECT 1 {source} AND token = {token})"),
         };
 
-        // Some ORMs quote the statement in every error, so it must not contain the whole phrase.
+        // Some ORMs quote the statement in every error. If it contained the whole phrase, any
+        // failure would look like a stale token, so the database assembles the phrase.
         let message = match self {
             Self::MySql => format!("concat('stale', ' fencing token {token}')"),
             Self::PostgreSql | Self::Sqlite => format!("'stale' || ' fencing token {token}'"),
@@ -153,8 +159,9 @@ impl FenceSql {
         }
     }
 
-    /// Raises with a failed cast. A `DO` block could raise a cleaner error, but would leave an
-    /// entry in `pg_stat_statements` for each grant.
+    /// Builds the statements for PostgreSQL, which raise an error by casting its message to an
+    /// integer. A `DO` block could raise a cleaner error, but would leave an entry in
+    /// `pg_stat_statements` for each grant.
     fn postgresql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::PostgreSql;
 
@@ -179,8 +186,9 @@ impl FenceSql {
                 dialect.values(rows),
                 tighten_settings(&claim_limits),
             ),
-            // The timestamps are equal outside a transaction. That proves nothing if the clock
-            // counts whole milliseconds, as PGlite's does.
+            // Outside a transaction, `now()` equals the statement's timestamp. The two can also be
+            // equal by chance if the clock counts whole milliseconds, as PGlite's does, so such a
+            // time raises no error.
             check: format!(
                 "SELECT CAST(CASE WHEN now() = statement_timestamp() \
                  AND now() <> date_trunc('milliseconds', now()) \
@@ -198,10 +206,12 @@ impl FenceSql {
         }
     }
 
-    /// Raises by giving a variable an invalid value, which unlike a failed cast is an error in
-    /// every SQL mode. A failed `SET` changes no variable.
+    /// Builds the statements for MySQL. `check` raises an error by assigning its message to the
+    /// variable `sql_notes`, which unlike a failed cast is an error in every SQL mode. Otherwise it
+    /// assigns the variable's current value. A failed `SET` changes no variable.
     fn mysql(rows: &[FenceRow], idle_seconds: u64) -> Self {
         let dialect = SqlDialect::MySql;
+        // The connection's own idle limit, which `check` saves in a variable and `reset` restores.
         let original = "CAST(COALESCE(@fairlock_wait_timeout, @@SESSION.wait_timeout) AS UNSIGNED)";
 
         Self {
@@ -228,7 +238,8 @@ impl FenceSql {
         }
     }
 
-    /// Raises with an invalid JSON path. `check` inserts nothing, but takes the write lock.
+    /// Builds the statements for SQLite. `check` raises an error by using its message as a JSON
+    /// path. It inserts nothing, but is an `INSERT` so that it takes the write lock.
     fn sqlite(rows: &[FenceRow]) -> Self {
         let dialect = SqlDialect::Sqlite;
         Self {
@@ -249,8 +260,11 @@ impl FenceSql {
     }
 }
 
-/// Returns a true condition that changes PostgreSQL's settings until the transaction ends, except
-/// those that are already stricter. `unit` is the one that `current_setting` omits.
+/// Returns a condition that is always true, and whose evaluation changes PostgreSQL's settings
+/// until the transaction ends. Settings that are already stricter stay as they are.
+///
+/// `settings` lists SQL rows of `(name, unit, value)`, where `unit` is the suffix that
+/// `current_setting` omits for that setting.
 fn tighten_settings(settings: &str) -> String {
     format!(
         "(SELECT count(set_config(name, value, true)) \
@@ -282,8 +296,8 @@ pub(crate) fn stale_error(token: u64, key: Option<&Key>, is_held: bool) -> Error
     Error::new(ErrorKind::StaleToken, message).or_key(key)
 }
 
-/// Returns the cause and the remedy of another failure of a statement, if they are known.
-/// PostgreSQL's messages are often translated, so it is matched by SQLSTATE.
+/// Returns the cause and the remedy of a failure other than a stale token, if they are known.
+/// PostgreSQL's messages are often translated, so its errors are matched by SQLSTATE.
 pub(crate) fn explain(dialect: SqlDialect, message: &str) -> Option<String> {
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| message.contains(phrase));
     let table = dialect.table();

@@ -80,13 +80,14 @@ impl From<u64> for LockId {
     }
 }
 
-/// Stands for a key in an index, which then neither copies keys nor compares their bytes.
+/// Stands for a key in an index, so that the index neither copies keys nor compares their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyHash(u64);
 
 impl KeyHash {
     pub(crate) fn of(key: &Key) -> KeyHash {
-        // Unlike the hasher of a `HashMap`, this one has no random seed.
+        // Unlike the hasher of a `HashMap`, this one has no random seed, so the session stays
+        // deterministic.
         let mut hasher = DefaultHasher::new();
         hasher.write(key.bytes());
         KeyHash(hasher.finish())
@@ -235,7 +236,8 @@ impl Command {
         }
     }
 
-    /// Returns the lock of a command that applies to each member of a set.
+    /// Returns the lock of a command that is executed once for each member of a set. Unlike
+    /// [`Self::lock`], this excludes `WaitLost`, because the members of a set are lost together.
     pub(crate) fn lock_mut(&mut self) -> Option<&mut LockId> {
         match self {
             Command::ReleaseLock { lock }

@@ -6,8 +6,10 @@ use std::hash::Hash;
 /// A map is never shrunk below this capacity.
 const MIN_CAPACITY: usize = 1024;
 
-/// Removes `key`, and shrinks the map as it empties. The room that is left keeps a map whose size
-/// varies from being reallocated again and again.
+/// Removes `key`, and shrinks the map as it empties.
+///
+/// The map keeps room for four times its entries, so that it is not reallocated again and again
+/// while its size varies.
 pub fn remove<K: Eq + Hash, V>(map: &mut FxHashMap<K, V>, key: &K) -> Option<V> {
     let value = map.remove(key)?;
     if map.capacity() > 2 * MIN_CAPACITY {

@@ -17,13 +17,16 @@ impl Tags {
         Tag::first(self.last)
     }
 
-    /// Continues at a random number, from which the tags cannot overflow. No acquire may be
-    /// pending, because [`Self::predates_disconnect`] compares tags.
+    /// Continues at a random number. It has only 62 bits, so that later tags cannot overflow.
+    ///
+    /// No acquire may be pending, because [`Self::predates_disconnect`] relies on the order of
+    /// tags.
     pub(crate) fn reseed(&mut self, entropy: u64) {
         self.last = entropy >> 2;
         self.last_before_disconnect = 0;
     }
 
+    /// Records that a node may have started the timer of `release_after_disconnect` just now.
     pub(crate) fn record_disconnect(&mut self) {
         self.last_before_disconnect = self.last;
     }

@@ -9,16 +9,20 @@ const MAX_CANCELLED: usize = 16_384;
 /// What the session remembers about the acquires that may still get a grant.
 #[derive(Default)]
 pub(crate) struct LateGrants {
-    /// The grants that are being released. Each attempt of an acquire can repeat one.
+    /// The late grants that are being released. Each attempt of an acquire can receive the same
+    /// grant, which needs only one release.
     releasing: BTreeSet<Token>,
-    /// The tag numbers of the latest cancelled acquires that had a minimum hold time. They
-    /// outlive their cancels, which can time out or be lost in a failover.
+    /// The tag numbers of the latest cancelled acquires that had a minimum hold time. An entry
+    /// stays after its cancel has ended, because a cancel can time out or be lost in a failover.
     cancelled: VecDeque<u64>,
 }
 
 impl LateGrants {
-    /// Records that no caller will get a grant with `tag`, so its minimum hold must not apply. A
-    /// cancel is not enough, because it has no effect once the release has overtaken it.
+    /// Records that no caller will get a grant with `tag`, so that the release of such a grant ends
+    /// its minimum hold.
+    ///
+    /// The acquire's cancel is not enough, because it has no effect once that release has overtaken
+    /// it.
     pub(crate) fn waive_min_hold(&mut self, tag: Tag) {
         if self.cancelled.len() == MAX_CANCELLED {
             self.cancelled.pop_front();
@@ -26,8 +30,11 @@ impl LateGrants {
         self.cancelled.push_back(tag.number);
     }
 
-    /// Returns whether to end the minimum hold. If the acquire succeeded, a late grant may
-    /// duplicate the one that its caller has used and released, whose minimum hold must remain.
+    /// Returns whether the release of a late grant with `tag` must end its minimum hold.
+    ///
+    /// That is true only for a cancelled acquire. If the acquire succeeded, the late grant may be a
+    /// duplicate of the grant that its caller has used and released, whose minimum hold must
+    /// remain.
     pub(crate) fn needs_force(&self, tag: Tag) -> bool {
         self.cancelled.contains(&tag.number)
     }

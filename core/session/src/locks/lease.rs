@@ -17,7 +17,8 @@ impl Lease {
         self.start + micros(self.length)
     }
 
-    /// Returns when automatic renewal is due.
+    /// Returns when automatic renewal is due. A third of the lease leaves most of it for retries
+    /// (Leases 7).
     pub(crate) fn renew_at(self) -> Timestamp {
         self.start + micros(self.length) / 3
     }
@@ -28,7 +29,8 @@ impl Lease {
         self.expires_at() - micros(self.length) / 8
     }
 
-    /// Returns whether at most an eighth of the lease has passed.
+    /// Returns whether at most an eighth of the lease has passed. An acquire renews a grant whose
+    /// lease is older before it returns the lock (Leases 8).
     pub(crate) fn is_fresh(self, now: Timestamp) -> bool {
         now <= self.start + micros(self.length) / 8
     }
@@ -41,12 +43,17 @@ impl Lease {
     }
 }
 
-/// The confirmed leases of a lock. A renewal for another length extends the lock once (Leases 3).
+/// The confirmed leases of a lock.
+///
+/// The application can renew a lock for another length than that of its acquire. Such a renewal
+/// extends the lock once, and automatic renewal keeps the acquire's length (Leases 3). So the next
+/// renewal, the report of a loss and the expiry can each follow from a different lease.
 #[derive(Clone, Copy)]
 pub(crate) struct LockLease {
     /// The latest lease of the acquire's length. Automatic renewal follows it.
     regular: Lease,
-    /// The lease that decides when the lock is reported lost. A longer one may expire later.
+    /// The lease with the latest [`Lease::lost_at`]. A longer lease has a larger safety margin, so
+    /// it can expire later and still not be this one.
     deciding: Lease,
     /// The latest expiry of any of the leases.
     expires_at: Timestamp,
@@ -66,7 +73,7 @@ impl LockLease {
         self.regular.length
     }
 
-    /// Returns that length or, if it is shorter, the length of the lease that keeps the lock.
+    /// Returns the shorter of the acquire's length and that of the lease that decides the loss.
     pub(crate) fn shortest_length(self) -> Millis {
         self.regular.length.min(self.deciding.length)
     }
@@ -92,7 +99,8 @@ impl LockLease {
         *self = LockLease::new(self.regular);
     }
 
-    /// Applies a confirmed renewal. A longer one includes a regular lease.
+    /// Applies a confirmed renewal. If it is at least as long as the acquire's lease, it also
+    /// counts as a regular renewal, and so postpones the next automatic one.
     pub(crate) fn extend(&mut self, renewed: Lease) {
         let length = self.length();
         if renewed.length >= length {

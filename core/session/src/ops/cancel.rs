@@ -1,4 +1,5 @@
-//! Cancels on the server an acquire or observation that was given up. Always in the background.
+//! Cancels on the server an acquire or observation that the client has given up. A cancel always
+//! runs in the background.
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::resend_periodically::ResendPeriodically;
@@ -12,12 +13,13 @@ use fairlock_protocol::{Key, Opcode, Request, Tag};
 /// The state machine of a cancellation.
 pub(crate) struct CancelOp {
     key: Key,
-    /// The tag of the request to cancel. For an acquire, its attempt number exceeds all sent.
+    /// The tag of the request to cancel. For an acquire, its attempt number is above those of all
+    /// attempts that were sent.
     tag: Tag,
-    /// The request's only transmission. The first cancel uses the same connection and tag, so it
-    /// arrives after the request.
+    /// The transmission of the request to cancel, if it has no other in doubt. The cancel is first
+    /// sent with the same connection and tag, so that it arrives after the request.
     in_flight: Option<Transmission>,
-    /// For a replay, when the original request was confirmed, if it was.
+    /// For a replay, when a node first confirmed the cancel, if any node has.
     confirmed_at: Option<Timestamp>,
     resend: ResendPeriodically,
 }
@@ -31,7 +33,8 @@ impl CancelOp {
         cancel.spawn(cx);
     }
 
-    /// Cancels an acquire on a new active node, unless that is already in progress.
+    /// Repeats a cancel on a new active node or after an outage, and returns its operation. If an
+    /// operation already uses `tag`, returns that operation instead.
     pub(crate) fn replay(
         key: Key,
         tag: Tag,
@@ -93,6 +96,7 @@ impl Operation for CancelOp {
     fn handle(&mut self, input: OpInput<'_>, exchange: &mut Exchange, cx: &mut OpContext) {
         match input {
             OpInput::Trigger(Trigger::Timeout) if self.resend.is_expired(cx.now) => {
+                // Keep the cancel, so that it is sent again when the outage ends.
                 cx.replay.keep(Replay::Cancel {
                     key: self.key.clone(),
                     tag: self.tag,
@@ -103,7 +107,7 @@ impl Operation for CancelOp {
             OpInput::Reply { request, .. } => {
                 cx.finish(exchange, Ok(CallOutcome::Done));
 
-                // The node may fail before it has replicated the cancel.
+                // The node may fail before it has replicated the cancel, so record it for a replay.
                 let pool = &cx.router.pool;
                 if pool.can_fail_over() {
                     let replay = Replay::Cancel {

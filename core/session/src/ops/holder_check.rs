@@ -22,7 +22,7 @@ pub(super) struct HolderCheckOp {
     /// The acquire's connection, until the request is sent on it.
     slot: Option<PoolSlot>,
     deadline: Timestamp,
-    /// How long the acquire has waited, if that deserves a warning whoever holds the key.
+    /// How long the acquire has waited, if that is long enough for a `long_wait` warning.
     long_wait: Option<Micros>,
     oldest_holder: Option<String>,
     disconnected_holder: Option<String>,
@@ -40,7 +40,8 @@ impl HolderCheckOp {
             return false;
         };
 
-        // Waits that start together stay in step, so a quiet one could take every check.
+        // Checks are rate limited, except for the one that reports a long wait. Waits that start
+        // together stay in step, so a wait with nothing to report could otherwise take every check.
         let is_too_soon = long_wait.is_none() && cx.now < cx.next_holder_check;
         if is_too_soon || cx.now < cx.next_wait_warning || cx.router.pool[slot].is_stalled() {
             return false;
@@ -57,7 +58,8 @@ impl HolderCheckOp {
             disconnected_holder: None,
         };
         if long_wait.is_some() {
-            // Reserve the next warning. This also skips the checks of all other waits.
+            // Reserve the next warning for this check. Until `finish` ends the reservation, other
+            // waits neither warn nor start a check.
             cx.next_wait_warning = check.deadline;
         }
 
@@ -95,7 +97,7 @@ impl HolderCheckOp {
     /// Ends the check with the holders that have been received so far.
     fn finish(&self, exchange: &mut Exchange, cx: &mut OpContext) {
         if self.long_wait.is_some() {
-            // End the reservation.
+            // End the reservation that `start` made, so that `warn` can log.
             cx.next_wait_warning = cx.now;
         }
 

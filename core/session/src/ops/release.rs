@@ -1,5 +1,12 @@
-//! Releases a lock. A release continues in the background if its call is cancelled, and is kept
-//! for a later attempt if it times out.
+//! Releases a lock (Clients 8 to 10).
+//!
+//! The request is resent periodically until any transmission is answered, even if its call is
+//! cancelled. If it times out, the [replay log](crate::locks::replay_log) keeps it for a later
+//! attempt.
+//!
+//! The reply `stale` means that the token does not hold the key. Either the lock was lost, or
+//! another transmission of the same release was executed first. So `stale` counts as success if
+//! another transmission is unanswered.
 
 use super::cancel::CancelOp;
 use crate::delivery::errors;
@@ -21,7 +28,8 @@ use fairlock_protocol::{Key, Opcode, Reply, Request, Tag, Token};
 enum ReleaseCause {
     /// The grant need not belong to a held lock of this session.
     Token,
-    /// An earlier release is repeated. It was first confirmed at this time, if at all.
+    /// The replay log repeats a release. The time is that of its first confirmation, or `None` if
+    /// the release is overdue.
     Replay(Option<Timestamp>),
     /// The application has released or dropped the lock.
     Lock(LockId),
@@ -49,13 +57,14 @@ pub(crate) struct ReleaseOp {
     /// Whether to end the grant's minimum hold as well.
     force: bool,
     resend: ResendPeriodically,
-    /// Set by a `stale` reply whose request a later transmission may have overtaken. The release
-    /// waits until then for the remaining replies.
+    /// Until when the release waits for the remaining replies after a `stale`, because a later
+    /// transmission may have overtaken the answered one.
     stale_deadline: Option<Timestamp>,
 }
 
 impl ReleaseOp {
-    /// Releases a grant that need not belong to a lock of this session.
+    /// Releases a grant that need not belong to a lock of this session. If the application has
+    /// asked for this (`call` is set), a lock that has the grant is reported lost.
     pub(crate) fn by_token(
         key: Key,
         token: Token,
@@ -113,6 +122,7 @@ impl ReleaseOp {
         }
     }
 
+    /// Returns whether a call that releases the lock can and should wait for the server's reply.
     fn awaits_reply(id: LockId, cx: &OpContext) -> bool {
         !cx.router.pool.is_closed() && cx.locks.get(id).is_some_and(TrackedLock::awaits_release)
     }
@@ -120,6 +130,7 @@ impl ReleaseOp {
     /// Releases a lock at the end of its scope, unless the body has released or detached it.
     pub(crate) fn end_scope(id: LockId, call: CallId, cx: &mut OpContext) {
         cx.check_expiry(id);
+        // Get the lock's state and loss, unless the body has already released or detached it.
         let unreleased = cx.locks.update(id, |lock| {
             if lock.release_called {
                 return None;
@@ -167,7 +178,8 @@ impl ReleaseOp {
         }
     }
 
-    /// Marks a lock as `Releasing`, stops its renewals and starts its release.
+    /// Marks a lock as `Releasing`, stops its renewals and starts its release. `cause` is
+    /// [`ReleaseCause::Lock`] or [`ReleaseCause::Scope`].
     fn for_lock(
         id: LockId,
         cause: fn(LockId) -> ReleaseCause,
@@ -244,7 +256,9 @@ impl ReleaseOp {
         let oldest_unanswered = exchange.unanswered().map(|sent| sent.sent_at).min();
         let may_be_overtaken = oldest_unanswered.is_some_and(|at| at > request.sent_at);
         if !ok && exchange.call.is_some() && may_be_overtaken {
-            // A later transmission may have released the lock, so wait two round trips for it.
+            // All unanswered transmissions are later ones, and one of them may have overtaken this
+            // one and released the lock. Their replies show whether the lock was lost, so wait for
+            // them, for twice as long as this reply took (Clients 9).
             let deadline = cx.now + 2 * (cx.now - request.sent_at);
             let limit = self.resend.started_at() + RETRANSMIT_TIMEOUT;
             self.stale_deadline = Some(deadline.min(limit));
@@ -252,18 +266,22 @@ impl ReleaseOp {
             self.complete(ok, exchange, cx);
         }
 
-        // Each further `stale` would add another replay of the same release.
+        // A node can answer every retransmission with `stale`. Skip all but the first of those
+        // replies, because each would add another replay of the same release.
         if ok || is_first_reply {
             self.prepare_for_failover(ok, request.connection.slot, cx);
         }
     }
 
+    /// Ends a release that a node has answered: marks its lock, if any, as `Released`, and reports
+    /// whether the grant was held until then. `ok` is false if the reply was `stale`.
     fn complete(&self, ok: bool, exchange: &mut Exchange, cx: &mut OpContext) {
-        // `stale` may mean that an unanswered transmission succeeded. One that was answered with a
-        // redirect or an error was not executed.
+        // `stale` counts as success if another transmission is unanswered, because that one may
+        // have been executed. A transmission that got a redirect or an error was not.
         let confirmed = ok || exchange.is_in_doubt();
 
-        // The application may yet repeat the release that this one has completed.
+        // If this release was overdue, the application has seen it fail and may call it again. That
+        // call will get `stale`, which `maybe_released` keeps from being reported as a loss.
         if self.cause == ReleaseCause::Replay(None)
             && let Some(id) = cx.locks.find(self.key.as_ref(), self.token)
         {
@@ -279,7 +297,7 @@ impl ReleaseOp {
         let was_held = was_held.unwrap_or(confirmed);
 
         let lost = || Error::lost(LostReason::Taken, &self.key.decode());
-        // Only this holder still believed that it had the lock.
+        // The lock was lost, but only this reply has revealed that, so it has not been logged yet.
         if !was_held && loss.is_none() && lock.is_some() {
             cx.log_loss(&lost(), self.token);
         }
@@ -292,12 +310,17 @@ impl ReleaseOp {
         cx.finish(exchange, result);
     }
 
-    /// Returns the loss of a lock that was taken, or of a campaign whose client has closed.
+    /// Returns the loss that was reported before the release, if any. That happens if the lock was
+    /// taken, or belongs to a campaign whose client has closed.
     fn reported_loss(&self, cx: &OpContext) -> Option<Error> {
         cx.locks.get(self.cause.lock()?)?.loss.clone()
     }
 
-    /// Handles the possibility that the answered release, or the grant, was not replicated.
+    /// Guards against a failover that loses the release or the grant, after the node at `slot` has
+    /// replied.
+    ///
+    /// The release may not be replicated yet, so it is recorded in the replay log. If the grant
+    /// itself may have been lost, its acquire is cancelled too.
     fn prepare_for_failover(&self, ok: bool, slot: PoolSlot, cx: &mut OpContext) {
         if !cx.router.pool.can_fail_over() {
             return;
@@ -310,7 +333,8 @@ impl ReleaseOp {
         cx.replay
             .record(self.to_replay(), &cx.router.pool[slot], confirmed_at);
 
-        // A new active node that never received the grant may still have the acquire in its queue.
+        // `stale` after a resend may come from a new active node that never received the grant.
+        // That node may still have the acquire in its queue and grant it again, so cancel it.
         let is_replay = matches!(self.cause, ReleaseCause::Replay(_));
         let was_resent = is_replay || self.resend.send_count() > 1;
         if !ok
@@ -334,12 +358,13 @@ impl ReleaseOp {
     fn time_out(&self, exchange: &mut Exchange, cx: &mut OpContext) {
         cx.replay.keep(self.to_replay());
         if let ReleaseCause::Replay(_) = self.cause {
-            // A long outage would log the same failure again and again.
+            // End silently, or a long outage would log the same failure again and again.
             cx.finish(exchange, Ok(CallOutcome::Done));
             return;
         }
 
         let pool = &cx.router.pool;
+        // A release by token that was never sent has certainly had no effect.
         let error = if self.cause.lock().is_none() && self.resend.send_count() == 0 {
             self.resend.connection_failed(pool)
         } else {
@@ -364,6 +389,8 @@ impl ReleaseOp {
         }
 
         let loss = self.reported_loss(cx);
+        // A scope fails only if its lock was lost (Scopes 3). For a lock that was taken, the result
+        // is known to be `Stale` without a reply.
         let was_taken = loss.as_ref().and_then(Error::lost_reason) == Some(LostReason::Taken);
         let result = match self.cause {
             ReleaseCause::Scope(_) => loss.map_or(Ok(CallOutcome::Done), Err),
@@ -400,6 +427,7 @@ impl Operation for ReleaseOp {
             OpInput::Row(_) | OpInput::Confirmation(_) => {}
         }
 
+        // If this was the release of a late grant, another duplicate may start a new one.
         if exchange.state == RouteState::Finished {
             cx.late_grants.finish_release(self.token);
         }

@@ -1,11 +1,18 @@
-//! Renews a lease: on request, for keep-alive, or to confirm a delayed grant. A renewal also
-//! turns `release_after_disconnect` off when a lock is detached.
+//! Sends renewals, which serve four purposes:
 //!
-//! A *verification* checks that the active node still has a grant, by renewing it. Unlike an
-//! inspection, that needs no further permission. It requests the time that the client counts on if
-//! the lock has been renewed, because a failure may have lost that renewal. Otherwise it requests
-//! the shortest lease, which changes nothing. It also enables `release_after_disconnect` on a new
-//! active node, and shows that its timer is not running.
+//! - To extend a lease, on request or automatically.
+//! - To *confirm* a grant that has arrived with part of its lease used up, before the acquire
+//!   returns it (Leases 8).
+//! - To turn `release_after_disconnect` off when a lock is detached.
+//! - To *verify* a held lock, that is, to check that the active node still has its grant (Clients
+//!   15).
+//!
+//! A verification is a renewal because an inspection would need a further permission. If the lock
+//! has never been renewed, it requests the shortest lease, which changes nothing. Otherwise it
+//! requests the time that the client counts on, because a failure may have lost an earlier renewal.
+//!
+//! A verification also enables `release_after_disconnect` on a new active node, and its success
+//! shows that the node is not running the timer of that option.
 
 use crate::delivery::exchange::{Delivery, Exchange, Trigger};
 use crate::delivery::resend_periodically::ResendPeriodically;
@@ -59,7 +66,8 @@ pub(crate) struct RenewOp {
     release_after_disconnect: Option<Millis>,
     target: RenewTarget,
     refusal_logged: bool,
-    /// Whether a node has refused the lease as too long, as after `max_lease` was lowered.
+    /// Whether a node has refused the lease of a verification as too long, as after `max_lease` was
+    /// lowered. Later transmissions then request [`MIN_LEASE`].
     is_too_long: bool,
     resend: ResendPeriodically,
 }
@@ -110,7 +118,10 @@ impl RenewOp {
         renew.spawn(None, cx)
     }
 
-    /// Renews a lock, by default for the lease of its acquire. Fails `call` if the lock is not
+    /// Renews a lock, by default for the lease of its acquire. `call` is `None` for an automatic
+    /// renewal.
+    ///
+    /// If the lease has run out, this reports the loss instead. It fails `call` if the lock is not
     /// held.
     pub(crate) fn for_lock(
         id: LockId,
@@ -120,7 +131,8 @@ impl RenewOp {
     ) {
         cx.check_expiry(id);
 
-        // After a reported loss, only automatic renewal can continue.
+        // A campaign stays held after its client has closed and reported a loss. Its automatic
+        // renewal continues until it resigns, but a call to renew it fails.
         let may_renew =
             |lock: &&TrackedLock| lock.is_held(cx.now) && (call.is_none() || lock.loss.is_none());
         let Some(lock) = cx.locks.get(id).filter(may_renew) else {
@@ -131,7 +143,8 @@ impl RenewOp {
         };
 
         let lease = lease.unwrap_or(lock.lease.length());
-        // Even a longer lease must be confirmed before the current one expires.
+        // Even a longer lease must be confirmed before the current one expires, so the shorter of
+        // the two sets the pace of the retransmissions.
         let period = interval(lease.min(lock.lease.shortest_length()));
         let resend = ResendPeriodically::every(period, cx.now);
 
@@ -153,13 +166,16 @@ impl RenewOp {
         }
     }
 
-    /// Verifies a held lock with a new request, because replies to earlier ones may be outdated.
+    /// Verifies a lock if it is held. This replaces any verification in flight, whose reply may
+    /// predate the event that `cause` describes.
     pub(crate) fn verify(id: LockId, cause: VerifyCause, cx: &mut OpContext) {
         let Some(lock) = cx.locks.get(id).filter(|lock| lock.is_held(cx.now)) else {
             return;
         };
 
-        // Retransmissions also make the pool reconnect early.
+        // A disconnected lock is lost unless it is verified within `delay`, so retransmit at least
+        // as often as for a lease of that length. Without a connection, each retransmission also
+        // makes the pool reconnect early.
         let period = match lock.release_after_disconnect {
             Some(delay) if lock.disconnected_at.is_some() => interval(delay).min(VERIFY_INTERVAL),
             _ => VERIFY_INTERVAL,
@@ -219,7 +235,8 @@ impl RenewOp {
         }
     }
 
-    /// Returns the lease to request. A verification also restores the lock's renewals.
+    /// Returns the lease to request. A verification asks for enough to restore the lock's earlier
+    /// renewals, unless a node has refused that.
     fn lease_to_send(&self, cx: &OpContext) -> Millis {
         match self.target {
             RenewTarget::Verification { lock, .. } if !self.is_too_long => {
@@ -257,13 +274,15 @@ impl RenewOp {
                 self.finish(Ok(CallOutcome::Done), exchange, cx);
                 cx.check_expiry(lock);
                 if renewed.is_some() {
-                    // Every disconnect restarts the verification, so this request is more recent.
+                    // End the countdown of `release_after_disconnect`. A disconnect that starts it
+                    // also replaces the verification, so this request was sent after the last one.
                     cx.locks.update(lock, |lock| lock.disconnected_at = None);
                 } else {
                     cx.lose_lock(lock, LostReason::Taken);
                 }
             }
-            // The reply took so long that the caller would get a lock that is already lost.
+            // The reply took so long that the caller would get a lock that is already lost, so
+            // renew the grant again.
             (RenewTarget::Acquire(_), Some(lease)) if cx.now >= lease.lost_at() => {
                 self.deliver(Trigger::Ready, exchange, cx)
             }
@@ -274,13 +293,16 @@ impl RenewOp {
         }
     }
 
+    /// Handles an error reply. A call fails at once, while a background renewal normally stays in
+    /// flight and is retransmitted.
     fn handle_refusal(&mut self, error: Error, exchange: &mut Exchange, cx: &mut OpContext) {
         let code = ErrorCode::Denied;
         let denied = *error.kind() == ErrorKind::Refused { code };
         let is_disconnected = |lock: &TrackedLock| lock.disconnected_at.is_some();
 
         match self.target {
-            // The user has lost its permission, so the notification is all there will be.
+            // The user has lost its permission, so no verification can succeed. Believe the
+            // notification that the grant has ended (Clients 15).
             RenewTarget::Verification {
                 lock,
                 cause: VerifyCause::Notification,
@@ -291,13 +313,16 @@ impl RenewOp {
             RenewTarget::Verification { lock, .. } => {
                 if *error.kind() == ErrorKind::InvalidArgument && !self.is_too_long {
                     self.is_too_long = true;
-                    // The node may lack the renewal that it refuses to restore.
+                    // The node may lack the longer renewal that it refuses to restore, so rely only
+                    // on the lease of the acquire.
                     cx.locks.update(lock, |lock| lock.lease.drop_extensions());
                     let message = format!("cannot restore a renewal: {error}");
                     cx.log(LogLevel::Warn, "renew_failed", &self.key, message);
                 }
 
-                // The next transmission may succeed, and only that can save a disconnected lock.
+                // Keep retransmitting, because the next transmission may succeed. Give up only
+                // after `denied`, and not even then for a disconnected lock, which is lost unless a
+                // verification succeeds.
                 if denied && !cx.locks.get(lock).is_some_and(is_disconnected) {
                     self.finish(Err(error), exchange, cx);
                 }
@@ -314,17 +339,19 @@ impl RenewOp {
         }
     }
 
-    /// Returns whether the reply to `request` cannot confirm a grant, because a node may have
-    /// started the timer of `release_after_disconnect` since it was sent. The lock does not exist
-    /// yet, so the disconnect did not start its verification.
+    /// Returns whether `request` confirms a grant for an acquire, and was sent before a disconnect
+    /// that may have started the timer of `release_after_disconnect`.
+    ///
+    /// Its reply does not show that the timer has stopped, so the renewal must be sent again. A
+    /// disconnect normally starts a verification for that purpose, but this grant has no lock yet.
     fn confirmation_predates_disconnect(&self, request: Transmission, cx: &OpContext) -> bool {
         matches!(self.target, RenewTarget::Acquire(_))
             && self.release_after_disconnect.is_some()
             && cx.tags.predates_disconnect(request.tag)
     }
 
-    /// Returns whether `request` checks a grant at a node that the client has since left. Its
-    /// success proves nothing, because the new node may lack the grant.
+    /// Returns whether `request` verifies or confirms a grant at a node that the client has since
+    /// left. Its success proves nothing, because the new node may lack the grant.
     fn has_checked_former_node(&self, request: Transmission, cx: &OpContext) -> bool {
         let is_check = matches!(
             self.target,
@@ -374,6 +401,7 @@ impl Operation for RenewOp {
                 request,
                 current,
             } if self.has_checked_former_node(request, cx) => {
+                // Ask the new node, unless a later transmission is already under way.
                 if current {
                     self.deliver(Trigger::Ready, exchange, cx);
                 }

@@ -89,6 +89,7 @@ impl<T: ?Sized> Scheduler<T> {
         self.timers.next_deadline()
     }
 
+    /// Returns an operation whose deadline has passed, and clears its timer. The task stays stored.
     pub(crate) fn pop_due(&mut self, now: Timestamp) -> Option<OperationId> {
         self.timers.pop_expired(now)
     }

@@ -1,4 +1,8 @@
 //! Decodes replies and delivers each to the pool or to the operation that it answers.
+//!
+//! A reply's tag identifies the operation, and together with the connection, the transmission. An
+//! operation may have sent its request several times. The transmission that it is waiting for is
+//! *current*, and earlier ones are *superseded*, but may still be answered.
 
 use crate::Address;
 use crate::delivery::errors;
@@ -47,7 +51,8 @@ pub(crate) fn receive(
             cx.router.pool.handle_hello(id.slot, hello, cx.now);
             transitions::select_cluster(cx);
         } else if let Reply::GrantEnded { key, token } = inbound.reply {
-            // Only the active node's reply is final. This node may have been replaced.
+            // The sender may no longer be the active node, so the notification alone does not lose
+            // the lock. Ask the active node whether it still has the grant.
             if let Some(lock) = cx.locks.find(key, token) {
                 RenewOp::verify(lock, VerifyCause::Notification, cx);
             }
@@ -74,7 +79,8 @@ impl InboundReply<'_> {
     /// Handles a reply other than the hello on a connection that is not established yet.
     fn handle_during_handshake(&self, cx: &mut OpContext) -> Result<(), AttemptError> {
         match &self.reply {
-            // The sender may turn out to be in another cluster. If not, it will redirect.
+            // Ignore the announcement, because the sender may turn out to be in another cluster. If
+            // it is in this cluster, its redirects will lead to the active node.
             Reply::ActiveChanged { .. } => Ok(()),
             // The hello is well formed, so the server expected a TLS handshake instead.
             Reply::Error { code, text, .. } if *code == ErrorCode::Syntax.as_str() => {
@@ -86,7 +92,8 @@ impl InboundReply<'_> {
         }
     }
 
-    /// Handles a reply on an established connection.
+    /// Handles a reply on an established connection. The results of requests for a single key are
+    /// handled here, and all other replies by [`Self::handle_other`].
     fn handle(&self, identity: &mut HelloIdentity, cx: &mut OpContext) -> Result<(), AttemptError> {
         let (opcode, key, tag) = match self.reply {
             Reply::Granted { key, tag, .. } | Reply::TimedOut { key, tag, .. } => {
@@ -105,6 +112,7 @@ impl InboundReply<'_> {
         };
         self.check_key(key, tag, cx)?;
 
+        // A grant commits the client to the cluster that it has chosen.
         if matches!(self.reply, Reply::Granted { .. } | Reply::Attached { .. }) {
             cx.router.pool.selector.record_grant();
         }
@@ -113,7 +121,8 @@ impl InboundReply<'_> {
         match self.reply {
             Reply::Granted { token, .. } => {
                 identity.observe_token(token);
-                // Release a late grant, unless it is in use or already being released.
+                // No acquire is waiting for this grant, so release it. It may also be the duplicate
+                // of a grant that is in use or already being released, and must then be left alone.
                 if !delivered
                     && !cx.locks.contains_token(token)
                     && cx.late_grants.start_release(token)
@@ -155,8 +164,9 @@ impl InboundReply<'_> {
                 opcode: Some(Opcode::Status),
                 ..
             } => self.handle_status(cx),
-            // All other requests are tagged, so this error concerns the connection. A new one may
-            // succeed, even after a revocation: its hello may have a newer secret.
+            // All requests but `status` are tagged, so this error concerns the connection. Treat it
+            // as a broken connection, not as a rejection. A new connection may succeed even after a
+            // revocation, because its hello may have a newer secret.
             Reply::Error {
                 tag: None,
                 code,
@@ -226,7 +236,8 @@ impl InboundReply<'_> {
     /// Delivers a final reply. Returns false if no operation was expecting it.
     fn deliver(&self, opcode: Opcode, tag: Option<Tag>, cx: &mut OpContext) -> bool {
         let now = cx.now;
-        // The node serves, even if another one has answered a retransmission first.
+        // A result shows that this node is serving requests. Record that even if the operation has
+        // ended, as it has if another node answered a retransmission first.
         if self.is_result() && opcode != Opcode::Status {
             cx.router.pool.record_served(opcode, self.slot);
         }
@@ -246,7 +257,10 @@ impl InboundReply<'_> {
         delivered
     }
 
-    /// Records the reply to `request` and converts it to an input for the operation.
+    /// Updates the exchange and the pool with the reply to `request`, and converts the reply to an
+    /// input for the operation. Returns `None` if the operation has nothing to do yet.
+    ///
+    /// `current` is false if a later transmission has superseded `request`.
     fn interpret(
         &self,
         request: Transmission,
@@ -258,17 +272,22 @@ impl InboundReply<'_> {
         let slot = self.slot;
         let reply = &self.reply;
 
+        // If the active node has served a later request, it had queued or deferred this one. That
+        // interrupts any series of redirects, so their count starts again.
         if current && pool.has_accepted(request) {
             exchange.accepted = true;
-            // A request that was queued in between has not been redirected consecutively.
             exchange.redirects = 0;
         }
 
-        // Successive cancels of a request share a tag, so this reply may answer an earlier one.
+        // The pool records when the answered request was sent, and leases are counted from that
+        // time. Successive cancels of a request share a tag, so this reply may answer an earlier
+        // cancel than `request`. Skip cancels, or a lease could be counted from too late.
         if exchange.opcode() != Opcode::Cancel {
             pool.record_reply(request, self.is_result());
         }
 
+        // A redirect from a node that was active may mean that it has passed the request on to its
+        // successor. An acquire that gives up before it has a result must then cancel the request.
         if matches!(reply, Reply::Redirect { .. }) {
             exchange.handed_off |= pool.has_reached_own(request);
         } else if current && self.is_result() {
@@ -276,7 +295,8 @@ impl InboundReply<'_> {
         }
 
         match *reply {
-            // A status request does not need an active node, so its errors are all final.
+            // `unavailable` means that no node is active, so the request is retried. A status
+            // request needs no active node, so all its errors are final.
             Reply::Error { code, text, .. }
                 if code == ErrorCode::Unavailable.as_str()
                     && exchange.opcode() != Opcode::Status =>
@@ -286,6 +306,7 @@ impl InboundReply<'_> {
                 pool[slot].record_error(AttemptError::Unavailable(text.to_owned()), now);
                 current.then_some(OpInput::Trigger(Trigger::Declined))
             }
+            // The request has already been resent, and that transmission decides the outcome.
             Reply::Redirect { .. } | Reply::Error { .. } if !current => None,
             Reply::Redirect { address, .. } => exchange
                 .handle_redirect(slot, address, pool, now)
