@@ -10,6 +10,9 @@ use crate::time::Time;
 use fairlock_protocol::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The delay of a request whose client has turned the option off.
+const TURNED_OFF: Millis = Millis(0);
+
 /// Which side ended a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClosedBy {
@@ -67,13 +70,13 @@ impl DisconnectTimers {
     /// renewal that was sent before a detach can arrive after it, on another connection.
     pub(super) fn set(&mut self, slot: RequestSlot, client: ClientIdentity, delay: Millis) {
         match self.requests.get(&slot) {
-            Some((_, Millis(0))) => return,
+            Some(&(_, TURNED_OFF)) => return,
             Some(&current) if current == (client, delay) => return,
             _ => self.remove(slot),
         }
 
         self.requests.insert(slot, (client, delay));
-        if delay > Millis(0) {
+        if delay != TURNED_OFF {
             self.clients.entry(client).or_default();
             self.update(client, |timer| {
                 timer.requests.insert((delay, slot));

@@ -73,7 +73,7 @@ impl Engine {
 
     /// Handles the timers of holders and waiters that are due.
     fn expire_requests(&mut self, now: Time, budget: &mut usize) {
-        let share = *budget;
+        let initial_budget = *budget;
         while let Some(slot) = self.timers.pop(now, budget) {
             self.expire(now, slot);
         }
@@ -81,11 +81,11 @@ impl Engine {
         if *budget == 0 {
             // Users take turns from here on, so that one user's timers cannot hold up the others.
             let user_of = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
-            let limit = share.saturating_mul(BACKLOG_FILL_RATIO);
+            let limit = initial_budget.saturating_mul(BACKLOG_FILL_RATIO);
             self.timers.fill_backlog(now, limit, user_of);
 
             // Nor may they hold up the other kinds of timers.
-            *budget = share / OTHER_TIMERS_DIVISOR;
+            *budget = initial_budget / OTHER_TIMERS_DIVISOR;
         }
     }
 

@@ -184,7 +184,8 @@ impl Engine {
                 }
             }
 
-            if self.completions.len() + dropped >= self.config.cleanup_batch_size as usize {
+            let batch_len = self.completions.len() + dropped;
+            if batch_len >= self.config.cleanup_batch_size as usize {
                 self.serve_queue_later(lock);
                 return;
             }
@@ -253,7 +254,8 @@ impl Engine {
         if requested >= self.table.deadline_without_restart(slot) {
             // Record even a renewal that a restart of leases covers, because this node's merge
             // would leave out the restart. A shorter duration would shorten the restarted lease.
-            let lease = if requested < self.table.deadline(slot) {
+            let is_covered_by_restart = requested < self.table.deadline(slot);
+            let lease = if is_covered_by_restart {
                 self.table.request(slot).lease
             } else {
                 lease
