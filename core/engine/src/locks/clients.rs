@@ -39,8 +39,11 @@ impl Engine {
             .flat_map(|client| self.connections.of_client(client))
     }
 
-    /// Returns the state to report for a grant (Disconnected holders 4). The table cannot know it,
-    /// because connections are not replicated. For the same reason, a standby cannot either.
+    /// Returns the state to report for a grant: `Disconnected` if it is valid and its client has no
+    /// open connection, and otherwise the state in `row` (Disconnected holders 4).
+    ///
+    /// Connections are not replicated, so neither the table nor a standby can report
+    /// `Disconnected`.
     pub(crate) fn grant_state(&self, row: &LockRow<'_>) -> GrantState {
         let is_disconnected = row.state == GrantState::Held
             && self.is_active()
@@ -81,6 +84,8 @@ impl Engine {
         let used_timer = self.connections.uses_disconnect_timer(connection);
         let owner = self.connections.close(connection, grace_end)?;
 
+        // The client's `release_after_disconnect` timer starts only once it has no connection left.
+        // The order matters: `disconnected` depends on the close that `closed` records.
         if let Some(client) = owner.identity() {
             if used_timer {
                 self.disconnect_timers.closed(client, by);
@@ -101,16 +106,18 @@ impl Engine {
     /// Revokes a grant after the reconnect grace, because its reply did not reach `owner`. A retry
     /// on another connection, or a later renewal, prevents this (Locks 9).
     pub fn revoke_undelivered(&mut self, now: Time, owner: &Owner, grant: GrantId) {
-        // A retry changes the owner, and its own reply may have delivered the grant.
+        // If the owner has changed, the client has retried on another connection. The reply to that
+        // retry may have delivered the grant, so it is left alone.
         if self.table.holds(grant) && **self.table.owner(grant.slot) == *owner {
             let grace_end = now.after(self.config.reconnect_grace);
             self.schedule_revocation(now, grant.slot, grace_end);
         }
     }
 
-    /// Marks a grant as undelivered, so that it is revoked at `time`.
+    /// Marks a grant as undelivered, so that it is revoked at `time`. Does nothing on an inactive
+    /// engine.
     pub(super) fn schedule_revocation(&mut self, now: Time, slot: RequestSlot, time: Time) {
-        // A release proves that the grant was delivered.
+        // A release proves that the grant was delivered, so a released grant keeps its `min_hold`.
         if self.is_active() && self.table.request(slot).retained != Some(EndReason::Released) {
             self.revocations.insert(slot, time);
             self.set_timer(now, slot, time);
@@ -138,8 +145,8 @@ impl Engine {
         self.connections.recheck_waiters(connection);
     }
 
-    /// Examines up to `limit` of those waiters, and fails the ones whose keys are not `allowed`
-    /// (Authorization 10). Returns the number examined.
+    /// Examines up to `limit` of the waiters that [`Self::recheck_waiters`] marked, and fails the
+    /// ones whose keys are not `allowed` (Authorization 10). Returns the number examined.
     pub fn deny_waiters(
         &mut self,
         now: Time,
@@ -147,7 +154,8 @@ impl Engine {
         allowed: impl Fn(KeyRef<'_>) -> bool,
         limit: usize,
     ) -> usize {
-        // Newest first, so that removing one cannot grant the key to one of a later batch.
+        // Removing a waiter can grant its key to the waiters behind it. The batches go from newest
+        // to oldest, so that those waiters have been examined by then.
         let unchecked = std::iter::from_fn(|| self.connections.pop_unchecked(connection));
         let mut waiters: Vec<_> = unchecked.take(limit).collect();
         let examined = waiters.len();
@@ -159,8 +167,10 @@ impl Engine {
         examined
     }
 
+    /// Sends an error to each waiter, and removes the waiters unless the node is shutting down.
     fn reject(&mut self, now: Time, waiters: Vec<RequestSlot>, reason: RejectReason) {
-        // Unbind all of them first, so that removing one cannot grant the key to another.
+        // Removing a waiter serves its queue, which could grant the key to another of these
+        // waiters. An unbound waiter is granted nothing, so reply to and unbind all of them first.
         for &slot in &waiters {
             self.complete(slot, WaitOutcome::Rejected(reason));
         }
@@ -183,7 +193,8 @@ impl Engine {
         limit
     }
 
-    /// Keeps a disconnected waiter's position until `grace_end`, if it can be retried (Locks 8).
+    /// Keeps a disconnected waiter's position until `grace_end`. A waiter without a request ID
+    /// cannot be retried, so it is removed at once (Locks 8).
     pub(super) fn await_retry(&mut self, now: Time, slot: RequestSlot, grace_end: Time) {
         if self.table.request_id(slot).is_some() {
             self.set_timer(now, slot, grace_end);

@@ -11,8 +11,8 @@ pub struct EngineConfig {
     pub reconnect_grace: Millis,
     /// How long the latest attempt of a finished request is remembered.
     pub dedup_retention: Millis,
-    /// How many requests one call processes when a connection closes, a queue is served or the
-    /// role changes.
+    /// The number of requests that the engine processes at once when a connection closes, a queue
+    /// is served or the role changes. Later steps process the rest.
     pub cleanup_batch_size: u32,
 }
 

@@ -4,11 +4,16 @@
 //! with the winners so far, and is *outranked* otherwise. An outranked grant has a stale token, but
 //! stays in the table until it is released or expires, because its client may still be working.
 //!
-//! A node that is cut off also keeps grants that no application uses. Such *abandoned* grants are
-//! visited last, so they outrank no real holder. They are not removed, because a node cannot be
+//! A node that was cut off can also have grants that no application uses, for example because the
+//! client has retried on the other node. These *abandoned* grants are visited last, so that they
+//! cannot outrank a holder that is in use. They are not simply removed, because a node cannot be
 //! sure that they are unused.
 //!
-//! The decision is a record, so it survives a failover, and also the end of the winner's grant.
+//! The decision is logged as a record, so a grant stays outranked after a failover, and after the
+//! winner's grant has ended.
+//!
+//! The work is incremental: `check_for_conflict` queues a key, and `resolve_conflicts` later scans
+//! the queued keys, one holder at a time.
 
 use super::collections::{KeyQueue, RequestSlot};
 use super::table::ModeUsage;
@@ -22,9 +27,12 @@ use std::sync::Arc;
 /// The keys whose holders may be incompatible.
 #[derive(Default)]
 pub(super) struct Conflicts {
+    /// The keys whose scans have yet to start.
     keys: KeyQueue,
+    /// The scan in progress.
     scan: Option<HolderScan>,
-    /// Grants of those keys that had expired here, and that a merge restored without a renewal.
+    /// The grants that had expired here, and that a merge restored although nobody had renewed
+    /// them. They count as abandoned. The set is cleared when no key is left to scan.
     revived: BTreeSet<Token>,
 }
 
@@ -39,12 +47,13 @@ struct HolderScan {
     key: Key,
     /// The token of the last holder that was visited.
     last: Option<Token>,
-    /// The holders that were passed over, highest token first.
+    /// The abandoned holders, highest token first. They are ranked after all others.
     abandoned: VecDeque<GrantId>,
     /// The modes of the holders that keep their locks.
     winners: ModeUsage,
+    /// The request IDs of the holders that keep their locks.
     winning_requests: BTreeSet<RequestId>,
-    /// The client of the highest token, which the incidents name.
+    /// The owner of the first holder that kept its lock. [`EndCause::Outranked`] names it.
     first_winner: Option<Arc<Owner>>,
 }
 
@@ -56,7 +65,7 @@ impl Engine {
         }
     }
 
-    /// Ranks a grant that has just been merged below the other holders of its key.
+    /// Makes a grant that has just been merged count as abandoned, if its key has other holders.
     pub(super) fn mark_revived(&mut self, key: &Key, token: Token) {
         if self.table.holder_count(key.as_ref()) > 1 {
             self.conflicts.revived.insert(token);
@@ -95,7 +104,8 @@ impl Engine {
         })
     }
 
-    /// Returns the scan, unless its key has no holder left to visit.
+    /// Visits one holder, and outranks it if it is incompatible with the winners so far. Returns
+    /// the scan to continue with, or `None` if the key has no holder left to visit.
     fn visit_next_holder(&mut self, now: Time, mut scan: HolderScan) -> Option<HolderScan> {
         let lock = self.table.find_lock(scan.key.as_ref())?;
 
@@ -120,16 +130,21 @@ impl Engine {
         Some(scan)
     }
 
-    /// Adds a grant to the winners, unless it does not count. If it is incompatible with them,
-    /// returns the client of the first winner instead.
+    /// Compares a grant with the winners so far. If it is incompatible with them, returns the owner
+    /// of the first winner, and the caller must outrank the grant.
+    ///
+    /// Otherwise returns `None`, and adds the grant to the winners. A grant that has ended, or
+    /// whose request has already won, is neither added nor outranked.
     fn rank(&self, now: Time, grant: GrantId, scan: &mut HolderScan) -> Option<Arc<Owner>> {
-        // If both sides granted one request, its client uses only one of the tokens.
+        // If both sides granted one request, its client uses only one of the tokens. The two grants
+        // therefore count as one.
         let request = self.table.request_id(grant.slot);
         let is_duplicate = request.is_some_and(|id| scan.winning_requests.contains(&id));
         if is_duplicate || self.has_ended(now, grant) {
             return None;
         }
 
+        // Add the mode on trial, and take it out again if it does not fit.
         let mode = self.table.mode(grant.slot);
         scan.winners.add(mode);
         let owner = self.table.owner(grant.slot);

@@ -3,6 +3,15 @@
 //! They are local to the active node. A failover or a handoff therefore drops them, and a client
 //! enables the option again on the next node. A client has one timer however many grants it has, so
 //! its disconnect and its return take constant time.
+//!
+//! A grant may end early only if its client knows that it has lost its connection, because the
+//! client then reports the lock as lost in time (Disconnected holders 3). So a client's timer runs
+//! only while all of these are true:
+//!
+//! 1. The client has no connection to this node.
+//! 2. The client's side closed its last connection.
+//! 3. The client's side also closed the last connection on which it had used the option. The client
+//!    starts its own countdown only when it loses a connection of that kind.
 
 use super::collections::RequestSlot;
 use crate::record::ClientIdentity;
@@ -22,16 +31,19 @@ pub enum ClosedBy {
     Node,
 }
 
-/// A client limits its own hold only when it loses a connection on which it has used the option,
-/// so only those connections show whether it is safe to start its timer.
+/// Whether a client's timer runs or may start. "The connection" below is the last one to end of
+/// those on which the client has used the option.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum ClientPresence {
-    /// The client may still rely on a connection that the node has closed.
+    /// The node closed the connection, so the client may still rely on it. This is also the state
+    /// before any connection has ended. The timer must not start.
     #[default]
     ClosedByNode,
-    /// The client's side closed the last such connection that ended.
+    /// The client's side closed the connection. The timer starts when the client's side closes its
+    /// last connection of any kind.
     ClosedByClient,
-    /// As for `ClosedByClient`, and it has had no connection since this time.
+    /// The timer runs: the client's side closed the connection, and the client has had no other
+    /// since this time.
     Disconnected(Time),
 }
 
@@ -39,7 +51,8 @@ enum ClientPresence {
 #[derive(Default)]
 struct ClientTimer {
     presence: ClientPresence,
-    /// Ordered by delay, so the first one is due first.
+    /// The requests with their delays. All delays count from the same disconnect, so the first
+    /// request is due first.
     requests: BTreeSet<(Millis, RequestSlot)>,
 }
 
@@ -56,8 +69,8 @@ impl ClientTimer {
 /// The timers of all clients. See the [module documentation](self).
 #[derive(Default)]
 pub(super) struct DisconnectTimers {
-    /// The client and delay of each request that has used the option. A zero delay means that the
-    /// option was turned off.
+    /// The client and delay of each request that has used the option. The delay is [`TURNED_OFF`]
+    /// if the client has since turned the option off.
     requests: BTreeMap<RequestSlot, (ClientIdentity, Millis)>,
     /// The clients that have a request with a nonzero delay.
     clients: BTreeMap<ClientIdentity, ClientTimer>,
@@ -66,8 +79,11 @@ pub(super) struct DisconnectTimers {
 }
 
 impl DisconnectTimers {
-    /// Sets the delay of a request, unless the option was turned off. That is final, because a
-    /// renewal that was sent before a detach can arrive after it, on another connection.
+    /// Sets the delay of a request, or turns the option off if `delay` is zero.
+    ///
+    /// Once the option is off, later calls are ignored. A detach turns it off, and a renewal that
+    /// was sent before the detach can arrive after it, on another connection. That renewal must not
+    /// turn the option on again.
     pub(super) fn set(&mut self, slot: RequestSlot, client: ClientIdentity, delay: Millis) {
         match self.requests.get(&slot) {
             Some(&(_, TURNED_OFF)) => return,
@@ -84,6 +100,7 @@ impl DisconnectTimers {
         }
     }
 
+    /// Forgets a request, including that its option was turned off.
     pub(super) fn remove(&mut self, slot: RequestSlot) {
         if let Some((client, delay)) = self.requests.remove(&slot) {
             self.update(client, |timer| {
@@ -111,7 +128,8 @@ impl DisconnectTimers {
         });
     }
 
-    /// Starts the timer of a client whose side has closed its last connection.
+    /// Starts the timer of a client whose side has closed its last connection, provided that its
+    /// presence is [`ClientPresence::ClosedByClient`].
     pub(super) fn disconnected(&mut self, now: Time, client: ClientIdentity) {
         self.update(client, |timer| {
             if timer.presence == ClientPresence::ClosedByClient {

@@ -1,30 +1,35 @@
 //! What counts towards `max_memory` (Limits 8).
 //!
-//! A charge covers the copies of an item in the table, in a snapshot and in the log. It depends
-//! only on the item, not on the allocator or on what it shares with others, so replicas agree and
-//! no user can change another's usage. `tests/processes/examples/memory.rs` measures the result.
+//! The *charge* of an item is the number of bytes that it counts as. It covers the item's copies in
+//! the table, in a snapshot and in the log. It depends only on the item, not on the allocator or on
+//! what the item shares with others, so replicas agree and no user can change another's usage.
+//! `tests/processes/examples/memory.rs` measures the result.
 
 use crate::record::UserId;
 use fairlock_protocol::{Key, Mode, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A holder or waiter. Retries, renewals and attach cannot be refused, so the charge includes all
-/// that they can add: 512 bytes for the request, its indexes, its timer and its records, 712 for an
-/// owner of its own with the longest names and address, and 114 for `release_after_disconnect`.
+/// The base charge for a holder or waiter. Retries, renewals and attach cannot be refused for lack
+/// of memory, so the charge includes all that they can add: 512 bytes for the request, its indexes,
+/// its timer and its records, 712 for an owner of its own with the longest names and address, and
+/// 114 for `release_after_disconnect`.
 const REQUEST_BYTES: u64 = 1344;
-/// A key with several holders, or with an observer, has B-trees of its own.
+/// The extra charge for an observer, or for a request that can share its key. A key with several
+/// holders or with an observer has B-trees of its own.
 const INDEX_BYTES: u64 = 512;
 /// A key or a value has a copy in the table, in a snapshot and in the log.
 const COPIES: u64 = 3;
 
-/// A deduplication entry, or the tombstone of a stale release.
+/// The charge for a deduplication entry, or for the tombstone of a stale release.
 pub(super) const HISTORY_ENTRY_BYTES: u64 = 256;
-/// Each of those two kinds may use `max_memory` divided by this.
+/// Deduplication entries and stale releases may each use `max_memory` divided by this number.
 const HISTORY_DIVISOR: u64 = 16;
 const MAX_STALE_RELEASES: usize = 100_000;
 
-/// More than one, so that a cache shrinks after a merge or after `max_memory` was lowered. Each
-/// eviction is a record, because the nodes may have different limits.
+/// The most entries that one insertion evicts from a full cache. It is more than one, so that a
+/// cache shrinks back to its capacity after a merge or after `max_memory` was lowered.
+///
+/// Nodes may have different limits, so the active node logs each eviction as a record.
 pub(super) const EVICTIONS_PER_INSERT: usize = 2;
 
 /// Returns the charge for a request. A waiter's charge does not change when it is granted.
@@ -88,8 +93,9 @@ impl MemoryUsage {
     }
 }
 
-/// Chooses what a full cache evicts: the oldest entry of the user that has the most. A flood
-/// therefore displaces its own entries. `K` identifies an entry, and is ordered by age.
+/// Chooses what a full cache evicts: the oldest entry of the user that has the most. A user that
+/// floods the cache therefore displaces its own entries. `K` identifies an entry, and is ordered by
+/// age.
 pub(super) struct EvictionOrder<K> {
     by_user: BTreeMap<Option<UserId>, BTreeSet<K>>,
     /// The users, ordered by their numbers of entries.

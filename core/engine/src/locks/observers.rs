@@ -1,7 +1,10 @@
 //! Requests that wait for the leader of a key to change.
 //!
-//! An observer names the leader that its client knows, so it needs no history and is not
-//! replicated.
+//! An observer names the leader that its client knows, and is *outdated* once the key has another
+//! leader or none. That comparison needs no history, so observers are not replicated.
+//!
+//! A record only marks its key as changed. The caller later polls for the outdated observers of the
+//! changed keys, one at a time, and replies to them.
 
 use super::collections::KeyQueue;
 use super::memory::{MemoryUsage, observer_bytes};
@@ -21,8 +24,8 @@ pub(crate) struct PendingObserve {
     pub(crate) known: Option<Token>,
 }
 
-/// An observer in the index by key. The known token comes first, so if any observer of a key is
-/// outdated, then the first or the last one is.
+/// An observer in the index by key. The observers of a key are ordered by their known tokens. If
+/// the first and the last one know the current leader, so do all those in between.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ObserverKey {
     known: Option<Token>,
@@ -49,7 +52,8 @@ pub(crate) struct Observers {
     by_key: BTreeMap<Key, BTreeSet<ObserverKey>>,
     /// Observed keys whose leader may have changed.
     changed: KeyQueue,
-    /// Set if the leaders of all observed keys from this bound on may have changed.
+    /// The progress of the pass that [`Self::mark_all_changed`] starts: the observed keys from this
+    /// bound on have yet to be checked. `None` if there is no pass.
     unchecked: Option<Bound<Key>>,
     /// Closed connections whose observers have yet to be removed.
     closed: VecDeque<ConnectionId>,
@@ -84,6 +88,7 @@ impl Observers {
         self.len += 1;
     }
 
+    /// Removes and returns the observer whose tag has `number`.
     pub(crate) fn remove(
         &mut self,
         connection: ConnectionId,
@@ -154,8 +159,9 @@ impl Observers {
         }
     }
 
-    /// Examines one changed key, and removes an observer that does not know its leader.
-    /// `None` applies only to that key, so call again while there are changes.
+    /// Examines one changed key, and removes and returns one of its outdated observers.
+    ///
+    /// `None` means only that this key has none, so call again while [`Self::has_changes`] is true.
     pub(super) fn pop_outdated(&mut self, table: &LockTable) -> Option<PendingObserve> {
         let key = self.changed.pop().or_else(|| self.pop_unchecked())?;
         let entries = self.by_key.get(&key)?;

@@ -18,7 +18,8 @@ pub struct ListCursor {
     /// The last key that was visited.
     after: Option<Key>,
     next_shard: usize,
-    /// The remaining matches of the previous shard, in descending order.
+    /// The matching keys of the last shard read that have yet to be visited. They are in descending
+    /// order, so that `pop` returns the next one.
     buffer: Vec<Key>,
 }
 
@@ -77,8 +78,10 @@ impl ListCursor {
         self.buffer = Vec::new();
     }
 
-    /// Reads the next shard and returns its size.
+    /// Fills the buffer with the next shard's keys that match the prefix and follow `after`.
+    /// Returns the number of all keys in that shard.
     fn fill_buffer(&mut self, table: &LockTable) -> usize {
+        // A listing that starts after a key skips the shards before that key's shard.
         let after = self
             .after
             .as_ref()

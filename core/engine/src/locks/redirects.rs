@@ -1,8 +1,13 @@
 //! The waiters that a demoted engine has yet to redirect.
 //!
-//! Only the table has a waiter's key and tag, and it keeps changing after the demotion. So a waiter
-//! is redirected out of turn before a record changes it, and a replaced table is kept until the
-//! last of its waiters has been redirected.
+//! A demotion can leave too many waiters to redirect in one step, so they are redirected in
+//! batches. Each reply needs the waiter's key and tag, which only the table has. But the table
+//! keeps changing after the demotion, in two ways:
+//!
+//! - A record can change or remove a waiter. That waiter is redirected just before the record is
+//!   applied, ahead of its batch.
+//! - A snapshot can replace the table. The old table is kept until the last of its waiters has been
+//!   redirected.
 
 use super::collections::RequestSlot;
 use super::connections::FormerWaiters;
@@ -14,7 +19,7 @@ use std::sync::Arc;
 /// The remaining waiters of one demotion.
 struct PendingRedirects {
     waiters: FormerWaiters,
-    /// The table that has them, unless that is the engine's current one.
+    /// The replaced table that has these waiters, or `None` if the engine's current table has them.
     table: Option<Arc<LockTable>>,
 }
 

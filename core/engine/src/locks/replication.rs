@@ -12,8 +12,10 @@ use std::sync::Arc;
 const RETAINED_RECORD_BYTES: usize = 256 << 10;
 
 impl Engine {
-    /// Logs the time since the last record. After the first call, the engine does so before every
-    /// record, and replicas no longer depend on when an entry arrives.
+    /// Logs the time that has passed since the last record. Only Raft mode calls this.
+    ///
+    /// The first call gives the table a clock. From then on, the engine logs any elapsed time
+    /// before each record, so the deadlines on a replica no longer depend on when an entry arrives.
     pub(crate) fn record_time(&mut self, now: Time) {
         let last = self.table.clock().map_or(now, |clock| clock.arrived);
         let micros = now.0.saturating_sub(last.0);
@@ -32,7 +34,8 @@ impl Engine {
 
     /// Takes the records created since the last call, as the payload of a log entry.
     pub fn take_records(&mut self) -> Option<Bytes> {
-        // An exact copy, because the log retains payloads and accounts only for their length.
+        // Copy the records instead of giving away the buffer. The log retains payloads and accounts
+        // only for their length, so a payload must have no spare capacity.
         let payload = self
             .has_records()
             .then(|| Bytes::copy_from_slice(&self.records));

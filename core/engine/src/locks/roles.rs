@@ -20,11 +20,14 @@ pub enum Leases {
 }
 
 /// The part of the table that a promoted engine has not set timers for yet.
+///
+/// An inactive engine has no timers, and a table can be too large to visit in one step. So a
+/// promotion only notes the range of slots, and [`Engine::adopt_inherited`] works through it.
 #[derive(Default)]
 pub(super) struct Inherited {
-    /// The numbers of its request slots.
+    /// The numbers of the request slots that have yet to be visited.
     pub(super) slots: Range<u32>,
-    /// Until when the waiters among them can be retried.
+    /// Until when the waiters in those slots can be retried.
     grace_end: Time,
 }
 
@@ -53,7 +56,8 @@ impl Engine {
     ) -> Result<(), TermError> {
         self.tokens.start(term, self.highest_term())?;
         self.paused = false;
-        // The table may have changed while the engine was inactive.
+        // Records that were applied while the engine was inactive did not mark their keys as
+        // changed, so check the leader of every observed key.
         self.observers.mark_all_changed();
 
         if self.table.needs_seed() {
@@ -73,7 +77,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Sets the timers of up to `limit` inherited slots, and returns their number.
+    /// Visits up to `limit` inherited slots, and returns their number. A grant gets its timer and a
+    /// check for conflicts. A waiter is treated as disconnected, so it is removed at once if it
+    /// cannot be retried.
     pub(super) fn adopt_inherited(&mut self, now: Time, limit: usize) -> usize {
         for count in 0..limit {
             let Some(slot) = self.inherited.slots.next().map(RequestSlot::new) else {
@@ -85,11 +91,14 @@ impl Engine {
 
             let is_grant = request.token().is_some();
             if is_grant {
-                // The previous active node may have failed during a merge.
+                // The previous active node may have failed during a merge, before it had resolved
+                // the conflicts. Its queue of keys to check was not replicated, so rebuild it.
                 self.check_for_conflict(slot);
             }
 
-            // Requests since the promotion may have renewed, retried or replaced it.
+            // Since the promotion, a client may have renewed or retried this request, or a new
+            // request may have taken the slot. It then has a timer or a connection, and needs
+            // nothing more.
             if self.timers.is_set(slot) || self.connections.is_bound(slot) {
                 continue;
             }
@@ -107,8 +116,9 @@ impl Engine {
         SeededHasher(self.seed).cluster_id()
     }
 
-    /// Makes the engine inactive, and redirects its waiters and the grants not yet polled. The
-    /// table is unchanged, so the node can continue as a standby.
+    /// Makes the engine inactive, and redirects its waiters, including those whose grants
+    /// [`Self::poll_completion`] has yet to return. The table is unchanged, so the node can
+    /// continue as a standby.
     ///
     /// If there are many waiters, most of them are left to [`Self::redirect_waiters`].
     pub fn demote(&mut self) {
@@ -145,7 +155,8 @@ impl Engine {
         !self.redirects.is_empty()
     }
 
-    /// Redirects a batch of those waiters.
+    /// Redirects a batch of the waiters from before a demotion. Their replies are returned by
+    /// [`Self::poll_completion`].
     pub fn redirect_waiters(&mut self) {
         for _ in 0..self.config.cleanup_batch_size {
             match self.redirects.pop(&self.table, &mut self.garbage) {
@@ -183,8 +194,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns whether half of the term's tokens are used. The other half gives the caller time to
-    /// persist a term for [`Self::advance_term`].
+    /// Returns whether half of the term's tokens are used. The remaining tokens give the caller
+    /// time to persist a term for [`Self::advance_term`].
     pub fn needs_next_term(&self) -> bool {
         self.tokens.needs_next_term()
     }

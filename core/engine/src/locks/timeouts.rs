@@ -1,4 +1,11 @@
 //! Expiry of leases, waits and grace periods, and the work that earlier steps postponed.
+//!
+//! A step has a *budget*, in which one unit is roughly the work for one request. The phases of
+//! `handle_timeout` spend it in turn. Postponed work and the timers of requests come first, and
+//! leave part of the budget to the later phases.
+//!
+//! Each request has at most one timer, set to the earliest of the times that can end it. When the
+//! timer fires, `expire` works out which of them has passed.
 
 use super::collections::RequestSlot;
 use super::table::RequestState;
@@ -7,12 +14,12 @@ use super::{EndCause, Engine, GrantId, WaitFailure, WaitOutcome};
 use crate::record::{EndReason, Record, RequestId};
 use crate::time::Time;
 
-/// How many timers move to the backlog for each one that a step may expire. Moving is cheap,
-/// because it creates no record and no reply.
+/// How many due timers move to the timing wheel's backlog for each unit of budget. Moving a timer
+/// is much cheaper than expiring it, because it creates no record and no reply.
 const BACKLOG_FILL_RATIO: usize = 64;
 
-/// If the timers of requests use up their budget, the other kinds of timers get that budget divided
-/// by this.
+/// If the timers of requests use up their budget, disconnect timers and deduplication entries get
+/// an extra budget, which is the spent one divided by this number.
 const OTHER_TIMERS_DIVISOR: usize = 4;
 
 impl Engine {
@@ -55,15 +62,17 @@ impl Engine {
 
     /// Continues the work that was too large for an earlier step.
     fn resume_postponed_work(&mut self, now: Time, budget: &mut usize) {
-        // Closed connections get only half of the budget, so that they cannot delay expiry.
+        // Each task gets at most half of the remaining budget, so that it cannot hold up expiry.
         *budget -= self.unbind_closing(now, budget.div_ceil(2));
         *budget -= self.adopt_inherited(now, budget.div_ceil(2));
 
-        // Every inherited holder schedules its key, which would otherwise be scanned repeatedly.
+        // Adopting a holder schedules a conflict scan of its key. The scans wait until all holders
+        // are adopted, or a key with many holders would be scanned again and again.
         if self.inherited.slots.is_empty() {
             *budget -= self.resolve_conflicts(now, budget.div_ceil(2));
         }
 
+        // Serve one queue per call. `serve_queue` bounds its own work, so it takes no budget.
         if let Some(key) = self.stalled.pop()
             && let Some(lock) = self.table.find_lock(key.as_ref())
         {
@@ -79,12 +88,14 @@ impl Engine {
         }
 
         if *budget == 0 {
-            // Users take turns from here on, so that one user's timers cannot hold up the others.
+            // More timers may be due than a step can handle. In order of deadline, one user's
+            // timers could hold up everyone else's, so move them to the backlog, where users take
+            // turns. Requests without a user form group 0.
             let user_of = |slot| self.table.owner(slot).user.map_or(0, |user| user.0.get());
             let limit = initial_budget.saturating_mul(BACKLOG_FILL_RATIO);
             self.timers.fill_backlog(now, limit, user_of);
 
-            // Nor may they hold up the other kinds of timers.
+            // The later phases get a new budget, so that a flood of expiries cannot starve them.
             *budget = initial_budget / OTHER_TIMERS_DIVISOR;
         }
     }
@@ -116,7 +127,8 @@ impl Engine {
     /// Ends a request whose timer has fired.
     fn expire(&mut self, now: Time, slot: RequestSlot) {
         let request = self.table.request(slot);
-        // A waiter's timer may be the end of its grace period or of a retry's wait instead.
+        // This is checked only for grants. A waiter's timer can fire before the deadline in the
+        // table, at the end of its grace period or of the wait of a retry.
         debug_assert!(
             request.token().is_none()
                 || self.table.deadline(slot).min(self.revocation_time(slot)) <= now,
@@ -124,7 +136,8 @@ impl Engine {
         );
 
         match request.state() {
-            // Its end was counted and reported when it was retained.
+            // The `min_hold` of a retained grant is over, or the grant is revoked. Its end was
+            // counted and reported when it was retained.
             RequestState::Holding(_) if request.retained.is_some() => {}
             RequestState::Holding(_) if self.revocation_time(slot) < self.table.deadline(slot) => {
                 self.counters.undelivered += 1;
@@ -148,7 +161,8 @@ impl Engine {
         self.finish(now, slot, EndedBy::Node);
     }
 
-    /// Ends a grant without a tombstone, because its client may still renew it on another node.
+    /// Ends a grant as expired, and counts and reports it. This leaves no tombstone, because the
+    /// client may still be renewing the grant on another node.
     fn expire_grant(&mut self, now: Time, grant: GrantId, cause: EndCause) {
         self.counters.expired += 1;
         self.report_end(grant.slot, cause);

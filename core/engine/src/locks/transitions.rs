@@ -2,6 +2,15 @@
 //!
 //! Each one commits its records, and keeps the timers, connections and counters consistent with
 //! the table.
+//!
+//! To *commit* a record here means to buffer it for the log and to apply it to the table. It does
+//! not imply that the record is durable or replicated.
+//!
+//! The functions that end a request build on each other:
+//!
+//! - `end_grant` respects `min_hold`, by choosing between `retain_grant` and `finish`.
+//! - `finish` calls `remove_request`, and then grants the key to the next waiters.
+//! - `remove_request` removes the request without serving the queue, so it issues no token.
 
 use super::collections::{Hash32, LockSlot, RequestSlot};
 use super::memory::{EVICTIONS_PER_INSERT, dedup_capacity};
@@ -36,14 +45,16 @@ impl Engine {
     /// Like [`Self::commit`], given the hash of the record's key, so that a request hashes its key
     /// only once. Returns the slot of a new request.
     fn commit_hashed(&mut self, now: Time, hash: Hash32, record: Record) -> Option<RequestSlot> {
-        // In Raft mode, replicas take the time of a record from the log.
+        // In Raft mode, the table has a clock, and replicas take the time of a record from the log.
+        // So first log any time that has passed since the last record.
         if self.table.clock().is_some_and(|clock| clock.arrived < now) {
             self.record_time(now);
         }
         self.append(now, hash, record)
     }
 
-    /// Encodes a record for the log and applies it, without logging the time first.
+    /// Encodes a record for the log and applies it, without logging the time first. Also schedules
+    /// a check of the key's observers. Returns the slot of a new request.
     pub(super) fn append(
         &mut self,
         now: Time,
@@ -111,7 +122,8 @@ impl Engine {
         self.remember_attempt(now, self.table.owner(slot).user, id, attempt);
     }
 
-    /// Cancels the revocation of a grant that ends, and counts it unless it has ended before.
+    /// Cancels any revocation of a grant that is ending, and updates the statistics. A retained
+    /// grant is not counted, because it was counted when it was retained.
     fn settle_grant(&mut self, now: Time, slot: RequestSlot, by: EndedBy) {
         let request = self.table.request(slot);
         let delivered = self.revocations.remove(&slot).is_none();
@@ -142,8 +154,9 @@ impl Engine {
         let attempt = request.attempt;
         let user = self.table.owner(slot).user;
 
-        // Only `Released` leaves a tombstone (Clustering 14). A grant that was released during its
-        // `min_hold` gets one now: any earlier, and a merge would have freed the key.
+        // Only a `Released` record leaves a tombstone (Clustering 14). A grant that was released
+        // during its `min_hold` gets that record only now, when it leaves the table. The tombstone
+        // makes a merge free the key, so an earlier one would have cut `min_hold` short.
         let released = by == EndedBy::Client || request.retained == Some(EndReason::Released);
         let (hash, key) = self.table.hashed_key(slot);
         let record = match request.state() {
@@ -163,15 +176,21 @@ impl Engine {
         self.remember_attempt(now, user, id, attempt);
     }
 
-    /// Grants a key from the head of its queue, up to the first waiter that is incompatible or
-    /// disconnected (Locks 3 and 8). All keys share one batch of replies, but each serves a waiter.
+    /// Grants a key to the waiters at the head of its queue, and stops at the first waiter that is
+    /// incompatible or disconnected (Locks 3 and 8).
+    ///
+    /// To bound the work, it also stops once the unpolled replies of all keys fill a batch, and
+    /// leaves the rest to [`Self::serve_queue_later`]. That limit is checked after each waiter, so
+    /// a call can handle one waiter even if other keys have filled the batch.
     pub(super) fn serve_queue(&mut self, now: Time, lock: LockSlot) {
+        // Waiters that are removed without a reply count towards the batch too.
         let mut dropped = 0;
         while let Some(slot) = self.table.grantable_waiter(lock)
             && let Some(connection) = self.connections.of_waiter(slot)
         {
             if self.has_later_attempt(slot) {
-                // The client has left this connection, and may never see or release a grant.
+                // The client has retried elsewhere, so it might never see or release a grant on
+                // this connection. Drop the waiter instead.
                 self.remove_request(now, slot, EndedBy::Node);
                 dropped += 1;
             } else {
@@ -192,8 +211,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a merge has shown that the client has retried a request on the other node
-    /// (Clustering 17).
+    /// Returns whether the deduplication cache has a later attempt of the request in `slot`. A
+    /// merge adds that entry if the client has retried on the other node (Clustering 17).
     pub(super) fn has_later_attempt(&self, slot: RequestSlot) -> bool {
         let request = self.table.request_id(slot);
         let latest = request.and_then(|id| self.table.finished_attempt(id));
@@ -207,7 +226,8 @@ impl Engine {
         }
     }
 
-    /// Turns the first waiter of a key into a holder. The caller sends the reply.
+    /// Turns the first waiter of a key into a holder, and unbinds it from its connection. The
+    /// caller sends the reply. If no token is left, the waiter is unchanged.
     pub(super) fn grant_to_waiter(
         &mut self,
         now: Time,
@@ -231,7 +251,8 @@ impl Engine {
         Ok(GrantId { token, slot })
     }
 
-    /// Renews a grant on behalf of a client that knows of it, so it is no longer undelivered.
+    /// Renews a grant for its client. Also cancels any revocation, because the client either has
+    /// the token or is about to be sent it.
     pub(super) fn renew_grant(&mut self, now: Time, grant: GrantId, lease: Millis) {
         self.revocations.remove(&grant.slot);
         self.extend_lease(now, grant, lease, lease);
@@ -239,6 +260,9 @@ impl Engine {
     }
 
     /// Moves a deadline to `remaining` from now, unless that would shorten the lease (Leases 3).
+    ///
+    /// `lease` is the grant's new full duration, which a restart of all leases uses (Clustering 8).
+    /// It differs from `remaining` only in a merge.
     pub(super) fn extend_lease(
         &mut self,
         now: Time,
@@ -252,8 +276,10 @@ impl Engine {
 
         let requested = now.after(remaining);
         if requested >= self.table.deadline_without_restart(slot) {
-            // Record even a renewal that a restart of leases covers, because this node's merge
-            // would leave out the restart. A shorter duration would shorten the restarted lease.
+            // A restart of all leases may already have moved the deadline beyond `requested`. The
+            // renewal is logged all the same, because a merge of this table into another ignores
+            // the restart (Clustering 13). In that case the grant keeps its old duration, because a
+            // shorter duration would shorten the restarted lease.
             let is_covered_by_restart = requested < self.table.deadline(slot);
             let lease = if is_covered_by_restart {
                 self.table.request(slot).lease
@@ -271,10 +297,12 @@ impl Engine {
             self.commit_hashed(now, hash, record);
         }
 
+        // An undelivered grant that a merge extends is still revoked on time.
         self.set_timer(now, slot, self.revocation_time(slot));
     }
 
-    /// Marks the attempts of a finished request that precede `attempt` as stale.
+    /// Adds a finished request to the deduplication cache, so that its attempts before `attempt`
+    /// are dropped if they arrive late. Evicts other entries if the cache is full.
     pub(super) fn remember_attempt(
         &mut self,
         now: Time,

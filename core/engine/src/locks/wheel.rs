@@ -1,4 +1,4 @@
-//! A hierarchical timing wheel with one timer per slot and a tick of one millisecond.
+//! A hierarchical timing wheel with one timer per request slot and a tick of one millisecond.
 //!
 //! | Level | One bucket per   | Covers                          |
 //! |-------|------------------|---------------------------------|
@@ -6,11 +6,18 @@
 //! | 1     | block (4.096 s)  | the current and the next era    |
 //! | 2     | era (2.3 hours)  | 397 days                        |
 //!
-//! A bucket cascades to the level below incrementally, up to one period before it is due, so that
-//! a large bucket does not delay other timers.
+//! The *cursor* is the tick that the wheel has reached. It defines the current block and era, and
+//! can lag behind the present.
 //!
-//! Timers that are due faster than they can be handled move to the *backlog*, a set of queues that
-//! take turns. Groups of timers are hashed to the queues, as in stochastic fair queueing.
+//! Timers fire only from level 0. A bucket of a higher level *cascades* first: its timers are
+//! inserted again, which moves them to a lower level. Levels 0 and 1 cover the next period as well
+//! as the current one, so a cascade can start a whole period early and proceed in small batches. A
+//! large bucket therefore does not delay other timers.
+//!
+//! If timers become due faster than the caller can handle them, it moves them to the *backlog*, a
+//! set of queues that take turns. The caller assigns each timer to a group, such as its user.
+//! Groups are hashed to the queues, as in stochastic fair queueing, so a group with many timers
+//! holds up only the groups that share its queue.
 
 use super::collections::{BitSet, Linked, Links, List, RequestSlot, SparseVec};
 use crate::time::Time;
@@ -28,7 +35,8 @@ const ERA_LEVEL: usize = 2;
 /// The queues of the backlog are stored as the buckets of a fourth level.
 const BACKLOG: usize = 3;
 
-/// The number of buckets in each level.
+/// The number of buckets in each level: the ticks of two blocks, the blocks of two eras, the eras
+/// that the wheel covers, and the queues of the backlog.
 const SIZES: [usize; 4] = [2 << BLOCK_BITS, 2 << (ERA_BITS - BLOCK_BITS), 4096, 4096];
 /// The first bucket of each level. Bucket 0 is unused, so that a packed timer is never zero.
 const OFFSETS: [usize; 4] = [
@@ -38,7 +46,8 @@ const OFFSETS: [usize; 4] = [
     1 + SIZES[0] + SIZES[1] + SIZES[2],
 ];
 
-/// Later deadlines, almost 9,000 years away, are treated as never.
+/// The highest tick that fits in a packed timer. Later deadlines, almost 9,000 years away, get no
+/// timer.
 const MAX_TICK: u64 = u64::MAX >> u16::BITS;
 
 /// Returns the first tick that is not before `deadline`.
@@ -46,7 +55,8 @@ pub(super) fn tick_of(deadline: Time) -> u64 {
     deadline.0.div_ceil(MICROS_PER_TICK)
 }
 
-/// Returns the bucket of a tick (level 0), a block (level 1) or an era (level 2).
+/// Returns the bucket of a period, which is a tick (level 0), a block (level 1) or an era (level
+/// 2). In the backlog, `period` is a group or a turn instead.
 fn bucket_of(level: usize, period: u64) -> usize {
     OFFSETS[level] + period as usize % SIZES[level]
 }
@@ -89,7 +99,7 @@ impl Linked for WheelTimer {
 pub(super) struct TimingWheel {
     /// The current tick. All earlier timers have been popped or are in the backlog.
     cursor: u64,
-    /// The queue of the backlog whose turn is next.
+    /// The queue of the backlog whose turn is next, modulo the number of queues.
     turn: u64,
     timers: SparseVec<RequestSlot, WheelTimer>,
     /// The buckets of all levels, laid out according to [`OFFSETS`].
@@ -126,11 +136,14 @@ impl TimingWheel {
         self.timers.get(slot).map_or(MAX_TICK + 1, WheelTimer::tick) <= tick_of(deadline)
     }
 
-    /// Sets or replaces the timer of `slot`.
+    /// Sets or replaces the timer of `slot`. A deadline beyond [`MAX_TICK`], such as `Time::NEVER`,
+    /// leaves the slot without a timer.
     pub(super) fn set(&mut self, now: Time, slot: RequestSlot, deadline: Time) {
         self.cancel(slot);
 
-        // Skip idle time, so that the level depends on the distance from `now`.
+        // The cursor falls behind while the wheel is idle. A timer's level depends on its distance
+        // from the cursor, so a near deadline would land in a high level and need a cascade. Move
+        // the cursor to the present first, unless that would skip work that is due.
         let current = now.0 / MICROS_PER_TICK;
         if current >> BLOCK_BITS > self.block()
             && self.next_deadline().is_none_or(|next| next > now)
@@ -177,14 +190,18 @@ impl TimingWheel {
         group: impl Fn(RequestSlot) -> u64,
     ) {
         while let Some(slot) = self.pop_earliest(now, &mut limit) {
+            // The timer is already due, so its tick no longer matters.
             self.link(slot, 0, bucket_of(BACKLOG, group(slot)));
         }
     }
 
-    /// Like [`Self::pop`], but ignores the backlog.
+    /// Like [`Self::pop`], but ignores the backlog. Advances the cursor towards `now` until it
+    /// finds a due timer, and cascades the buckets on the way.
     fn pop_earliest(&mut self, now: Time, budget: &mut usize) -> Option<RequestSlot> {
         let current = now.0 / MICROS_PER_TICK;
         while *budget > 0 {
+            // Pop only from the current block. The next block may be partly cascaded, so its
+            // earliest timer need not be in level 0 yet.
             if let Some(tick) = self.first_tick()
                 && tick >> BLOCK_BITS == self.block()
                 && tick <= current
@@ -202,12 +219,14 @@ impl TimingWheel {
                 .next_block()
                 .filter(|&block| block <= current >> BLOCK_BITS)
             else {
+                // No timer is due. Spend the remaining budget on cascading in advance.
                 self.cursor = self.cursor.max(current);
                 self.cascade(budget);
                 break;
             };
 
-            // A block must be in level 0 completely before the cursor enters it.
+            // All timers of a block must be in level 0 before the cursor enters it. `cascade` works
+            // on the block after the cursor's, so stop one block short until it has finished.
             self.cursor = self.cursor.max((block - 1) << BLOCK_BITS);
             let is_complete = self.cascade(budget);
             if is_complete {
@@ -259,13 +278,15 @@ impl TimingWheel {
         self.link(slot, tick, bucket);
     }
 
+    /// Appends a timer to a bucket. The slot must have no timer.
     fn link(&mut self, slot: RequestSlot, tick: u64, bucket: usize) {
         self.timers.insert(slot, WheelTimer::new(tick, bucket));
         self.buckets[bucket].push_back(&mut self.timers, slot);
         self.occupied.insert(bucket);
     }
 
-    /// Moves the next era and the next block to lower levels. Returns whether it finished.
+    /// Moves the timers of the next era and the next block to lower levels, for one unit of
+    /// `budget` each. Returns whether it moved them all.
     fn cascade(&mut self, budget: &mut usize) -> bool {
         for bucket in self.cascading() {
             while let Some(slot) = self.buckets[bucket].first() {
@@ -291,7 +312,8 @@ impl TimingWheel {
         ]
     }
 
-    /// Returns the first later block that the cursor must not skip.
+    /// Returns the first later block that the cursor must not skip, because it may have timers or
+    /// starts an era that has some. Returns `None` if no level has a timer.
     fn next_block(&self) -> Option<u64> {
         if self.first_tick().is_some() {
             return Some(self.block() + 1);

@@ -6,7 +6,8 @@ const WORD: usize = u64::BITS as usize;
 #[derive(Default)]
 pub(crate) struct BitSet {
     words: Vec<u64>,
-    /// The indexes of the non-zero words, except for word 0.
+    /// The indexes of the non-zero words, with which a search skips empty ones. Word 0 is left out,
+    /// because a search never skips to it, and so the recursion ends.
     summary: Option<Box<BitSet>>,
 }
 

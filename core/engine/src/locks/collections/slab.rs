@@ -5,7 +5,8 @@ use super::slot::Slot;
 use std::marker::PhantomData;
 use std::ops::{Index, IndexMut};
 
-/// Large enough for the allocator to map pages separately, so that freeing one shrinks the process.
+/// The maximum size of a page. It is large enough for the allocator to map each page separately, so
+/// that freeing a page returns its memory to the operating system.
 const PAGE_BYTES: usize = 256 << 10;
 
 /// The values of a range of consecutive slots.
@@ -18,7 +19,8 @@ struct Page<T> {
 /// A map from slots to values that frees a page when its last value is removed.
 pub(crate) struct SparseVec<S, T> {
     pages: Vec<Page<T>>,
-    /// The storage of the page freed last, so that inserting and removing does not allocate.
+    /// The storage of the page that was freed last, for the next page that needs some. Without it,
+    /// repeatedly inserting and removing a page's only value would allocate each time.
     spare: Vec<Option<T>>,
     len: usize,
     slot: PhantomData<S>,
@@ -36,7 +38,8 @@ impl<S, T> Default for SparseVec<S, T> {
 }
 
 impl<S: Slot, T> SparseVec<S, T> {
-    /// A power of two, so that finding a slot takes no division.
+    /// The number of slots in a page. It is a power of two, so that finding a slot takes no
+    /// division.
     const PAGE_LEN: usize = 1 << (PAGE_BYTES / size_of::<Option<T>>()).ilog2();
 
     pub(crate) fn len(&self) -> usize {

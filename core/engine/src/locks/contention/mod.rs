@@ -1,11 +1,16 @@
 //! The keys on which requests have recently waited. See "Contention" in `docs/operations.md`.
 //!
-//! Totals cannot show a stuck or overloaded key, because it disappears among the busy ones. This
-//! table is local to the active node, and changes only when a wait ends.
+//! The engine's overall counters cannot show a stuck or overloaded key, because it disappears among
+//! the busy ones. This cache keeps statistics per key. It is local to the active node, and changes
+//! only when a wait ends.
 //!
 //! It is a set-associative cache: a key belongs to the set of its hash shard, and replaces the
 //! least important entry there. That bounds both the memory and the cost of a wait. Clients cannot
 //! predict the hash, but a listing reveals which keys share a shard; see `docs/security.md`.
+//!
+//! An entry's importance is its *rank*, a weighted count of its recent waits. A key *may be stuck*
+//! if a wait has recently failed behind a holder that it still has. Its failures can be minutes
+//! apart, so its rank is raised to keep busy keys from displacing it in between.
 
 mod recent;
 mod streak;
@@ -24,11 +29,12 @@ use std::sync::Arc;
 use streak::{FailedWait, FailureStreak};
 
 const ENTRIES_PER_SET: usize = 8;
-/// In the choice of an entry to replace, one failed wait ranks like this many granted ones.
+/// The rank that a failed wait adds to its entry. A granted wait adds 1.
 const FAILURE_RANK: u64 = 8;
 /// While a set has at most this many keys that may be stuck, none of them is replaced.
 const RESERVED_FOR_STUCK: usize = ENTRIES_PER_SET / 2;
-/// The least rank of a key that may be stuck, once a set has more of them.
+/// The least rank of a key that may be stuck, in a set with more than [`RESERVED_FOR_STUCK`] of
+/// those keys.
 const STUCK_RANK: u64 = 2 * FAILURE_RANK;
 
 /// The maximum number of a key's present waiters whose time is added to its total.
@@ -96,8 +102,11 @@ impl Entry {
         self.streak.as_ref()?.stuck_since(now, table)
     }
 
-    /// The entry with the lowest rank in a set is replaced. A key that may be stuck has at least
-    /// `stuck_rank`, because its failures can be minutes apart. The oldest of those wins a tie.
+    /// Returns the entry's rank and a tie-breaker. The entry with the lowest pair in a set is
+    /// replaced.
+    ///
+    /// A key that may be stuck ranks at least `stuck_rank`. Among equal ranks, keys that are not
+    /// stuck are replaced first, and the key that has been stuck for longest is replaced last.
     fn eviction_rank(
         &self,
         now: Time,
@@ -120,7 +129,8 @@ pub(super) struct Contention {
 }
 
 impl Contention {
-    /// Returns the entry for the key of a waiter, which it adds if necessary.
+    /// Returns the entry for the key of a waiter. Adds the entry if necessary, which replaces
+    /// another one if the set is full.
     fn entry(&mut self, now: Time, table: &LockTable, waiter: RequestSlot) -> &mut Entry {
         if self.sets.is_empty() {
             self.sets.resize_with(SHARDS, Vec::new);
@@ -182,7 +192,8 @@ fn entry_to_replace<'a>(set: &'a mut [Entry], now: Time, table: &LockTable) -> &
 impl Engine {
     /// Counts a wait that is about to end with a grant.
     pub(super) fn record_granted_wait(&mut self, now: Time, waiter: RequestSlot) {
-        // A candidate may have waited behind leaders for days.
+        // A campaign may have waited behind leaders for days, which is not contention, so it is not
+        // counted.
         if self.table.request(waiter).campaign {
             return;
         }
@@ -194,13 +205,14 @@ impl Engine {
         }
     }
 
-    /// Counts a wait that is about to fail.
+    /// Counts a wait that is about to fail, and queues a [`FailingKey`] if the key's failures have
+    /// now become an incident.
     pub(super) fn record_failed_wait(&mut self, now: Time, waiter: RequestSlot, how: WaitFailure) {
         let table = &self.table;
         let request = table.request(waiter);
         let key = table.key(waiter);
 
-        // A leader is meant to keep its key, however long the other candidates wait.
+        // A leader is meant to keep its key, so a campaign that gives up behind one is not counted.
         if request.campaign && table.leader(key.as_ref()).is_some() {
             return;
         }
@@ -265,7 +277,8 @@ impl Engine {
         let table = &self.table;
         let mut recent = self.contention.recent(now, table, key);
 
-        // The recorded totals cover only the waits that have ended.
+        // The recorded totals cover only the waits that have ended, so add the time of the present
+        // waiters.
         if let Some(lock) = table.find_lock(key.as_ref()) {
             for waiter in table.queue(lock).take(COUNTED_WAITERS) {
                 if !table.request(waiter).campaign {

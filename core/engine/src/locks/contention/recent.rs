@@ -30,9 +30,9 @@ impl WaitTotals {
 /// The waits that ended in the present minute or in the four before it.
 #[derive(Default)]
 pub(super) struct RecentWaits {
-    /// The number of the minute in `minutes[0]`.
+    /// The minute that `minutes[0]` covers, counted from `Time(0)`.
     latest: u64,
-    /// Latest first.
+    /// The totals of consecutive minutes, latest first.
     minutes: [WaitTotals; MINUTES],
 }
 

@@ -1,8 +1,12 @@
-//! Decides whether the waits for one key keep failing, and why. Two detectors see every failure:
+//! Decides whether the waits for one key keep failing, and why. A *streak* is a series of failed
+//! waits. It is reported as an incident once it has lasted for [`REPORT_AFTER`]. Two detectors
+//! measure it:
 //!
-//! - [`Stuck`] follows the failures behind one holder. No wait succeeds there, so few are enough.
-//! - [`Overload`] follows them across holders. The key may then merely be busy, so the failures
-//!   must be a noticeable share of both the waits and the time.
+//! - [`Stuck`] follows the failures while the key keeps one holder. No wait can succeed meanwhile,
+//!   so a few failures are enough evidence.
+//! - [`Overload`] follows the failures while the holder changes. The key may then merely be busy,
+//!   so the failures must be a noticeable share of both the waits and the time. It checks that for
+//!   consecutive periods, called *samples*.
 
 use super::WaitFailure;
 use crate::locks::LockTable;
@@ -15,26 +19,30 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 /// A streak becomes an incident when it is this long.
 const REPORT_AFTER: Millis = Millis(60_000);
 
-/// The longest time between two failures behind one holder. A scheduled job fails only once per
-/// run.
+/// The longest time between two failures behind one holder that continues the streak. It is long
+/// because a scheduled job fails only once per run.
 const MAX_STUCK_GAP: Millis = Millis(15 * 60_000);
 /// The evidence for a stuck holder: two timeouts, or other failures in six different seconds. A
 /// waiter that leaves is weaker evidence than one that times out, because its process may just be
 /// restarting.
 const STUCK_EVIDENCE: u32 = 6;
+/// The evidence that a timeout adds. Any other failure adds 1.
 const TIMEOUT_EVIDENCE: u32 = 3;
 
 /// The longest time between two failures in an overload. It covers a stampede once a minute.
 const MAX_OVERLOAD_GAP: Millis = Millis(90_000);
-/// The least duration of a sample, until the failures have been reported.
+/// The least duration of a sample before the failures have been reported. Afterwards it is
+/// [`REPORT_AFTER`].
 const MIN_SAMPLE_TIME: Millis = Millis(20_000);
-/// One burst of failures fills only one sample, so it is no overload.
+/// The number of samples that must show an overload. It exceeds 1, so that a single burst of
+/// failures is not reported.
 const MIN_SAMPLES: u32 = 2;
 /// In an overload, at least one wait in this many fails.
 const MAX_WAITS_PER_FAILURE: u64 = 20;
 /// In an overload, the failed waits add up to at least the elapsed time divided by this.
 const MAX_ELAPSED_PER_FAILED_TIME: u64 = 4;
-/// A shorter failed wait counts as this long, so that a short limit cannot hide frequent failures.
+/// The least time that a failed wait counts as, so that short timeouts cannot hide frequent
+/// failures.
 const MIN_FAILED_TIME: Millis = Millis(1000);
 
 /// Why the waits for a key keep failing.
@@ -93,10 +101,12 @@ impl Stuck {
         }
     }
 
-    /// Adds a failure, and returns whether the holder has just become reportable.
+    /// Adds a failure, and returns whether it has made the streak long enough to report.
     fn extend(&mut self, now: Time, wait: FailedWait) -> bool {
         let was_reportable = self.length() >= REPORT_AFTER;
 
+        // Many waiters leave together when their process exits, so failures other than timeouts
+        // count at most once per second.
         let is_new_second = now.0 / MICROS_PER_SECOND != self.last.0 / MICROS_PER_SECOND;
         if wait.how == WaitFailure::TimedOut || is_new_second {
             self.evidence = STUCK_EVIDENCE.min(self.evidence + wait.evidence());
@@ -160,7 +170,8 @@ impl Overload {
         }
     }
 
-    /// Ends the sample if it is long enough. Returns whether the key has just become reportable.
+    /// Ends the sample if it is long enough, and starts over if that sample shows no overload.
+    /// Returns true once per overload, when the caller must report it.
     fn end_sample(&mut self, now: Time) -> bool {
         // After a report, longer samples keep a short lull from ending the alert.
         let min_time = if self.is_reported {
@@ -214,7 +225,8 @@ impl FailureStreak {
         self.overload.sample.waits += 1;
     }
 
-    /// Returns a cause once for each stuck holder, and once for each overload.
+    /// Passes a failure to both detectors, and returns a cause if an incident must be reported.
+    /// That happens once for each stuck holder, and once for each overload.
     pub(super) fn record_failure(&mut self, now: Time, wait: FailedWait) -> Option<FailureCause> {
         if self.failed_within(now, MAX_OVERLOAD_GAP) {
             self.overload.sample.add_failure(wait.waited);
@@ -222,6 +234,8 @@ impl FailureStreak {
             self.overload = Overload::new(now);
         }
 
+        // While the holder stays the same, only `stuck` can report. Its report also counts for
+        // `overload`, so that the same failures do not cause a second incident.
         if self.failed_within(now, MAX_STUCK_GAP) && self.stuck.blockers.overlaps(wait.blockers) {
             let is_stuck = self.stuck.extend(now, wait);
             self.overload.is_reported |= is_stuck;
@@ -234,7 +248,8 @@ impl FailureStreak {
         is_overloaded.then_some(FailureCause::Overloaded)
     }
 
-    /// Returns the time of the first failure behind the present holder, unless it has had none.
+    /// Returns the time of the first failure behind the present holder, or `None` if no wait has
+    /// recently failed behind that holder.
     pub(super) fn stuck_since(&self, now: Time, table: &LockTable) -> Option<Time> {
         let is_blocked =
             self.failed_within(now, MAX_STUCK_GAP) && table.is_still_blocked(self.stuck.blockers);
@@ -253,7 +268,7 @@ impl FailureStreak {
     }
 
     fn failed_within(&self, now: Time, gap: Millis) -> bool {
-        // Every failure either extends or replaces `stuck`.
+        // Every failure either extends or replaces `stuck`, so `stuck.last` is the latest failure.
         now <= self.stuck.last.after(gap)
     }
 }

@@ -39,7 +39,9 @@ impl LockTable {
     ) -> Result<Option<RequestSlot>, RecordError> {
         debug_assert_eq!(hash, self.hash_for(&record));
 
-        // In Raft mode, deadlines are stored on the log's time line, whenever the record arrives.
+        // In Raft mode, times are stored on the log's time line, so that they do not depend on when
+        // the record arrives. From here on, `now` is on that time line. In other modes, the two
+        // times are equal.
         let arrived = now;
         let now = self.time(arrived);
 
@@ -149,7 +151,7 @@ impl LockTable {
     }
 
     /// Applies a record to a table that has loaded only the part of a snapshot before `loaded`.
-    /// The later chunks will contain its other effects.
+    /// Effects at or after `loaded` are skipped, because the later chunks will contain them.
     pub(in crate::locks) fn apply_before(
         &mut self,
         now: Time,
@@ -166,8 +168,9 @@ impl LockTable {
             return Ok(());
         }
 
-        // Two records also create something at a later position. If that is not loaded yet, only
-        // the removal applies, or the later chunk would add a duplicate.
+        // Two records remove a request and also create something at a later position: `Released` a
+        // tombstone, and `WaiterGranted` a holder. If that position is not loaded yet, only the
+        // removal is applied, because a later chunk will bring the rest.
         let hash = self.hash_for(&record);
         match record {
             Record::Released { key, token } if SnapshotPosition::Released(token) >= *loaded => {
@@ -185,12 +188,14 @@ impl LockTable {
         }
     }
 
-    /// Merges metadata from any point of the same history.
+    /// Combines the table's metadata with metadata from any point of the same log, by keeping the
+    /// higher value of each field. Fails if the seeds conflict or the term is out of range.
     pub(in crate::locks) fn merge_metadata(&mut self, other: Metadata) -> Result<(), RecordError> {
         if other.term > MAX_TERM {
             return Err(RecordError::Malformed);
         }
-        // The indexes and the order of a snapshot depend on the seed.
+        // The indexes and the order of a snapshot depend on the seed, so it cannot change once it
+        // is set or in use.
         ensure(other.seed == self.metadata.seed || self.needs_seed())?;
 
         self.cluster_id = other.seed.map(|seed| SeededHasher(seed).cluster_id());
@@ -282,7 +287,7 @@ impl LockTable {
 
     /// Ends a grant, but keeps its key held for the rest of its `min_hold`.
     fn retain(&mut self, slot: RequestSlot, reason: EndReason) {
-        // The request may lose the tag under which it is indexed.
+        // A released grant loses the tag under which it is indexed, so it is unlinked meanwhile.
         self.unlink(slot);
         let until = self.min_holds.end(slot).unwrap_or(Time::IMMEDIATELY);
         self.requests[slot].retain(reason, until);
@@ -398,7 +403,8 @@ impl LockTable {
         self.restarted_at = self.restarted_at.max(Some(time));
     }
 
-    /// Adds a request to the holders or the queue of its lock, according to its state.
+    /// Adds a request to the holders or the queue of its lock, according to its state. Also updates
+    /// the counts of holders, and the highest token or waiter ID in the metadata.
     fn link(&mut self, slot: RequestSlot) {
         let request = &self.requests[slot];
         let lock = request.lock;
@@ -425,7 +431,8 @@ impl LockTable {
         }
     }
 
-    /// Reverses [`Self::link`]. The request's state and tag must not have changed since.
+    /// Removes a request from the holders or the queue of its lock. The request's state and tag
+    /// must not have changed since [`Self::link`], because the indexes find it by those.
     fn unlink(&mut self, slot: RequestSlot) {
         let request = &self.requests[slot];
         let lock = request.lock;

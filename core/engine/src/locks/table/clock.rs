@@ -1,9 +1,12 @@
 //! The clock of a Raft log, which gives every replica the leader's deadlines.
 //!
-//! An entry can arrive at any time after it was created, for example at a new member. So the leader
-//! records how much time passes between records, and a replica applies them on that time line. Its
-//! deadlines are then exact relative to each other. The table stores them on that time line and
-//! converts each to local time when it is read, so a promotion does not have to visit them.
+//! An entry can reach a replica long after it was created, for example at a new member, so its time
+//! of arrival says little. Instead, the leader logs how much time passes between records. The sum
+//! of those intervals is the log's *time line*, on which a replica's deadlines are exact relative
+//! to each other.
+//!
+//! The table stores its deadlines on that time line, and converts each to local time when it is
+//! read, so a promotion does not have to visit them.
 
 use crate::time::Time;
 

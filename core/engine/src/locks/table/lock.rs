@@ -7,7 +7,8 @@ use crate::time::Time;
 use fairlock_protocol::{Key, Millis, Tag, Token};
 use serde::{Deserialize, Serialize};
 
-// Each held key uses one `KeyRequests`, one `LockRequest`, an index entry and a timer.
+// Each held key uses one `KeyRequests` and one `LockRequest`, besides an index entry and a timer.
+// These assertions keep the memory per key from growing unnoticed.
 const _: () = assert!(size_of::<Option<KeyRequests>>() <= 32);
 const _: () = assert!(size_of::<Option<LockRequest>>() <= 56);
 
@@ -32,9 +33,11 @@ pub(crate) struct LockRequest {
     pub(crate) lock: LockSlot,
     pub(super) owner: OwnerSlot,
     pub(crate) lease: Millis,
-    /// Read it with `LockTable::since`, which converts it to local time.
+    /// The start of the wait, or the time of the grant. Read it with `LockTable::since`, which
+    /// converts it to local time.
     pub(super) logged_since: Time,
-    /// Read it with `LockTable::deadline`, which also applies the last restart of all leases.
+    /// The end of the wait, the lease or the retention. Read it with `LockTable::deadline`, which
+    /// applies the last restart of all leases and converts it to local time.
     pub(super) logged_deadline: Time,
     pub(crate) attempt: u32,
     /// Set if the grant has ended, and only its `min_hold` keeps the key held.
@@ -102,8 +105,8 @@ impl LockRequest {
         self.retained = Some(reason);
         self.logged_deadline = until;
 
-        // Without its tag, a released grant cannot be found by a late retry or cancellation, which
-        // would cut its `min_hold` short (Minimum hold time 4).
+        // A late retry or cancellation would cut the `min_hold` of a released grant short (Minimum
+        // hold time 4). Both find a grant by its tag, so the tag is removed.
         if reason == EndReason::Released {
             self.tagged = false;
         }

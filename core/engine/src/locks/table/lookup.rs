@@ -89,7 +89,8 @@ impl LockTable {
         self.to_local(self.requests[slot].logged_since)
     }
 
-    /// Returns the end of a request's wait, lease or retention.
+    /// Returns the end of a waiter's wait, of a grant's lease, or of a retained grant's `min_hold`.
+    /// A lease includes the effect of the last restart of all leases (Clustering 8).
     pub(in crate::locks) fn deadline(&self, slot: RequestSlot) -> Time {
         let request = &self.requests[slot];
         let mut deadline = request.logged_deadline;
@@ -172,7 +173,8 @@ impl LockTable {
         holders.filter_map(|slot| self.grant_at(slot))
     }
 
-    /// Returns the grant of a lock with the highest token below `before`.
+    /// Returns the grant of a lock with the highest token below `before`, or with the highest token
+    /// of all if `before` is `None`.
     pub(in crate::locks) fn grant_before(
         &self,
         lock: LockSlot,
@@ -182,7 +184,8 @@ impl LockTable {
         self.grant_at(holders.last_before(before, self.holder_keys())?)
     }
 
-    /// Returns false if a request is a grant that still holds its key, but whose token is stale.
+    /// Returns whether a request is neither retained nor outranked. Grants of those two kinds still
+    /// hold their key, but their tokens are stale. A waiter is always valid.
     pub(in crate::locks) fn is_valid(&self, slot: RequestSlot) -> bool {
         self.requests[slot].retained.is_none() && !self.is_outranked(slot)
     }
@@ -294,8 +297,8 @@ impl LockTable {
         self.memory.total() + history as u64 * HISTORY_ENTRY_BYTES
     }
 
-    /// Returns the bytes of a user's holders and waiters. Its history is evicted instead of
-    /// limited.
+    /// Returns the bytes of a user's holders and waiters. Deduplication entries and stale releases
+    /// do not count towards a user's limit, because eviction bounds them instead.
     pub(in crate::locks) fn memory_of(&self, user: UserId) -> u64 {
         self.memory.of(user)
     }
@@ -305,14 +308,15 @@ impl LockTable {
         request_bytes(self.key(slot), self.mode(slot), self.values.get(&slot))
     }
 
+    /// Returns the oldest deduplication entry, with its time converted to local time.
     pub(in crate::locks) fn oldest_dedup_entry(&self) -> Option<DedupEntry> {
         let mut entry = self.dedup.oldest()?;
         entry.inserted = self.to_local(entry.inserted);
         Some(entry)
     }
 
-    /// Returns the latest attempt of a request that has finished or that a merged table had, if it
-    /// is in the deduplication cache.
+    /// Returns the attempt that the deduplication cache has for a request. That is the latest
+    /// attempt of a finished request, or the latest one that a merged table knew of.
     pub(in crate::locks) fn finished_attempt(&self, id: RequestId) -> Option<u32> {
         self.dedup.get(self.hasher(), id).map(|entry| entry.attempt)
     }

@@ -8,7 +8,11 @@ use fairlock_protocol::{Key, Millis};
 
 impl LockTable {
     /// Returns the records that merge this table into another, from `start` on, with their
-    /// positions. Every slot has an item, so that the caller can bound its work.
+    /// positions. There are three parts: the requests, the deduplication entries and the
+    /// tombstones.
+    ///
+    /// A slot that is vacant or has nothing to merge yields `None` instead of being skipped, so
+    /// that the caller can bound its work by counting items.
     pub(crate) fn merge_records(
         &self,
         now: Time,
@@ -65,7 +69,8 @@ impl LockTable {
         let deadline = self.deadline_without_restart(grant.slot);
         let unexpired = deadline.max(self.min_hold_end(grant.slot)) > now;
 
-        // A retained grant has no tombstone yet.
+        // A retained grant is sent even if it is overdue. It gets no tombstone until it leaves the
+        // table, so the other node could not learn of its release otherwise.
         (unexpired || request.retained.is_some()).then(|| self.grant_record(now, grant))
     }
 

@@ -80,8 +80,9 @@ impl LockTable {
             .map(move |grant| self.to_grant(now, grant))
     }
 
-    /// Describes the oldest holder, which is the likeliest to be stuck, unless the key is free.
-    /// If that one is outranked, describes the newest, which has normally won the conflict.
+    /// Describes the oldest holder, which is the likeliest to be stuck, or returns `None` if the
+    /// key is free. If the oldest holder is outranked, describes the newest instead, which has
+    /// normally won the conflict.
     pub fn inspect(&self, now: Time, key: KeyRef<'_>) -> Option<LockRow<'_>> {
         let mut grants = self.grants_of(self.find_lock(key)?, None);
         let mut grant = grants.next()?;
@@ -91,7 +92,7 @@ impl LockTable {
         Some(self.row(now, grant))
     }
 
-    /// Returns the grants by which to tell later whether the key has been stuck.
+    /// Returns the grants that now block the waiters of a lock, for [`Self::is_still_blocked`].
     pub(in crate::locks) fn blockers(&self, lock: LockSlot) -> Blockers {
         let is_semaphore = self.latest_mode(lock).limit().is_some();
         let oldest = if is_semaphore {
@@ -103,8 +104,9 @@ impl LockTable {
         Blockers { oldest, newest }
     }
 
-    /// Returns whether one of a key's earlier blockers is unchanged.
+    /// Returns whether a key still has the oldest or the newest grant that it had in `earlier`.
     pub(in crate::locks) fn is_still_blocked(&self, earlier: Blockers) -> bool {
+        // `Blockers` does not name its lock, so find the lock through a grant that still holds it.
         let mut grants = [earlier.oldest, earlier.newest].into_iter().flatten();
         let Some(held) = grants.find(|&grant| self.holds(grant)) else {
             return false;
@@ -136,7 +138,9 @@ impl LockTable {
 
     /// Returns the leader of a key (Observers 1).
     pub fn leader(&self, key: KeyRef<'_>) -> Option<LeaderRef<'_>> {
-        // A merge can leave an ended grant above a valid one. It adds only a few exclusive holders.
+        // A merge can leave an ended grant with a higher token than a valid one, so search from the
+        // highest token down. The search is short: it stops at the first holder that is not
+        // exclusive, and a merge adds only a few exclusive holders.
         let grants = self.grants_of(self.find_lock(key)?, None).rev();
         let GrantId { token, slot } = grants
             .take_while(|grant| self.mode(grant.slot) == Mode::Exclusive)

@@ -12,13 +12,15 @@ pub struct GrantId {
     pub(in crate::locks) slot: RequestSlot,
 }
 
-/// The oldest and the newest grant of a key. While the key is stuck, at least one stays the same.
+/// The oldest and the newest grant of a key at some moment. Comparing two of these shows whether
+/// the key was stuck in between: if it was, at least one of the grants is the same.
 #[derive(Clone, Copy)]
 pub(in crate::locks) struct Blockers {
-    /// One shared holder is enough to block every exclusive request. That is not true of a permit,
-    /// so this is `None` for a semaphore.
+    /// The oldest grant. Even while other shared holders come and go, one that stays blocks every
+    /// exclusive request. A permit that stays need not block anything, so this is `None` for a
+    /// semaphore.
     pub(super) oldest: Option<GrantId>,
-    /// This stays the same while the key grants nothing.
+    /// The newest grant. If it is unchanged, no later grant holds the key.
     pub(super) newest: Option<GrantId>,
 }
 

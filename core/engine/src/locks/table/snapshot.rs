@@ -69,7 +69,8 @@ impl LockTable {
         now: Time,
         start: &'a SnapshotPosition,
     ) -> impl Iterator<Item = Record> {
-        // Durations count from the last record, so that the log continues the snapshot's time line.
+        // In Raft mode, the next log entry states the time since the last record. Durations in the
+        // snapshot therefore count from that record too, and not from the present.
         let now = self.clock.map_or(now, |clock| clock.arrived);
 
         let times = (*start == SnapshotPosition::START).then(|| self.time_records(now));
@@ -99,7 +100,8 @@ impl LockTable {
             .is_some()
             .then_some(Record::Elapsed { micros: 0 });
         let restart = self.restarted_at.map(|time| Record::LeasesRestarted {
-            // Rounding up would shorten the leases.
+            // The age is rounded down, unlike in `Time::since`. A greater age would move the
+            // restart back, and so shorten the leases.
             age: Millis(self.time(now).0.saturating_sub(time.0) / 1000),
         });
         elapsed.into_iter().chain(restart)
@@ -168,6 +170,7 @@ impl LockTable {
         };
         let waiters = waiters.into_iter().flatten().map(|(slot, _)| slot);
 
+        // `after` is exclusive, so step back by one to include `first`.
         let after = match first {
             RequestState::Waiting(_) => None,
             RequestState::Holding(token) => Token::new(token.get() - 1),
@@ -208,9 +211,12 @@ impl LockTable {
         }
     }
 
-    /// Returns the record that copies a grant to another table. It leaves out the restart of
-    /// leases, which a snapshot stores separately. A merge must not pass on the restart, because a
-    /// node that keeps going offline would then renew every lease.
+    /// Returns the record that copies a grant to another table. Its remaining time leaves out the
+    /// last restart of all leases.
+    ///
+    /// A snapshot stores that restart in a record of its own. A merge must not pass it on at all: a
+    /// node that keeps going offline restarts its leases each time, so its merges would keep the
+    /// lock of a dead holder from ever expiring.
     pub(super) fn grant_record(&self, now: Time, grant: GrantId) -> Record {
         Record::Granted(Grant {
             remaining: self.deadline_without_restart(grant.slot).since(now),
@@ -218,6 +224,7 @@ impl LockTable {
         })
     }
 
+    /// Returns a copy of a grant. Its remaining time includes the last restart of all leases.
     pub(in crate::locks) fn to_grant(&self, now: Time, GrantId { token, slot }: GrantId) -> Grant {
         let request = &self.requests[slot];
         Grant {
