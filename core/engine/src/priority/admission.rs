@@ -115,12 +115,8 @@ impl<'a> Admission<'a> {
 
         // If two active nodes exclude each other, the one with the greater address stops claiming
         // to be active, which lets the other resume.
-        let yields = excluded
-            && (self.node, self.incarnation) > (sender.node, sender.incarnation)
-            && self
-                .results()
-                .filter_map(HandshakeResult::responder)
-                .any(|responder| responder.incarnation == sender.incarnation);
+        let wins_tie_break = (self.node, self.incarnation) <= (sender.node, sender.incarnation);
+        let yields = excluded && !wins_tie_break && self.has_answer_from(sender.incarnation);
 
         let standing = if self.active && !yields {
             Standing::Active
@@ -141,6 +137,13 @@ impl<'a> Admission<'a> {
     fn is_accepted(&self) -> bool {
         self.results()
             .any(|result| matches!(result, HandshakeResult::Accepted(_)))
+    }
+
+    /// Returns whether the process `incarnation` has answered this node's latest dial of a peer.
+    fn has_answer_from(&self, incarnation: u64) -> bool {
+        self.results()
+            .filter_map(HandshakeResult::responder)
+            .any(|responder| responder.incarnation == incarnation)
     }
 
     fn results(&self) -> impl Iterator<Item = &'a HandshakeResult> {

@@ -56,7 +56,7 @@ impl Priority {
     fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
-        let is_serving = serving_term.is_some();
+        let is_active = serving_term.is_some();
         let merging = self
             .merges
             .values()
@@ -80,7 +80,7 @@ impl Priority {
             Some(ElectionEvent::ClientAhead(client_ahead))
         } else if self.has_peers() && status != self.election.replica() {
             Some(ElectionEvent::ReplicaChanged(status))
-        } else if let Some(term) = self.client_terms.poll(cx.now.time, is_serving, cx.engine) {
+        } else if let Some(term) = self.client_terms.poll(cx.now.time, is_active, cx.engine) {
             Some(match serving_term {
                 Some(_) => ElectionEvent::TermSeen(term),
                 None => ElectionEvent::TermReported(term),
@@ -170,7 +170,8 @@ impl Priority {
     fn advance_term(&mut self, cx: &mut ClusterContext<'_>, term: u32) {
         let now = cx.now.time;
         let reported = self.client_terms.highest_term();
-        if (cx.engine.term()..term).contains(&reported) {
+        let passes_reported_term = (cx.engine.term()..term).contains(&reported);
+        if passes_reported_term {
             log_rate_limited!(
                 now,
                 info,

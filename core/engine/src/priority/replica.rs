@@ -226,7 +226,7 @@ impl LocalReplica {
     }
 
     /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
-    pub(super) fn route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
+    pub(super) fn update_route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
         // Once replication has started, there is nothing to merge, and entries may be in flight.
         if self.awaits_sync_start() && self.relay != relay {
             self.relay = relay;

@@ -18,16 +18,22 @@ impl Priority {
     /// Returns the highest index that the required standbys have acknowledged, or `u64::MAX` if
     /// none is required. Only those that keep up are required, at most `sync_standbys`.
     pub fn acknowledged_index(&self) -> u64 {
-        let indexes = || self.acknowledged_indexes();
-        let required = indexes().take(self.config.sync_standbys as usize).count();
+        let sync_standbys = self.config.sync_standbys as usize;
+        let required = self.acknowledged_indexes().take(sync_standbys).count();
         if required == 0 {
             return u64::MAX;
         }
 
-        // Find the highest index that at least `required` standbys have reached.
-        indexes()
-            .filter(|index| indexes().filter(|other| other >= index).count() >= required)
+        self.acknowledged_indexes()
+            .filter(|index| self.count_acknowledgements(*index) >= required)
             .fold(0, u64::max)
+    }
+
+    /// Returns how many of the standbys that keep up have acknowledged `index`.
+    fn count_acknowledgements(&self, index: u64) -> usize {
+        self.acknowledged_indexes()
+            .filter(|acknowledged| *acknowledged >= index)
+            .count()
     }
 
     /// Returns whether fewer than `sync_standbys` standbys keep up.
@@ -105,8 +111,9 @@ impl Priority {
     ) {
         // A log shows a split brain even if the other active node has crashed since.
         let Position { term, node, .. } = request.position;
-        let has_later_term = node != self.own_id().0 && self.election.is_active_since_before(term);
-        if request.split_brain || has_later_term {
+        let both_were_active =
+            node != self.own_id().0 && self.election.is_active_since_before(term);
+        if request.split_brain || both_were_active {
             self.report_split_brain(cx.now.time);
         }
 
@@ -190,8 +197,12 @@ impl Priority {
         let sender_end = merge.request().position;
         let parts = merge.parts();
         self.seal(cx);
+        self.force_new_term_if_shared(cx, sender_end);
 
-        // If both nodes issued tokens in the current term, only a higher one exceeds them all.
+        merged.is_ok().then_some(parts)
+    }
+
+    fn force_new_term_if_shared(&mut self, cx: &mut ClusterContext<'_>, sender_end: Position) {
         let current_term = cx.engine.term();
         let is_shared = |term, node| term == current_term && node != self.own_id().0;
         let highest = cx.engine.table().highest_token();
@@ -200,8 +211,6 @@ impl Priority {
         {
             self.dispatch(cx, ElectionEvent::TermSeen(current_term + 1));
         }
-
-        merged.is_ok().then_some(parts)
     }
 
     /// Applies a bounded number of merged releases, and accepts the standbys that have none left.

@@ -64,13 +64,13 @@ impl ClientTerms {
     }
 
     /// Returns a term to pass to the election. Only an active node is rate-limited.
-    pub(super) fn poll(&mut self, now: Time, is_serving: bool, engine: &Engine) -> Option<u32> {
-        if !self.pending || (is_serving && now < self.next_advance) {
+    pub(super) fn poll(&mut self, now: Time, is_active: bool, engine: &Engine) -> Option<u32> {
+        if !self.pending || (is_active && now < self.next_advance) {
             return None;
         }
 
         self.pending = false;
-        if is_serving {
+        if is_active {
             self.next_advance = now.after(ADVANCE_INTERVAL);
         }
         Some(term_to_exceed(self.highest?, engine))
