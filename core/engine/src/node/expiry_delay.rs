@@ -1,5 +1,9 @@
 //! Postpones expiry after the process was paused, until the input that arrived in the meantime has
 //! been read. A renewal that reached the socket in time then still counts.
+//!
+//! During this *catch-up*, the node keeps requesting an immediate timeout. A *round* lasts from one
+//! such timeout to the next, and the driver reads its sockets in between. The catch-up ends when a
+//! whole round finds no more input, or after [`MAX_DELAY`].
 
 use crate::time::Time;
 use fairlock_protocol::Millis;
@@ -20,7 +24,8 @@ struct CatchUp {
 /// Detects a pause of the process, and decides when expiry may resume.
 #[derive(Default)]
 pub(super) struct ExpiryDelay {
-    /// When the timers were last checked. A backlog of work is not a pause while that is recent.
+    /// When the timers were last checked. Timers can also be overdue because there are too many for
+    /// one step, so a missed deadline indicates a pause only if this time is long past too.
     last_run: Time,
     catch_up: Option<CatchUp>,
 }
@@ -30,7 +35,9 @@ impl ExpiryDelay {
         self.catch_up.is_some()
     }
 
-    /// Returns whether the next timer, which is due at `deadline`, may run now or once it is due.
+    /// Records a check of the timers, of which the earliest is due at `deadline`, and starts a
+    /// catch-up if the process was paused. Returns whether timers may run, which they may unless a
+    /// catch-up is in progress.
     pub(super) fn allows_expiry(&mut self, now: Time, deadline: Time) -> bool {
         let was_paused = deadline.max(self.last_run).after(THRESHOLD) < now;
         if was_paused && self.catch_up.is_none() {
@@ -44,7 +51,8 @@ impl ExpiryDelay {
         !self.is_catching_up()
     }
 
-    /// Ends a round of reading the sockets. The node has caught up once `progress` stops changing.
+    /// Ends a round. `progress` is a counter that changes whenever the node processes input, so the
+    /// node has caught up once it stays the same for a round.
     pub(super) fn end_round(&mut self, now: Time, progress: u64) {
         self.last_run = now;
         let Some(catch_up) = &mut self.catch_up else {

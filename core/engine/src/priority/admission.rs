@@ -1,20 +1,26 @@
 //! Decides from the peers' handshake replies whether this node is misconfigured and must not serve
 //! (Clustering 16 and "Misconfiguration" in `docs/semantics.md`).
 //!
-//! Nodes that reject each other exchange no heartbeats, so the election cannot see both. Instead,
-//! each reply carries the responder's [`Standing`]. Rejected dials are repeated, and only the
-//! latest result counts, so an exclusion ends with its cause.
+//! Nodes that reject each other exchange no heartbeats, so their elections do not know of each
+//! other, and both could become active. To prevent that, each handshake reply carries the
+//! responder's [`Standing`]. A reply can have two consequences for this node:
+//!
+//! - An *exclusion* keeps it from serving and from being promoted. The usual cause is that an
+//!   active peer rejects it (Misconfiguration 3).
+//! - A *startup blocker* only keeps a node without a synced replica from becoming active. It is a
+//!   rejection by a peer that could be or become active (Misconfiguration 4).
+//!
+//! Rejected dials are repeated, and only the latest result counts, so both end with their cause.
 //!
 //! A listener that has not proved the cluster secret has no standing, so it never excludes this
 //! node. It may be an active peer with a mistyped secret, so it still blocks this node's startup.
 //!
 //! A rejecting peer does not block the startup if it is excluded itself. Nor does it if it is
-//! neither active nor accepted by any node, while another peer accepts this one
-//! (Misconfiguration 4).
+//! neither active nor accepted by any node, while another peer accepts this node.
 //!
 //! An excluded node that was active resumes in a new term. Its grants are not merged into a node
-//! that rejects it. If two active nodes exclude each other, the one that resumes may have stopped
-//! serving until its next dial (Misconfiguration 3).
+//! that rejects it. If two active nodes exclude each other, both may stop serving. One of them
+//! resumes after its next dial, which shows that the other has yielded.
 
 use super::link::{HandshakeResult, Link};
 use crate::cluster::NodeId;
@@ -61,7 +67,9 @@ impl<'a> Admission<'a> {
         let node = self.node;
 
         if responder.incarnation == self.incarnation {
-            // For an established node, the likelier cause is a wrong DNS record of the peer.
+            // This node has reached itself at the peer's address. That excludes it only while it is
+            // joining. Once it has joined, the likelier cause is a wrong DNS record of the peer,
+            // which is no reason to stop serving.
             return self
                 .joining
                 .then_some(AdmissionError::DialedSelf { peer, node });
@@ -72,11 +80,15 @@ impl<'a> Admission<'a> {
 
         match result {
             HandshakeResult::Rejected(_, reason) => {
-                // A Raft leader never yields, however many nodes accept this one.
+                // If another peer accepts this node, the rejecting peer may be the misconfigured
+                // one, so this node carries on. But a Raft cluster never gives way, so its
+                // rejection excludes this node regardless (Raft mode 14).
                 let excludes = responder.is_raft() || !self.is_accepted();
                 excludes.then_some(AdmissionError::Rejected { peer, reason })
             }
             HandshakeResult::Accepted(_) => {
+                // The active peer accepts this node's dials but cannot dial back, so this node
+                // cannot receive its heartbeats or its log.
                 let excludes = self.joining && link.is_one_way();
                 excludes.then_some(AdmissionError::Unreachable { peer, node })
             }
@@ -98,7 +110,8 @@ impl<'a> Admission<'a> {
         blocks.then_some(AdmissionError::Rejected { peer, reason })
     }
 
-    /// Returns the error to show to the operator.
+    /// Returns the error to show to the operator: an exclusion or, while this node is joining, a
+    /// startup blocker.
     pub(super) fn error(&self) -> Option<AdmissionError<'a>> {
         match self.exclusion() {
             None if self.joining => self
@@ -113,8 +126,9 @@ impl<'a> Admission<'a> {
     pub(super) fn responder(&self, sender: &PeerHandshake<'_>) -> Responder {
         let excluded = self.exclusion().is_some();
 
-        // If two active nodes exclude each other, the one with the greater address stops claiming
-        // to be active, which lets the other resume.
+        // Two active nodes that exclude each other would both stay excluded. To break the tie, the
+        // one with the greater address yields: it stops claiming to be active in its replies to the
+        // other, which lets the other resume.
         let wins_tie_break = (self.node, self.incarnation) <= (sender.node, sender.incarnation);
         let yields = excluded && !wins_tie_break && self.has_answer_from(sender.incarnation);
 

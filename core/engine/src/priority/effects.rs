@@ -24,8 +24,10 @@ impl Priority {
         self.run_election(cx);
     }
 
-    /// Executes the election's effects and reports local changes to it, until neither is left.
+    /// Executes the election's effects and reports local changes to it, until neither is left. Then
+    /// announces a change of the serving mode, and schedules the next tick.
     pub(super) fn run_election(&mut self, cx: &mut ClusterContext<'_>) {
+        // An effect can change the local state, and reporting that can cause further effects.
         loop {
             if let Some(effect) = self.election.poll_effect() {
                 self.execute(cx, effect);
@@ -52,7 +54,11 @@ impl Priority {
         self.next_tick = deadlines.min().unwrap_or(Time::NEVER);
     }
 
-    /// Returns an event for the first local fact that the election does not know yet.
+    /// Returns the next event that brings the election up to date with this node's state, if any.
+    ///
+    /// The election cannot read the engine, the log or the links, so it keeps copies of the facts
+    /// that it needs. This compares each fact with its copy, and reports the first difference. It
+    /// also updates `term_renewal`, and takes a pending term from `client_terms`.
     fn poll_local_event(&mut self, cx: &ClusterContext<'_>) -> Option<ElectionEvent> {
         let serving_term = self.election.serving_term();
         let status = replica_status(cx.log, self.replica.is_synced());
@@ -92,8 +98,9 @@ impl Priority {
         } else if self.journal_failed != self.election.is_journal_failed() {
             Some(ElectionEvent::JournalFailed(self.journal_failed))
         } else if merging != self.election.is_merging() {
-            // This is last, so that the terms of the merged tokens are known before serving
-            // resumes.
+            // The end of a merge lets this node serve again, so it is reported last. By then the
+            // election knows the terms of the merged tokens, and stays frozen until it has advanced
+            // past them.
             Some(ElectionEvent::Merging(merging))
         } else {
             None
@@ -129,10 +136,13 @@ impl Priority {
             Effect::Retire { to } => {
                 self.demote(cx);
                 // The successor may have taken over by failover instead, without the last entries.
+                // So redirect no client until it has confirmed that it has this node's grants.
                 self.replica.require_confirmation(now);
                 self.replica.follow(now, to);
             }
             Effect::Freeze => {
+                // The successor takes over at the reported position, which must therefore include
+                // the pending records.
                 self.seal(cx);
                 self.election
                     .handle(cx.now, ElectionEvent::Frozen(cx.log.last()));
@@ -149,6 +159,8 @@ impl Priority {
         }
     }
 
+    /// Makes the engine active in `term`. The `reason` decides whether leases start again, and how
+    /// long the waiters have to retry (Clustering 8 to 10, Durability 3).
     fn promote(&mut self, cx: &mut ClusterContext<'_>, term: u32, reason: PromotionReason) {
         let (leases, grace) = match reason {
             PromotionReason::Handoff => (Leases::Exact, self.config.failover_grace),
@@ -167,6 +179,7 @@ impl Priority {
         self.promoted_at = Some(now);
     }
 
+    /// Makes the engine issue tokens in the higher `term`, which the election has persisted.
     fn advance_term(&mut self, cx: &mut ClusterContext<'_>, term: u32) {
         let now = cx.now.time;
         let reported = self.client_terms.highest_term();
@@ -191,7 +204,8 @@ impl Priority {
         let now = cx.now.time;
         self.demote(cx);
 
-        // If `to` was reachable when this node paused, it took over during the pause.
+        // If `to` was alive when this node paused, it took over during the pause, which is an
+        // ordinary failover rather than a split brain.
         let split_brain = !self.pause.began_with(to);
         let peer = self.address(to);
         if split_brain {
@@ -205,6 +219,7 @@ impl Priority {
         self.replica.follow(now, to);
     }
 
+    /// Seals the last records of this node's time as the active one, and drops that role's state.
     fn demote(&mut self, cx: &mut ClusterContext<'_>) {
         self.seal(cx);
         cx.engine.demote();
@@ -223,8 +238,8 @@ impl Priority {
     }
 }
 
-/// Logs that the engine has refused a term. That is not expected, because the election knows every
-/// term in the table.
+/// Logs an error if the engine has refused a term. A refusal is not expected, because the election
+/// chooses a term above every term in the table.
 fn log_term_error(now: Time, result: Result<(), TermError>) {
     if let Err(error) = result {
         log_rate_limited!(now, error, %error, "cannot advance term");
@@ -238,8 +253,9 @@ fn is_newer_than_replica(token: Token, cx: &ClusterContext<'_>) -> bool {
         Ordering::Greater => true,
         // The table remembers its highest token after the grant has ended, also in a snapshot.
         Ordering::Equal => Some(token) > cx.engine.table().highest_token(),
-        // The table may never have had this token either, as when it is from an earlier cluster.
-        // But a journal that ends in that term would lose to this one (Durability 7).
+        // The table may not have had this token either, as when it is from an earlier cluster. But
+        // a peer's journal that ends in the token's term would lose to this node's (Durability 7),
+        // so it is not worth waiting for.
         Ordering::Less => false,
     }
 }

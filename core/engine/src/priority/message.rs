@@ -62,7 +62,8 @@ pub struct Heartbeat {
     pub promotion_term: u32,
     /// The active node and its incarnation, if that is the sender or in direct contact with it.
     pub active: Option<(NodeId, u64)>,
-    /// Whether `active` is instead another peer's report. Such a report is not passed on again.
+    /// Whether the sender has no direct contact with `active`, and repeats another peer's report.
+    /// Such a report is not passed on again.
     pub secondhand: bool,
     /// The sender's replica.
     pub replica: ReplicaStatus,
@@ -132,8 +133,9 @@ pub enum ElectionMessage {
         /// The end of the candidate's log.
         position: Position,
     },
-    /// An active node requests a reply. Links are ordered, so the last heartbeat before the reply
-    /// was still valid after the probe was sent.
+    /// An active node requests a reply, to learn the receiver's current status. The receiver sends
+    /// a heartbeat whenever its status changes, and links are ordered. So the last heartbeat before
+    /// the reply was still valid after the probe was sent.
     Probe {
         /// The attempt.
         round: u64,

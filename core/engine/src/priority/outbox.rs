@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 /// Entries and merges are queued only while fewer bytes than this are unsent.
 const WINDOW: usize = 4 << 20;
 
-/// Control frames are queued even if the window is full, up to this many in a row.
+/// Control frames, such as heartbeats, are queued even if the window is full. After more than this
+/// many in a row, the connection counts as stalled.
 const MAX_OVERFLOW: usize = 1000;
 
 /// The buffer capacity to keep. It covers what a busy node queues between two writes, for which the
@@ -27,7 +28,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Queues a frame even if the window is full, which counts towards a stall.
+    /// Queues a frame. If the window is full, the frame is still queued, but counts towards
+    /// [`MAX_OVERFLOW`].
     pub(super) fn push(&mut self, frame: &Frame) {
         if self.has_room() {
             self.overflow = 0;
@@ -37,7 +39,11 @@ impl Outbox {
         frame.encode(&mut self.queued);
     }
 
-    /// Queues all entries after `previous` for a candidate. The backlog's size bounds them.
+    /// Queues all entries after `previous` for a candidate, or none if the window is full or
+    /// `previous` is not in the backlog.
+    ///
+    /// The entries may overfill the window, by at most the backlog's size. They do not count
+    /// towards [`MAX_OVERFLOW`].
     pub(super) fn push_catch_up(&mut self, now: Time, log: &Log, mut previous: Position) {
         if self.has_room()
             && let Some(entries) = log.entries_after(previous)
@@ -57,7 +63,8 @@ impl Outbox {
         self.unsent() < WINDOW
     }
 
-    /// Returns whether the peer has stopped reading. One large entry or chunk does not count.
+    /// Returns whether the peer has stopped reading. This counts frames rather than bytes, so that
+    /// one large entry or snapshot chunk does not look like a stall.
     pub(super) fn is_stalled(&self) -> bool {
         self.overflow > MAX_OVERFLOW
     }

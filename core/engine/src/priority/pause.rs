@@ -1,7 +1,7 @@
 //! Remembers a pause of this process until the node serves again.
 //!
-//! A peer that was alive when the pause began can only have taken over during it. Stepping down to
-//! that peer is therefore not a split brain.
+//! If a peer was alive when the pause began and is active now, it has taken over during the pause.
+//! Stepping down in favour of that peer is therefore not reported as a split brain.
 
 use crate::cluster::{NodeId, NodeSet};
 

@@ -63,7 +63,7 @@ impl Priority {
     /// Handles the pending events and frames of the link to `peer`, in order.
     pub(super) fn drain_link(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId) {
         while let Some(link) = self.links.get_mut(&peer) {
-            // A frame can change this node's role, and with it the limit.
+            // A frame can change this node's role, so choose the size limit again for each frame.
             let max_frame = if cx.engine.is_active() {
                 MAX_CONTROL_FRAME
             } else {
@@ -73,7 +73,9 @@ impl Priority {
             match link.poll_incoming(cx.now.time, max_frame) {
                 Some(Incoming::Frame(frame)) => self.handle_frame(cx, peer, frame),
                 Some(Incoming::Reconnected) => {
-                    // The peer may be a new process. A standby repeats its sync request anyway.
+                    // Frames may have been lost, and the peer may be a new process, so end any
+                    // replication between the two nodes. Whichever is the standby then sends a new
+                    // sync request.
                     self.standbys.remove(&peer);
                     self.resync(peer);
                 }
@@ -83,16 +85,21 @@ impl Priority {
         }
     }
 
+    /// Resets the replication that `event` has interrupted, and passes the event to the election.
     fn handle_link_event(&mut self, cx: &mut ClusterContext<'_>, peer: NodeId, event: LinkEvent) {
         match event {
-            // A misconfigured peer must not keep the others from starting.
+            // Each rejection restarts the election's wait for that peer, so a misconfigured peer
+            // could keep this node from ever starting. Pass the rejection on only if the peer could
+            // be or become active (Misconfiguration 4).
             LinkEvent::Rejected => {
                 let link = &self.links[&peer];
                 if self.admission().startup_blocker(link).is_none() {
                     return;
                 }
             }
-            // In these cases, frames on the previous outbound connection may have been lost.
+            // In the next two arms, frames on the previous outbound connection may have been lost,
+            // so stop replicating to the peer. If it is this node's source, start a new round once
+            // there is a connection again.
             LinkEvent::Connected(_) => {
                 self.standbys.remove(&peer);
                 self.resync(peer);
@@ -110,12 +117,14 @@ impl Priority {
         let from_source = self.replica.source() == Some(peer);
         match frame {
             Frame::Election(message) => {
-                // Report the entries that preceded the message first.
+                // The election must judge the message with this node's current log position, for
+                // example when it ends a catch-up. So first let it learn of the entries that
+                // arrived before the message.
                 self.run_election(cx);
                 self.dispatch(cx, ElectionEvent::Received(peer, message));
             }
-            // A standby repeats its request until the answer arrives. Starting again would send it
-            // entries twice.
+            // A standby repeats its sync request until the answer arrives. Ignore the repetitions,
+            // because starting replication again would send entries twice.
             Frame::SyncRequest(request)
                 if self.standbys.get(&peer).map(StandbyProgress::round) == Some(request.round) => {}
             Frame::SyncRequest(request) if cx.engine.is_active() => {
@@ -139,7 +148,8 @@ impl Priority {
                 let applied = self.replica.append(cx, append);
                 self.after_apply(cx.now.time, peer, applied);
             }
-            // Once a node is active, a late entry of its predecessor could fork this node's log.
+            // Accept catch-up entries only while no active node is known. A new active node may
+            // lack a late entry of its predecessor, so applying it could fork this node's log.
             Frame::CatchUp(append)
                 if self.election.active().is_none() && !cx.engine.is_active() =>
             {
@@ -149,7 +159,8 @@ impl Priority {
             Frame::Merge { from, to, message } if to == self.own_id() => {
                 self.handle_merge(cx, from, peer, message)
             }
-            // Relay the frame. The sender restarts its merge if the frame is dropped here.
+            // Relay the frame, but only if it comes straight from its origin. Dropping it is safe:
+            // a missing part restarts the merge, and a lost answer is made up for by a later one.
             Frame::Merge { from, to, .. } if from == peer => {
                 if let Some(outbox) = self.links.get_mut(&to).and_then(Link::outbox)
                     && outbox.has_room()
@@ -162,7 +173,8 @@ impl Priority {
         }
     }
 
-    /// Journals what the replica has applied, or resyncs if it has failed.
+    /// Queues the journal output for what the replica has applied. After an error, restarts
+    /// replication instead.
     fn after_apply(&mut self, now: Time, peer: NodeId, applied: Applied) {
         match applied {
             Ok(output) => self.outputs.extend(output),

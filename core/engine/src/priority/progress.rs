@@ -52,7 +52,7 @@ pub(super) struct StandbyProgress {
 }
 
 impl StandbyProgress {
-    /// Answers a standby's request.
+    /// Starts replication to a standby, and queues the [`SyncStart`] that answers its `request`.
     pub(super) fn start(request: SyncRequest, log: &Log, outbox: &mut Outbox) -> Self {
         let round = request.round;
         let last = log.last();
@@ -117,6 +117,7 @@ impl StandbyProgress {
 
     /// Stops counting the standby until it catches up, if it has not acknowledged `index`.
     pub(super) fn mark_lagging(&mut self, index: u64, log: &Log) {
+        // A standby that is not synced has acknowledged `None`, which is below every index.
         if self.acknowledged() < Some(index) {
             // Require the whole log, not just `index`. Otherwise a slow standby would count again
             // while it is still behind, and delay the next replies too.
@@ -124,8 +125,11 @@ impl StandbyProgress {
         }
     }
 
+    /// Records an acknowledgement, unless it is stale. The first one marks the standby as synced.
     pub(super) fn acknowledge(&mut self, round: u64, position: Position) {
-        // An acknowledgement from before or during a snapshot refers to the table that it replaces.
+        // An acknowledgement from before or during a snapshot refers to the table that the snapshot
+        // replaces. So accept one only when no snapshot is being sent, and only for an index
+        // between the last acknowledgement, or the start of replication, and the last entry sent.
         let expected = self.acknowledged().unwrap_or(self.start_index)..=self.sent.index;
         let acknowledged = position.index;
         if round == self.round && !self.is_sending_snapshot() && expected.contains(&acknowledged) {
@@ -137,7 +141,10 @@ impl StandbyProgress {
         self.delayed.then_some(self.next_send)
     }
 
-    /// Queues new entries and at most one chunk. The engine must have no unsealed records.
+    /// Queues new entries and at most one snapshot chunk. The engine must have no unsealed records.
+    ///
+    /// Both are sent at most once per [`SEND_INTERVAL`], except that `urgent` entries are sent at
+    /// once. If the next entry has left the backlog, this switches to a snapshot.
     pub(super) fn send(
         &mut self,
         cx: &ClusterContext<'_>,
@@ -148,18 +155,21 @@ impl StandbyProgress {
         debug_assert!(self.acknowledged() <= Some(self.sent.index));
         let now = cx.now.time;
 
-        // Encoding can take longer than the interval, and the node must read its sockets before
-        // the next chunk. So the interval starts afterwards.
+        // Encoding the previous chunk may have taken longer than the interval. The next chunk would
+        // then be due at once, before the node has read its sockets. So restart the interval now
+        // that the encoding is over.
         if std::mem::take(&mut self.sent_chunk) {
             self.next_send = now.after(SEND_INTERVAL);
         }
 
         let due = now >= self.next_send;
-        // Keep few chunks queued, because heartbeats and entries wait behind them.
+        // Heartbeats and entries wait behind the queued chunks, so add a chunk only while less than
+        // two chunks' worth of bytes is unsent.
         let wants_chunk = self.is_sending_snapshot() && outbox.unsent() < 2 * chunk_bytes;
         let wants_entries = self.sent != cx.log.last() && outbox.has_room();
 
-        // A full outbox needs no timer: the node flushes again when the socket accepts data.
+        // Request a timer only for data that waits for the interval. Data that waits for room in
+        // the outbox needs none, because the node flushes again when the socket accepts bytes.
         self.delayed = !due && (wants_chunk || (wants_entries && !urgent));
         let send_chunk = wants_chunk && due;
         let send_entries = wants_entries && (due || urgent);
@@ -186,7 +196,8 @@ impl StandbyProgress {
 
         for entry in entries {
             if !outbox.has_room() {
-                // No chunk may follow while entries are missing.
+                // Skip the chunk too. It would show changes whose entries the standby has not
+                // received.
                 return;
             }
             outbox.push(&Frame::Append(Append::new(now, self.sent, entry)));

@@ -1,15 +1,25 @@
 //! The standby's side of replication.
 //!
-//! A snapshot is loaded into a second table. Until it is complete, the node keeps its previous
-//! table and position, and can take over with them.
+//! The *source* is the active node that this node follows. A *round* is one attempt to sync with
+//! it, and passes through the [`SyncPhase`]s:
 //!
-//! A table that is not part of the active node's history is merged into that node first, so the
-//! snapshot that replaces it has its grants and tombstones (Clustering 13). Every round starts the
-//! merge again, which covers lost frames and a change of active node. A node that cannot reach the
-//! active node merges through a peer, but does not replicate.
+//! 1. This node sends a [`SyncRequest`] with the end of its log, and repeats it until it is
+//!    answered.
+//! 2. If that position is not part of the source's history, this node first merges its table into
+//!    the source. The snapshot that later replaces the table thus has its grants and tombstones
+//!    (Clustering 13).
+//! 3. The source sends a [`SyncStart`], and then the missing entries or a snapshot. A snapshot is
+//!    loaded into a second table. Until it is complete, this node keeps its previous table and
+//!    position, and can take over with them.
+//! 4. This node applies and acknowledges new entries as they arrive.
 //!
-//! When the active node changes, a node that was active or synced defers requests and does not name
-//! the new one until that has its grants. A standby gives up after `failure_timeout`, and
+//! Lost frames and a change of source are both handled by starting a new round, which also repeats
+//! an unfinished merge. A node that cannot reach the source merges through a *relay*, which is a
+//! peer of both, but does not replicate.
+//!
+//! A new source may lack grants that this node has. If this node was active or synced, it therefore
+//! defers client requests, and does not name the new source to clients until it has the source's
+//! [`Confirmation`]. A node that was only a standby gives up after `failure_timeout`, and
 //! redirects.
 
 use super::frame::{Append, Frame, SyncRequest, SyncStart};
@@ -32,22 +42,25 @@ enum Condition {
     Synced,
     /// It matches the log, but may be outdated or on the losing side of a split brain.
     Stale,
-    /// It has locks from the journal. Their deadlines restarted at recovery, so it must be replaced
-    /// before this node accepts a handoff, which promises exact deadlines. They may have expired
-    /// long ago, so they are not merged (Durability 7).
+    /// It has locks from the journal. Their deadlines restarted at recovery, so a snapshot must
+    /// replace the table before this node accepts a handoff, which promises exact deadlines. The
+    /// locks may have expired long ago, so they are not merged (Durability 7).
     Recovered,
-    /// An entry was only partly applied.
+    /// An entry was only partly applied, so the table no longer matches the log and needs a
+    /// snapshot.
     Inconsistent,
 }
 
 /// Whether the source has confirmed that it has this node's grants (Clustering 17).
 #[derive(Clone, Copy)]
 enum Confirmation {
-    /// It has, or this node has none that matter.
+    /// The source has confirmed it, or this node has no grants that need confirming.
     Settled,
-    /// This node is a synced standby. Its clients wait until the deadline, and are then redirected.
+    /// The confirmation is outstanding, and this node is a synced standby. Its clients wait until
+    /// the deadline, and are then redirected anyway.
     Expected(Time),
-    /// This node was active. Its waiters fail at the deadline, but no client is redirected.
+    /// The confirmation is outstanding, and this node was active. Its waiters fail at the deadline,
+    /// but no client is redirected even then.
     Required(Time),
 }
 
@@ -66,7 +79,7 @@ enum SyncPhase {
     },
     /// Applying the entries up to the index at which the source's log ended when it answered.
     CatchingUp { target: u64 },
-    /// Applying and acknowledging new entries as they arrive.
+    /// Applying new entries as they arrive. `acknowledged` is the last position sent to the source.
     Streaming { acknowledged: Option<Position> },
 }
 
@@ -89,7 +102,8 @@ pub(super) struct LocalReplica {
     /// The peer that relays this round's messages, if the source is unreachable.
     relay: Option<NodeId>,
     phase: SyncPhase,
-    /// Incomplete snapshots, which are too large to drop on this thread.
+    /// The `Loading` phases that were interrupted. Their tables are too large to drop on this
+    /// thread, so they wait here for [`discard_interrupted`](Self::discard_interrupted).
     interrupted: Vec<SyncPhase>,
     condition: Condition,
     round: u64,
@@ -104,7 +118,8 @@ pub(super) struct LocalReplica {
     next_send: Time,
 }
 
-/// A change for the journal, if any. After an error the replica must be restarted.
+/// The result of applying an entry or a chunk: the output that journals the change, if there is
+/// one. After an error, the caller must call [`LocalReplica::restart`].
 pub(super) type Applied = Result<Option<ClusterOutput>, RecordError>;
 
 impl LocalReplica {
@@ -168,8 +183,9 @@ impl LocalReplica {
 
     /// Starts a new round with `source` as the active node.
     pub(super) fn follow(&mut self, now: Time, source: NodeId) {
-        // The new source may lack grants that this node has. A holder that was redirected too early
-        // would be told that its lock is lost (Clustering 17).
+        // The new source may lack grants that this node has, and would tell their holders that
+        // their locks are lost. So hold back redirects until it confirms the grants (Clustering
+        // 17).
         if self.source != Some(source) {
             self.source = Some(source);
             let deadline = now.after(self.failure_timeout);
@@ -225,9 +241,13 @@ impl LocalReplica {
         self.confirmation = Confirmation::Required(now.after(self.failure_timeout));
     }
 
-    /// Returns the peer to send to. `relay` can reach the source, if this node cannot.
+    /// Returns the peer to which this node sends its replication frames: the source or a relay.
+    ///
+    /// `relay` is a peer that can reach the source, and is `None` if this node needs no relay or
+    /// knows of none. Switching to another route starts a new round.
     pub(super) fn update_route(&mut self, relay: Option<NodeId>) -> Option<NodeId> {
-        // Once replication has started, there is nothing to merge, and entries may be in flight.
+        // A relay carries only merges. Once replication has started, there is nothing to merge and
+        // entries may be in flight, so keep the round and its route.
         if self.awaits_sync_start() && self.relay != relay {
             self.relay = relay;
             self.restart();
@@ -252,7 +272,8 @@ impl LocalReplica {
                 if round == current =>
             {
                 let progressed = sender.acknowledge(parts);
-                // The timeout limits a lack of progress, not the duration of a large merge.
+                // Extend the wait for the confirmation, so that its timeout limits a lack of
+                // progress rather than the duration of a large merge.
                 if progressed
                     && let Confirmation::Expected(deadline) | Confirmation::Required(deadline) =
                         &mut self.confirmation
@@ -284,7 +305,8 @@ impl LocalReplica {
         )
     }
 
-    /// Handles the answer to a request. `active` is the sender's address.
+    /// Handles the source's answer to a sync request, and prepares for a snapshot or for entries.
+    /// `active` is the source's address, which is only logged.
     pub(super) fn start(&mut self, cx: &ClusterContext<'_>, start: SyncStart, active: &str) {
         if start.round != self.round {
             return;
@@ -311,7 +333,8 @@ impl LocalReplica {
             "replication started"
         );
 
-        // This also happens within a round, if this node falls out of the source's backlog.
+        // If this node falls out of the source's backlog, the source sends another `SyncStart` in
+        // the same round. So there may be an incomplete snapshot to discard.
         self.reset_phase();
         if snapshot {
             self.phase = SyncPhase::Loading {
@@ -368,19 +391,22 @@ impl LocalReplica {
         }
     }
 
-    /// Applies an entry from any peer if it continues the log.
+    /// Applies an entry that a peer has sent to this node as a candidate, if it continues the log.
+    /// Doing so ends the current round.
     pub(super) fn catch_up(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         // A candidate asks several peers for the same entries, so a mismatch is no error here.
         if append.previous != cx.log.last() {
             return Ok(None);
         }
 
-        // The source may not have this entry.
+        // The source may not have this entry, so the position in this round's sync request no
+        // longer describes this node. Start a new round, which reports the new position.
         self.restart();
         self.apply(cx, append)
     }
 
-    /// Applies an entry that continues the log to the table, and appends it.
+    /// Applies an entry that continues the log to the table, and appends it to the log. An
+    /// inconsistent table ignores entries until a snapshot replaces it.
     fn apply(&mut self, cx: &mut ClusterContext<'_>, append: Append) -> Applied {
         if self.condition == Condition::Inconsistent {
             return Ok(None);
@@ -397,7 +423,10 @@ impl LocalReplica {
         Ok(Some(ClusterOutput::Append(append.entry)))
     }
 
-    /// Queues the request or acknowledgement that is due, and returns when to call again.
+    /// Queues the sync request, merge part or acknowledgement that is due.
+    ///
+    /// Returns when the next one is due, or `None` if that depends on input: a frame from the
+    /// source, or room in the outbox.
     pub(super) fn send(&mut self, cx: &ClusterContext<'_>, outbox: &mut Outbox) -> Option<Time> {
         let from = self.id;
         let to = self.source?;
@@ -407,7 +436,8 @@ impl LocalReplica {
         let round = self.round;
         let position = cx.log.last();
         match &mut self.phase {
-            // The source takes the first acknowledgement to mean that this node is synced.
+            // The source takes the first acknowledgement to mean that this node is synced, so send
+            // none before that is true.
             SyncPhase::Merged | SyncPhase::Loading { .. } | SyncPhase::CatchingUp { .. } => None,
             SyncPhase::Streaming { acknowledged } if *acknowledged == Some(position) => None,
             _ if !outbox.has_room() => None,
@@ -418,6 +448,7 @@ impl LocalReplica {
                 }
                 Some(sender.next_send())
             }
+            // Sync requests and acknowledgements share this timer. A merge has its own, above.
             _ if now < self.next_send => Some(self.next_send),
             SyncPhase::Requesting => {
                 let request = self.request(cx);
@@ -449,6 +480,7 @@ impl LocalReplica {
         }
     }
 
+    /// Marks the replica as synced if it was catching up and has reached its target.
     fn check_caught_up(&mut self, cx: &ClusterContext<'_>) {
         if matches!(self.phase, SyncPhase::CatchingUp { target } if cx.log.last().index >= target) {
             self.start_streaming();

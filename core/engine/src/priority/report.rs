@@ -59,7 +59,8 @@ impl Priority {
         ))
     }
 
-    /// Reports a split brain once, although every node of the other side can reveal it.
+    /// Reports a split brain, unless there was another sign of one within `failure_timeout`. Every
+    /// node of the other side can reveal the same split brain, which must count only once.
     pub(super) fn report_split_brain(&mut self, now: Time) {
         if now >= self.split_brain_until {
             self.outputs.push_back(ClusterOutput::SplitBrain);
@@ -67,6 +68,7 @@ impl Priority {
         self.split_brain_until = now.after(self.config.timing.failure_timeout);
     }
 
+    /// Logs a notice of the election. A change of role is also kept for the status.
     pub(super) fn log_notice(&mut self, cx: &ClusterContext<'_>, notice: Notice) {
         let now = cx.now.time;
         match notice {

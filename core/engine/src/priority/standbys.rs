@@ -1,5 +1,15 @@
-//! The active node's handling of its standbys: it merges the tables of those that have diverged,
-//! accepts them, and sends them the log.
+//! The active node's handling of its standbys.
+//!
+//! A standby asks to replicate by sending a [`SyncRequest`] with the end of its log:
+//!
+//! 1. If that position is not in this node's history, the standby has *diverged*, and may have
+//!    grants that this node lacks. This node sends it a [`MergeMessage::Request`], and merges the
+//!    parts that it returns. The `merge` module describes that protocol.
+//! 2. Once there is nothing left to merge, this node *accepts* the standby, and sends it the log.
+//!    The `progress` module tracks that replication.
+//!
+//! A standby that cannot reach this node sends its messages through a *relay*, which is a peer of
+//! both. In this file, `peer` is the standby, and `via` is the relay or else the standby itself.
 
 use super::election::ElectionEvent;
 use super::frame::{Frame, SyncRequest};
@@ -15,8 +25,11 @@ use crate::log_rate_limited;
 use crate::time::Time;
 
 impl Priority {
-    /// Returns the highest index that the required standbys have acknowledged, or `u64::MAX` if
-    /// none is required. Only those that keep up are required, at most `sync_standbys`.
+    /// Returns the highest index that `sync_standbys` standbys have acknowledged (Clustering 5).
+    ///
+    /// A standby counts only if it *keeps up*: it is synced and is not marked as lagging. If fewer
+    /// than `sync_standbys` keep up, all of those must have acknowledged the index. Returns
+    /// `u64::MAX` if there is no standby to wait for.
     pub fn acknowledged_index(&self) -> u64 {
         let sync_standbys = self.config.sync_standbys as usize;
         let required = self.acknowledged_indexes().take(sync_standbys).count();
@@ -41,6 +54,7 @@ impl Priority {
         self.acknowledged_indexes().count() < self.config.sync_standbys as usize
     }
 
+    /// Returns the acknowledged index of each standby that keeps up.
     fn acknowledged_indexes(&self) -> impl Iterator<Item = u64> {
         self.standbys
             .values()
@@ -54,14 +68,17 @@ impl Priority {
         }
     }
 
-    /// Queues entries and chunks for the standbys, and schedules the next flush.
+    /// Queues log entries and snapshot chunks for the standbys. Sets `next_flush` to the time at
+    /// which a merge or a standby next needs a flush.
     pub(super) fn flush_active(&mut self, cx: &mut ClusterContext<'_>) {
         let serving = self.mode() == ServingMode::Serve;
         let merges = self.merges.values();
         let deadlines = merges.filter_map(|merge| merge.poll_timeout(cx.now.time));
         self.next_flush = deadlines.min().unwrap_or(Time::NEVER);
 
-        // Batching would delay replies that wait for a standby, or the successor in a handoff.
+        // Entries are normally batched. Send them at once if replies wait for their
+        // acknowledgement, or if this node is not serving, as when a successor waits for the last
+        // entries in a handoff.
         let urgent = self.config.sync_standbys > 0 || !serving;
         for (peer, progress) in &mut self.standbys {
             if let Some(outbox) = self.links.get_mut(peer).and_then(Link::outbox) {
@@ -96,12 +113,15 @@ impl Priority {
                 };
                 self.send_merge(peer, via, reply);
             }
+            // The remaining messages go from an active node to its standby, so they matter only if
+            // this node follows `peer`. The replica ignores an offer.
             _ if self.replica.source() == Some(peer) => self.replica.handle_merge(cx, message),
             _ => {}
         }
     }
 
-    /// Requests a merge from a standby that has diverged, and accepts any other.
+    /// Answers a standby's sync request: accepts the standby, or asks it to merge if it has
+    /// diverged. Also reports a split brain that the sync request reveals.
     pub(super) fn answer_standby(
         &mut self,
         cx: &ClusterContext<'_>,
@@ -109,7 +129,9 @@ impl Priority {
         via: NodeId,
         request: SyncRequest,
     ) {
-        // A log shows a split brain even if the other active node has crashed since.
+        // If another node wrote the standby's last entry, in a term that began after this node's
+        // promotion, both nodes were active at once. The other node may have crashed instead of
+        // stepping down, so the `split_brain` flag alone would miss that case.
         let Position { term, node, .. } = request.position;
         let both_were_active =
             node != self.own_id().0 && self.election.is_active_since_before(term);
@@ -123,14 +145,17 @@ impl Priority {
             return;
         }
 
-        // A standby that cannot receive the request must not delay the clients.
+        // Starting a merge can make this node defer its clients' requests (Clustering 17). Without
+        // a connection on which to ask for the parts, the clients would wait in vain, so start
+        // nothing. The standby repeats its sync request until it is answered.
         if self.links.get_mut(&via).and_then(Link::outbox).is_none() {
             return;
         }
 
         let round = request.round;
         let previous = self.merges.get(&peer);
-        // A repeated request must not discard the parts that have been merged.
+        // A repeated sync request has the same round. Keep that round's receiver, which counts the
+        // parts that it has merged, and only send the merge request again.
         if previous.is_none_or(|merge| merge.request().round != round) {
             let timeout = self.config.timing.failure_timeout;
             let merge = MergeReceiver::new(cx.now.time, request, via, timeout, previous);
@@ -150,7 +175,10 @@ impl Priority {
         self.send_merge(peer, via, MergeMessage::Request { round, history });
     }
 
-    /// Confirms that this node has a standby's grants, and replicates to it unless it is relayed.
+    /// Ends the standby's merge, if any, and confirms that this node has its grants.
+    ///
+    /// For a directly connected standby, the start of replication is the confirmation. A relay
+    /// carries only merge messages, so a relayed standby receives [`MergeMessage::Done`] instead.
     fn accept_standby(
         &mut self,
         cx: &ClusterContext<'_>,
@@ -175,21 +203,26 @@ impl Priority {
         }
     }
 
-    /// Merges a part, and returns the number merged so far. Returns `None` if it cannot.
+    /// Merges a part into the table and the log, which can make this node start a new term.
+    ///
+    /// Returns the number of parts merged in this round. Returns `None` if the standby must start a
+    /// new round, because the part is unexpected or invalid, or because this node cannot merge now.
     fn merge_part(
         &mut self,
         cx: &mut ClusterContext<'_>,
         peer: NodeId,
         part: &MergePart,
     ) -> Option<u64> {
-        // A suspended node must not extend its log, because its successor would miss the entry.
+        // A suspended node may have frozen its log for a handoff. Its successor would miss a
+        // further entry, so the part is refused.
         let active = self.election.node_state() == NodeState::Active;
         let merge = self.merges.get_mut(&peer)?;
         if !active || !merge.expects(part) {
             return None;
         }
 
-        // Even a part that fails may have changed the table, so the steps below apply to it too.
+        // The records before an invalid one have changed the table, so seal them and check the term
+        // even after an error.
         let merged = merge.merge(cx, part);
         if let Err(error) = &merged {
             log_rate_limited!(cx.now.time, warn, %error, "merge failed");
@@ -202,6 +235,13 @@ impl Priority {
         merged.is_ok().then_some(parts)
     }
 
+    /// Makes this node start a new term if another node has also been active in the current one.
+    /// That shows in the table's highest token, or in `sender_end`, the end of the standby's log.
+    ///
+    /// Both sides of a split brain can choose the same term. The other side's tokens may then
+    /// exceed any that this node can issue in that term. The election starts a new term when it
+    /// learns of a higher one, but not of an equal one. So this reports the next term as seen, and
+    /// the election freezes this node until it has advanced past that (Fencing tokens 6).
     fn force_new_term_if_shared(&mut self, cx: &mut ClusterContext<'_>, sender_end: Position) {
         let current_term = cx.engine.term();
         let is_shared = |term, node| term == current_term && node != self.own_id().0;
@@ -213,8 +253,10 @@ impl Priority {
         }
     }
 
-    /// Applies a bounded number of merged releases, and accepts the standbys that have none left.
+    /// Runs one step of each merge's sweep, which ends the grants that the standby has released.
+    /// Then accepts the standbys whose merges are complete.
     pub(super) fn finish_merges(&mut self, cx: &mut ClusterContext<'_>) {
+        // A sweep extends the log, so it waits while this node is suspended, as in `merge_part`.
         if self.merges.is_empty() || self.election.node_state() != NodeState::Active {
             return;
         }

@@ -17,7 +17,8 @@ const RENEWAL_DELAY: Millis = Millis(30_000);
 
 /// Validates and rate-limits the terms that clients report.
 pub(super) struct ClientTerms {
-    /// Replaces an implausible wall clock. Clients cannot move it.
+    /// The term from which [`MAX_CLIENT_LEAD`] is measured if the wall clock is implausible. It is
+    /// fixed at startup, so that clients cannot raise the limit step by step.
     initial: u32,
     /// The highest token that was reported and accepted.
     highest: Option<Token>,
@@ -44,6 +45,7 @@ impl ClientTerms {
             return;
         }
 
+        // A wall clock that is implausible reads as 0.
         let base = if now.wall == 0 {
             self.initial
         } else {
@@ -63,7 +65,8 @@ impl ClientTerms {
         self.pending = true;
     }
 
-    /// Returns a term to pass to the election. Only an active node is rate-limited.
+    /// Takes the pending report, and returns the term that the election must exceed. On an active
+    /// node, that causes a term advance, so it happens at most once per [`ADVANCE_INTERVAL`].
     pub(super) fn poll(&mut self, now: Time, is_active: bool, engine: &Engine) -> Option<u32> {
         if !self.pending || (is_active && now < self.next_advance) {
             return None;
@@ -88,8 +91,11 @@ impl ClientTerms {
 
 /// Returns the term that the election must treat as used, so that new tokens exceed `token`.
 ///
-/// A cluster that has lost its state can reuse a term, and only a higher one makes the active node
-/// advance. The result depends on the current term, which can change while a report is pending.
+/// That is normally the token's own term. But a cluster that has lost its state can reuse a term,
+/// so the token may be in the current term and still above all that this node has issued. The
+/// election advances only past a higher term, so the result is then the next term.
+///
+/// The current term can change while a report is pending, so the result must not be stored.
 fn term_to_exceed(token: Token, engine: &Engine) -> u32 {
     let term = term_of(token);
     let is_reused =
@@ -97,13 +103,16 @@ fn term_to_exceed(token: Token, engine: &Engine) -> u32 {
     term + u32::from(is_reused)
 }
 
-/// Decides when the active node renews its term, which moves its tokens up to the wall clock.
+/// Decides when the active node *renews* its term, that is, starts a new one in order to move its
+/// tokens up to the wall clock (Fencing tokens 3).
 ///
-/// An absent peer may have used a later term. It may never report that, even if it returns, because
-/// it can lose its disk. Fenced resources would then reject this node's tokens forever.
+/// An absent peer may have issued tokens in a later term. It may never report that term, even if it
+/// returns, because it can lose its disk. Without a renewal, fenced resources that have seen those
+/// tokens would reject this node's tokens forever.
 ///
-/// The renewal is due only once the node grants or renews a lease after the delay. The side that
-/// still serves clients thus has the later term, and its journal wins after a full outage.
+/// The renewal is due at the first grant or lease extension after [`RENEWAL_DELAY`], so an idle
+/// node keeps its term. The side that still serves clients thus has the later term, and its journal
+/// wins after a full outage.
 #[derive(Default)]
 pub(super) struct TermRenewal {
     /// The term to which the other fields refer.
@@ -115,7 +124,8 @@ pub(super) struct TermRenewal {
 }
 
 impl TermRenewal {
-    /// Returns whether to renew `term`, which is `None` unless this node is active.
+    /// Updates the delay, and returns whether to renew `term`, which is `None` unless this node is
+    /// active. `leases_started` is the engine's running count of grants and lease extensions.
     pub(super) fn poll(
         &mut self,
         now: Time,
@@ -132,6 +142,8 @@ impl TermRenewal {
             self.delayed_until.get_or_insert(now.after(RENEWAL_DELAY));
         }
 
+        // Follow the count until the delay ends. After that, any difference is a lease that has
+        // started since.
         if self.delayed_until.is_none_or(|end| now < end) {
             self.leases_started = leases_started;
         }

@@ -83,7 +83,7 @@ impl ElectionTrace {
     }
 }
 
-/// Logs an effect, unless it has its own message.
+/// Logs the effects that change the term or send a message other than a heartbeat.
 pub(super) fn effect(members: &Membership, effect: Effect) {
     match effect {
         Effect::Send(_, ElectionMessage::Heartbeat(_)) => {}

@@ -1,6 +1,11 @@
 //! The messages between a node and the replicated log that its driver runs.
 //!
-//! An *epoch* is one uninterrupted period of leadership. A Raft term can have several.
+//! An *epoch* is one uninterrupted period of leadership. A Raft term can have several. An epoch
+//! starts with [`RaftEvent::BecameLeader`] and ends with [`RaftEvent::SteppedDown`]. In between,
+//! the node sends one [`RaftRequest::Propose`] at a time, and waits for [`RaftEvent::Committed`].
+//!
+//! Before a planned transfer of the leadership, the log sends [`RaftEvent::Freeze`]. The node stops
+//! making changes, commits the remaining ones, and answers with [`RaftRequest::Frozen`].
 
 use crate::cluster::{ChangeError, DialFailure, HandoffError};
 use crate::locks::{Histogram, LockTable};
