@@ -212,7 +212,7 @@ class AsyncClient(BaseClient):
 
     async def close(self) -> None:
         """Fail pending and new calls. This releases no held lock. See `Client.close`."""
-        if self._leave():
+        if self._stop_sharing():
             await run(self._core.close())
 
     async def __aenter__(self) -> Self:

@@ -17,7 +17,8 @@ def warn_in_transaction(lock: BaseLock, decorated: object = None) -> None:
     if "django.db.backends.base.base" not in sys.modules:
         return
     # A permit protects no data.
-    if lock._limit or not _in_atomic_block():
+    is_permit = lock._limit is not None
+    if is_permit or not _in_atomic_block():
         return
 
     module, file, line = find_place(decorated)

@@ -30,9 +30,9 @@ class Decorator(BaseLockScope):
         def keys(*args: Any, **kwargs: Any) -> _convert.Keys:
             return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
-        def checked(result: Any, awaitable: Any) -> Any:
+        def checked(result: Any, lazy_awaitable: Any) -> Any:
             """Return `result`, unless it would do its work after the release."""
-            is_lazy = isinstance(result, (Generator, AsyncGenerator, awaitable))
+            is_lazy = isinstance(result, (Generator, AsyncGenerator, lazy_awaitable))
             if wraps_generator and not is_lazy:
                 # A wrapper may consume its generator or turn it into a context manager.
                 is_lazy = any(hasattr(result, name) for name in _LAZY_PROTOCOLS)

@@ -29,7 +29,8 @@ _warned: set[_Place] = set()
 def watch(lock: BaseLock, decorated: object) -> None:
     """Call this where a block begins, if `is_enabled`."""
     # Permits and shared locks protect no update.
-    if lock._limit or lock._shared:
+    is_permit = lock._limit is not None
+    if is_permit or lock._shared:
         return
     # A reentered lock ends with its outermost block.
     if lock in _blocks:
@@ -69,7 +70,8 @@ class Transaction:
 
         for place, lock in self._locks.items():
             _blocks[lock].has_committed = True
-            if not (self.is_fenced or lock.held or lock.lost_reason):
+            is_released = not (lock.held or lock.lost_reason)
+            if is_released and not self.is_fenced:
                 _warn(lock, place)
 
 

@@ -301,7 +301,8 @@ function continuesSamples(status) {
   if (previous === null || previous.version !== status.version) return false
 
   const elapsed = status.uptime - previous.uptime
-  return elapsed >= 0 && elapsed < POINTS
+  const chartSeconds = (POINTS * POLL_MS) / 1000
+  return elapsed >= 0 && elapsed < chartSeconds
 }
 
 /** Returns the oldest sample that is at most `seconds` older than the sample `end`. */
