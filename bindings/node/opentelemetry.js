@@ -38,10 +38,14 @@ function startTracing(tracerProvider) {
   const onEnd = guarded((acquire) => {
     // There is no span if the acquire started before `instrument`, or if the tracer threw.
     if (!spans.has(acquire)) return
+
     const span = spans.get(acquire)
     spans.delete(acquire)
-    // Unsubscribing during a message can make Node.js skip the next subscriber.
+
+    // After a stop, `onEnd` stays subscribed only until the last span has ended. Unsubscribe in a
+    // microtask, because doing so during a message can make Node.js skip the next subscriber.
     if (stopped) queueMicrotask(unsubscribeIfIdle)
+
     endSpan(span, acquire)
   })
 
@@ -61,10 +65,12 @@ function startTracing(tracerProvider) {
 function endSpan(span, { key, outcome, result, error }) {
   span.setAttributes({ 'fairlock.key': key, 'fairlock.outcome': outcome })
   if (outcome === 'granted') span.setAttribute('fairlock.token', `${result.token}`)
+
   if (outcome === 'timeout' || outcome === 'failed') {
     if (error.holder?.name) span.setAttribute('fairlock.holder', error.holder.name)
     span.setStatus({ code: SpanStatusCode.ERROR, message: error.message })
   }
+
   span.end()
 }
 
@@ -72,7 +78,8 @@ function endSpan(span, { key, outcome, result, error }) {
 function startMeasuring(meterProvider) {
   const histograms = new WeakMap()
   const onRecord = guarded(({ event, durationMs, outcome }) => {
-    // A meter that was created before the SDK started would never record anything.
+    // Look the global provider up for each record, and keep histograms per provider. The SDK may
+    // start after `instrument`, and a meter that was created before that never records anything.
     const provider = meterProvider ?? metrics.getMeterProvider()
     if (!histograms.has(provider)) histograms.set(provider, createHistograms(provider))
     histograms.get(provider)[event].record(durationMs / 1000, { outcome })
@@ -92,7 +99,7 @@ function createHistograms(provider) {
   }
 }
 
-/** Catches and reports the exceptions of a subscriber, which would end the process. */
+/** Wraps a subscriber so that its exceptions are logged. Uncaught, they would end the process. */
 function guarded(subscriber) {
   return (message) => {
     try {

@@ -21,7 +21,7 @@ function fail(error) {
 
 function main() {
   // The listeners come first, so that no signal can end this process and orphan the child. They
-  // cannot run before this function has returned.
+  // can use `child`, because they do not run before this function has returned.
   relaySignals((signal) => process.kill(child.pid, signal))
 
   const executable = path.join(native.directory(), windows ? 'fairlock.exe' : 'fairlock')
@@ -46,7 +46,8 @@ function relaySignals(forward) {
 }
 
 function exitLikeChild(code, signal) {
-  // Shells and systemd distinguish these two signals from the exit codes that stand for them.
+  // Shells and systemd distinguish a death by these two signals from the exit codes that stand for
+  // them, so die by the same signal as the child.
   if (!windows && (signal === 'SIGINT' || signal === 'SIGTERM')) {
     process.removeAllListeners(signal)
     process.kill(process.pid, signal)

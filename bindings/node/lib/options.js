@@ -35,7 +35,8 @@ function packOptions(options = {}) {
     const { name, check } = FIELDS[index]
     let value = options[name]
     if (value !== undefined) {
-      // `validate.options` does not see the getters of a class, and the array coerces any type.
+      // Check the type again: `validate.options` does not see the getters of a class, and the typed
+      // array would silently coerce any value.
       check(value, name)
       // The addon cannot read this clock, so it receives the time left.
       if (name === 'deadline') value -= performance.now()

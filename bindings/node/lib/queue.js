@@ -2,6 +2,10 @@
 
 // Turns the addon's completions (src/queue.rs) into promises. The main thread and each worker load
 // their own instance of this module, and so have their own queue.
+//
+// `submit` starts an operation under a new id, and stores its callback. When results are ready, the
+// addon wakes `onReady`. `drain` then fetches them as one batch and runs their callbacks, which
+// settle the promises. `endBatch` runs after the continuations of those promises.
 
 const { AsyncResource } = require('node:async_hooks')
 const { nextTick } = require('node:process')
@@ -11,7 +15,7 @@ const { convertErrors, fromNative } = require('./errors')
 const { flushLogs, logsLocks, publishLockRecords, scheduleLogs } = require('./log')
 const native = require('./native')
 
-/** One of this many wake-ups lets timers and I/O run before it drains the queue. */
+/** Once in this many wake-ups, the drain is deferred so that timers and I/O can run. */
 const WAKEUPS_PER_YIELD = 8
 
 /** The id of the completion that announces log records. */
@@ -41,15 +45,16 @@ let referenced = false
 /** True from `drain` until the promise continuations that it triggered have run. */
 let inBatch = false
 
-/** jest reports a resource as an open handle unless it has this method. */
+/** An async resource that jest does not report as an open handle, because `hasRef` is false. */
 class IdleResource extends AsyncResource {
   hasRef() {
     return false
   }
 }
 
-// Completions run in the context in which the queue was created. Using the module's keeps the
-// AsyncLocalStorage values of the first client's creator from leaking into log subscribers.
+// Completions run in the async context in which the queue was created. The queue is therefore
+// created in this module's context. In that of the code that creates the first client, the values
+// of its AsyncLocalStorage would leak into log subscribers.
 const moduleContext = new IdleResource('fairlock')
 
 function createQueue() {
@@ -73,8 +78,10 @@ function unrefLoop() {
   updateReference()
 }
 
+/** Makes the addon keep the event loop alive exactly while `refCount` is positive. */
 function updateReference() {
-  // Continuations usually start new calls, so the update waits for the end of the batch.
+  // The count often drops to zero during a batch and rises again as continuations start new calls.
+  // To save those calls of the addon, `endBatch` updates the reference once.
   const needed = refCount > 0
   if (inBatch || referenced === needed) return
   referenced = needed
@@ -96,9 +103,11 @@ function drain() {
     complete(batch[start + ID_SLOT], batch[start + ERROR_SLOT], batch[start + VALUE_SLOT])
   }
 
-  // The addon corks the thread if it returns several completions.
+  // If the addon returns several completions, it corks this thread: it buffers the requests that
+  // the continuations start, so that `endBatch` can write them together.
   const corked = batch.length > SLOT_COUNT
-  // A tick scheduled by a microtask runs after all microtasks, in the same event loop iteration.
+  // `endBatch` must follow the continuations, which are microtasks. A tick that a microtask
+  // schedules runs after all microtasks, but still in the same event loop iteration.
   Promise.resolve().then(() => nextTick(endBatch, corked))
 }
 
@@ -110,7 +119,7 @@ function complete(id, error, value) {
 
   const callback = callbacks[id]
   delete callbacks[id]
-  // There is none if `start` threw after it had registered the id.
+  // There is no callback if the `start` of `submit` threw after the addon had registered the id.
   callback?.(error, value)
 }
 
@@ -123,8 +132,11 @@ function endBatch(corked) {
 
 /**
  * Starts an operation with `start(id)` and returns its id. `callback(error, value)` receives the
- * result. It must neither throw nor run application code, because the addon already counts the rest
- * of the batch as delivered. The operation does not keep the event loop alive.
+ * result. The operation does not keep the event loop alive.
+ *
+ * The callback runs in the middle of a batch, all of which the addon already counts as delivered.
+ * It must not throw, which would lose the remaining results. Nor may it run application code, which
+ * could use a handle that the batch has freed, or abort a call that has already completed.
  */
 function submit(start, callback) {
   const id = nextId++
@@ -135,7 +147,7 @@ function submit(start, callback) {
 
 /**
  * Like `submit`, but returns a promise, keeps the event loop alive and can be aborted. `convert`
- * maps the value, with the restrictions of a callback.
+ * maps the value. Like the callback of `submit`, it must neither throw nor run application code.
  */
 function call(start, signal, convert = (value) => value) {
   return new Promise((resolve, reject) => {

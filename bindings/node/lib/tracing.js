@@ -48,7 +48,8 @@ async function requestWithOutcome(context, options, request) {
     return lock
   } catch (failure) {
     const signal = options?.signal
-    // The reason of an abort can be the error of another lock, as it is for a `lostSignal`.
+    // The reason of an abort can be the error of another lock, as it is for a `lostSignal`. Such an
+    // error is a cancellation, and its key is not this acquire's.
     if (failure instanceof FairlockError && failure !== signal?.reason) {
       context.key = failure.key ?? context.key
       const isTry = options?.deadline <= startedAt

@@ -153,7 +153,7 @@ impl Client {
         options: &[f64],
         value: Key<'_>,
     ) -> Result<()> {
-        // The value is set with the other options.
+        // The empty value is a placeholder, which `options` replaces.
         let campaign = self.inner.election(key_bytes(&key)).campaign([]);
         let call = campaign.options(unpack_options(options, Some(value))?);
         self.queue.submit_with(id, call.into(), CallValue::grant);

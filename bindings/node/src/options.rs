@@ -5,7 +5,7 @@ use crate::error::Result;
 use fairlock::__internal::AcquireOptions;
 use std::time::Duration;
 
-/// Prevents an overflow. The core rejects a deadline that is this far ahead.
+/// A later deadline is clamped to this, so that it fits a `Duration`. The core still rejects it.
 const MAX_DEADLINE_MS: f64 = 1e12;
 
 /// Converts the result of `packOptions`, and the `value` option, which is not a number.

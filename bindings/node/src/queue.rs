@@ -1,5 +1,15 @@
 //! Delivers the results in the core's completion queue to JavaScript. Each environment (the main
 //! thread or a worker) has one queue.
+//!
+//! 1. `lib/queue.js` picks a [`CallId`] and calls a method of the addon, which submits the call.
+//! 2. The call's result is queued as a [`CallValue`], usually by the background thread. This is its
+//!    *completion*. If the queue was empty, the [`Waker`] schedules `onReady` on the event loop.
+//! 3. JavaScript calls [`CompletionQueue::drain`], which *delivers* the completions: it converts
+//!    them to JavaScript values and returns them as one batch.
+//!
+//! Log records wait in a separate buffer. A batch only announces them, and JavaScript then fetches
+//! them one by one. They are held back while the loss of any lock is undelivered, so that a record
+//! does not overtake the loss that it reports.
 
 use crate::error::{ErrorInfo, Result};
 use crate::types::{LogRecord, to_millis};
@@ -40,7 +50,9 @@ type Queue = queue::CompletionQueue<CallValue>;
 pub(crate) enum CallValue {
     /// Becomes the result of [`pack_grant`].
     Grant(UndeliveredLock),
-    /// Becomes the lock's lease in milliseconds if this has freed the handle, or else `was_held`.
+    /// The result of a release. If a server has confirmed the release, delivery frees the handle,
+    /// and the value is the lock's lease in milliseconds, which JavaScript can no longer query.
+    /// Otherwise the handle stays valid, and the value is `was_held`.
     Release { handle: LockNumber, was_held: bool },
     /// Any other successful result.
     Other(Convert),
@@ -163,9 +175,11 @@ impl CompletionQueue {
     #[napi(catch_unwind)]
     pub fn drain<'a>(&self, env: &'a Env) -> napi::Result<Array<'a>> {
         let batch = self.inner.drain();
-        // This is read last, because a record sends no wake-up while completions are queued.
+        // Check for log records after the drain. A record sends no wake-up while completions are
+        // queued, so an earlier check could miss one that nothing would announce later.
         let has_logs = self.inner.has_logs();
 
+        // A cancelled call has no value, and is left out of the batch.
         let wanted = batch.iter().filter(|(_, value)| value.is_some()).count();
         let count = wanted + usize::from(has_logs);
         if count > 1 {
@@ -201,8 +215,8 @@ impl CompletionQueue {
         self.inner.cancel(id as u64);
     }
 
-    /// Removes the oldest log record, unless it could overtake a loss. In that case,
-    /// [`drain`](Self::drain) announces it again.
+    /// Removes the oldest log record. Returns `None` while any loss is undelivered; the
+    /// [`drain`](Self::drain) that delivers the loss announces the records again.
     #[napi(catch_unwind)]
     pub fn next_log(&self) -> Option<LogRecord> {
         if !self.has_publishable_logs() {
@@ -273,15 +287,19 @@ impl CompletionQueue {
         self.inner.register(id as u64)
     }
 
-    /// Returns whether there are log records, and the losses that they report have been delivered.
+    /// Returns whether there are log records, and no loss of any lock is undelivered.
     fn has_publishable_logs(&self) -> bool {
-        // The order matters: a record's loss is certain to be counted only once `has_logs` is true.
+        // The order matters. The core buffers a record before it completes the loss that the record
+        // reports, and `has_logs` is false in between. So read the count only after `has_logs`.
         self.inner.has_logs() && self.undelivered_losses.load(Ordering::SeqCst) == 0
     }
 }
 
-/// Ends the clients of an environment that can no longer run JavaScript. An `exit` listener would
-/// stop renewal before the application's later listeners have finished.
+/// Ends the clients of an environment that can no longer run JavaScript, and prints the remaining
+/// warnings.
+///
+/// This runs from native hooks. A listener for the process's `exit` event would be too early: it
+/// would stop renewal before the application's later listeners have finished.
 fn close(queue: &Queue) {
     queue.close();
     queue::print_warnings("FairlockWarning", iter::from_fn(|| queue.next_log()));

@@ -12,7 +12,8 @@ pub(crate) const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 /// raised one in this thread.
 pub(crate) type ShouldContinue<'a> = &'a mut dyn FnMut() -> bool;
 
-/// Runs `wait` without the GIL. It must call its argument every [`SIGNAL_INTERVAL`].
+/// Runs `wait` without the GIL. `wait` must call its [`ShouldContinue`] argument every
+/// [`SIGNAL_INTERVAL`], and stop waiting once that returns false.
 ///
 /// If the wait is interrupted, the exception is returned and the result of `wait` is dropped,
 /// which releases any lock in it.
@@ -34,7 +35,8 @@ pub(crate) fn run<T: Send>(
 fn check_interrupts(py: Python<'_>) -> PyResult<()> {
     py.check_signals()?;
 
-    // Time limits use `PyThreadState_SetAsyncExc`, whose exception is raised only by bytecode.
+    // Time limits such as Dramatiq's use `PyThreadState_SetAsyncExc`. Its exception is raised only
+    // while the thread runs bytecode, so call an empty Python function.
     let errors = globals().errors.bind(py);
     errors.call_method0("check_interrupts")?;
     Ok(())

@@ -136,11 +136,14 @@ impl<T: Send + 'static, V: SendValue> ErasedCall for Mapped<T, V> {
         let Self { call, map, recover } = *self;
 
         let start = Instant::now();
-        // An interval that divides the timeout, so that the last one ends on time.
+        // The timeout is checked only between intervals. Divide it into equal intervals of at most
+        // `SIGNAL_INTERVAL`, so that the last interval ends on time.
         let intervals = timeout.div_duration_f64(SIGNAL_INTERVAL).ceil().max(1.0);
         let interval = timeout.div_f64(intervals);
         let keep_waiting = || should_continue() && start.elapsed() < timeout;
 
+        // A timeout and an interrupt both cancel the call. After an interrupt, `blocking::run`
+        // replaces this `None` with the exception.
         match call.block_interruptible(interval, keep_waiting) {
             Err(error) if matches!(error.kind(), ErrorKind::Cancelled) => DeferredResult::none(),
             result => DeferredResult::new(result.or_else(recover).map(map)),

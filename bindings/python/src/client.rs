@@ -24,7 +24,8 @@ pub(crate) fn stop_at_exit() {
         log::print_remaining();
     }
 
-    // A fork during a later initialization would leave the child waiting for it forever.
+    // Initialize `CLIENTS` now. If one thread forked while another was initializing it, the child
+    // would wait for that initialization forever.
     LazyLock::force(&CLIENTS);
     at_exit(stop);
 }

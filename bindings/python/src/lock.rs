@@ -28,13 +28,13 @@ impl Lock {
         }
     }
 
-    /// Counts a `with` block as a user of the lock.
+    /// Counts a `with` block as a user of the lock, and calls `retain`.
     pub(crate) fn begin_block(&self) {
         self.blocks.fetch_add(1, Relaxed);
         self.retain();
     }
 
-    /// Returns whether the last block has ended.
+    /// Stops counting a `with` block as a user of the lock. Returns whether it was the last one.
     pub(crate) fn end_block(&self) -> bool {
         self.blocks.fetch_sub(1, Relaxed) == 1
     }
@@ -43,7 +43,8 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if *self.retained.get_mut() {
-            // Otherwise dropping `inner` would release the key.
+            // Garbage collection must not release the key. This call disables the release that
+            // dropping `inner` would start.
             self.inner.handle_collected();
         } else {
             self.inner.discard();
@@ -135,7 +136,8 @@ impl Lock {
         self.retained.store(true, Relaxed);
     }
 
-    /// Reports that the application's object is gone. Returns the end of a warning if it is held.
+    /// Reports that the application's lock object was garbage collected. If the lock is still held,
+    /// returns a phrase for the warning, which describes whether renewal continues.
     fn handle_collected(&self) -> Option<&'static str> {
         self.inner.handle_collected()
     }

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{iter, mem};
 
-/// Further records are counted and dropped.
+/// The capacity of the buffer. Records that do not fit are counted and dropped.
 const MAX_RECORDS: usize = 10_000;
 
 struct PendingLogs {
@@ -63,7 +63,7 @@ pub(crate) fn notify_log(queue: &CompletionQueue, id: u64) {
     notify(ready);
 }
 
-/// Removes all records.
+/// Removes and returns all buffered records.
 #[pyfunction]
 pub(crate) fn drain_log() -> Vec<records::LogRecord> {
     take_records().map(records::LogRecord::from).collect()

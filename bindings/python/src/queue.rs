@@ -72,7 +72,9 @@ impl CompletionQueue {
     }
 
     /// Removes all results and returns them as `(id, value or exception)`, with `None` for a
-    /// cancelled call. Read the socket first, or a wake-up can be lost.
+    /// cancelled call.
+    ///
+    /// Read the socket first. A read after the drain could consume the wake-up of a newer result.
     fn drain(&self, py: Python<'_>) -> Vec<(u64, Py<PyAny>)> {
         self.0
             .drain()

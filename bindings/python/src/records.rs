@@ -1,7 +1,8 @@
 //! The records that cross between Rust and Python, with their fields passed by name.
 //!
-//! A result becomes a `dict`, which `_native.pyi` describes and `fairlock._convert` turns into a
-//! public class. Durations are in seconds.
+//! Each record except [`Options`] becomes a `dict`, which `_native.pyi` describes. Durations are in
+//! seconds. `fairlock._convert` turns the results of queries into public classes. The package reads
+//! the fields of [`FenceSql`] and [`LogRecord`] where it uses them.
 //!
 //! **Add each new record to [`intern_names`].** PyO3's derives keep the name of each field in a
 //! lazy cell, which can hang a forked child unless it is initialized at import; see

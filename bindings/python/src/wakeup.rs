@@ -10,7 +10,8 @@ pub(crate) use std::os::{fd::RawFd as RawSocket, unix::net::UnixStream as Socket
 #[cfg(windows)]
 pub(crate) use std::{net::TcpStream as Socket, os::windows::io::RawSocket};
 
-/// Returns a non-blocking writer and a reader, which the caller must close.
+/// Returns a non-blocking writer, and the raw socket of the reader. The caller must close the
+/// reader.
 #[cfg(unix)]
 pub(crate) fn socket_pair() -> io::Result<(Socket, RawSocket)> {
     use std::os::fd::IntoRawFd;
@@ -20,7 +21,8 @@ pub(crate) fn socket_pair() -> io::Result<(Socket, RawSocket)> {
     Ok((writer, reader.into_raw_fd()))
 }
 
-/// Returns a non-blocking writer and a reader, which the caller must close.
+/// Returns a non-blocking writer, and the raw socket of the reader. The caller must close the
+/// reader.
 #[cfg(windows)]
 pub(crate) fn socket_pair() -> io::Result<(Socket, RawSocket)> {
     use std::net::{Ipv4Addr, TcpListener};
@@ -32,7 +34,7 @@ pub(crate) fn socket_pair() -> io::Result<(Socket, RawSocket)> {
     writer.set_nonblocking(true)?;
 
     loop {
-        // Another process may have connected first.
+        // Another process may have connected first, so drop connections until the writer's arrives.
         let (reader, peer) = listener.accept()?;
         if peer == writer.local_addr()? {
             return Ok((writer, reader.into_raw_socket()));

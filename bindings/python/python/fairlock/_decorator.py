@@ -11,8 +11,11 @@ from ._scope import BaseLockScope
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+# A result is *lazy* if it does its work only later, when it is iterated, awaited or entered. By
+# then the decorator has released the lock. These methods mark iterators and context managers.
 _LAZY_PROTOCOLS = ("__next__", "__anext__", "__enter__", "__aenter__")
-# A `with` block inside a generator would keep its lock if the consumer abandoned the generator.
+# The advice in error messages. It does not suggest a `with` block inside the generator, which would
+# keep its lock if the consumer abandoned the generator.
 _REMEDY = 'lock the code that iterates or awaits it (see "Streamed responses" in docs/recipes.md)'
 
 
@@ -31,10 +34,14 @@ class Decorator(BaseLockScope):
             return self._keys(*args, **kwargs) if callable(self._keys) else self._keys
 
         def checked(result: Any, lazy_awaitable: Any) -> Any:
-            """Return `result`, unless it would do its work after the release."""
+            """Return `result`, or cancel it and raise `TypeError` if it is lazy.
+
+            `lazy_awaitable` is the class of the awaitables that count as lazy.
+            """
             is_lazy = isinstance(result, (Generator, AsyncGenerator, lazy_awaitable))
             if wraps_generator and not is_lazy:
-                # A wrapper may consume its generator or turn it into a context manager.
+                # Another decorator wraps a generator. It may have consumed the generator, which is
+                # fine, or have turned it into an iterator or a context manager, which is lazy.
                 is_lazy = any(hasattr(result, name) for name in _LAZY_PROTOCOLS)
 
             if is_lazy:
@@ -52,7 +59,8 @@ class Decorator(BaseLockScope):
                 scope = AsyncScope(self._client, keys(*args, **kwargs), self._options)
                 scope._decorated = inner
                 async with scope:
-                    # Other awaitables, such as connection pools, are ordinary results here.
+                    # Only a coroutine is lazy here. Other awaitables, such as connection pools, are
+                    # ordinary results of an `async` function.
                     return checked(await function(*args, **kwargs), Coroutine)
 
             return cast(F, async_wrapper)

@@ -22,10 +22,12 @@ class WakeupSocket(_socket.socket):
     generation: int | None = None
 
     def __del__(self, fork_generation: Callable[[], int] = _native.fork_generation) -> None:
-        # Event loops have no close hook, so closing on collection is not worth a ResourceWarning.
+        # Event loops have no close hook, so garbage collection is the normal end of this socket.
+        # Close it explicitly, which avoids a `ResourceWarning`.
         if self.generation == fork_generation():
             self.close()
-        else:  # A forked child may have closed the descriptor and reused its number.
+        else:
+            # A forked child may have closed the descriptor and reused its number, so leave it open.
             self.detach()
 
 
@@ -48,7 +50,10 @@ class Dispatcher:
         return completion_id
 
     def register_callback(self, callback: Callable[[Any], None]) -> int:
-        """Like `register`, for a handler that runs application code."""
+        """Like `register`, for a handler that runs application code and so may block.
+
+        The dispatchers of `_green` override this to run the handler in a new greenlet.
+        """
         return self.register(callback)
 
     def ignore(self, completion_id: int) -> None:

@@ -18,7 +18,8 @@ class Error(Exception):
     key_bytes: bytes | None
     """The exact key."""
 
-    # Ray raises a subclass that forwards missing attributes, which class attributes would hide.
+    # `__getattr__` supplies these defaults. They are not class attributes, because Ray raises a
+    # subclass that forwards only missing attributes to the original error.
     _defaults: ClassVar[dict[str, object]] = {"is_retryable": False, "key": None, "key_bytes": None}
 
     if not TYPE_CHECKING:  # Type checkers would otherwise accept any name.

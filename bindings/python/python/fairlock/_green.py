@@ -26,7 +26,7 @@ _GEVENT_READ = 1  # The event mask of a watcher that waits for a readable socket
 class HubDispatcher(Dispatcher, ABC):
     """Dispatches results on one hub."""
 
-    # The timeout of each `wait()` call. `None` blocks.
+    # The timeout of each `wait()` on a future whose call has no timeout. `None` means no limit.
     wait_timeout: float | None = None
 
     def __init__(self) -> None:
@@ -44,19 +44,25 @@ class HubDispatcher(Dispatcher, ABC):
 
     @abstractmethod
     def _watch(self) -> None:
-        """Run a batch, then `_on_readable` on each wake-up until it returns false or raises."""
+        """Start watching `wakeup_rx` on the hub.
+
+        The watcher runs `_run_batch` once, for results that are already queued. It then calls
+        `_on_readable` on each wake-up, until that returns false or raises.
+        """
 
     @abstractmethod
     def new_future(self) -> tuple[Any, int]:
         """Return an object with `ready()` and `wait(timeout)`, and the id that resolves it."""
 
     def _on_readable(self) -> bool:
+        """Handle a wake-up, and return whether to keep watching."""
         try:
-            if not self.read_wakeup():  # A hub survives a fork.
+            if not self.read_wakeup():  # A forked child has inherited the hub and this watcher.
                 return False
             self._run_batch()
         except BaseException:
-            # A signal handler can raise after the read, and an undrained queue sends no wake-up.
+            # A signal handler can raise between the read and the drain, and the queue sends no
+            # further wake-up until it is drained. Start a new watcher, which drains it first.
             self._watch()
             raise
         return True
@@ -68,7 +74,8 @@ class HubDispatcher(Dispatcher, ABC):
 
 
 class _Gevent(HubDispatcher):
-    # Without a timer, gevent raises `LoopExit`, because the socket does not keep the hub running.
+    # The socket's watcher does not keep the hub running, so a wait without a timer could raise
+    # `LoopExit`. The length is arbitrary, because `run` waits again after each timeout.
     wait_timeout = 3600.0
 
     def _watch(self) -> None:
@@ -113,7 +120,10 @@ class _Eventlet(HubDispatcher):
 
 
 def _lookup(module: str, name: str) -> Any:
-    """Return `None` if the module is not imported, or if another thread is still importing it."""
+    """Return `module.name` without importing the module.
+
+    Return `None` if the module is not imported, or if another thread is still importing it.
+    """
     return getattr(modules.get(module), name, None)
 
 
@@ -134,7 +144,8 @@ def current_dispatcher() -> HubDispatcher | None:
     if "greenlet" not in modules:
         return None
 
-    # The public `get_hub()` functions would create a hub.
+    # Use private names, because the public `get_hub()` functions would create a hub. Code that runs
+    # in the hub's own greenlet cannot yield to the hub.
     get_hub = _lookup("gevent._hub_local", "get_hub_if_exists")
     hub = get_hub() if get_hub else None
     if hub is not None:
@@ -172,7 +183,7 @@ def patched_dispatcher() -> Callable[[], Dispatcher] | None:
 def run(call: _native.Call[T], timeout: float | None = None) -> T:
     """Run `call`, blocking only the current greenlet or thread. An exception cancels the call.
 
-    `timeout` is for calls whose result can be `None`, which is returned when it elapses.
+    If `timeout` seconds elapse first, cancel the call and return `None`.
     """
     # The check saves a function call in programs without greenlets.
     dispatcher = current_dispatcher() if "greenlet" in modules else None
@@ -193,11 +204,13 @@ def run(call: _native.Call[T], timeout: float | None = None) -> T:
         result: T | BaseException = future.wait()
     except BaseException:
         call.cancel()
+
+        # The traceback keeps the future alive, and a lock in the future would stay held. Undo a
+        # grant that has arrived, and keep a later grant out of the future.
         received = future.wait() if future.ready() else None
         if isinstance(received, _native.Lock):
             received.discard()
         else:
-            # The traceback keeps the future alive, so a late grant must not be stored in it.
             dispatcher.ignore(completion_id)
         raise
 

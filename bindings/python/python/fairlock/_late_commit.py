@@ -1,4 +1,8 @@
-"""Finds the blocks whose transactions commit after the release, for `fairlock.sqlalchemy`."""
+"""Finds the `with` blocks whose transactions commit after the release, for `fairlock.sqlalchemy`.
+
+`watch` registers a lock when its block begins. For each statement, a `Transaction` remembers the
+registered locks around it. At the commit, it warns about those that have been released since.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ _Place = tuple[str, int]  # A file and a line.
 @dataclass
 class _Block:
     place: _Place
+    # Whether a transaction that ran statements in the block has committed a write.
     has_committed: bool = False
 
 
@@ -27,7 +32,7 @@ _warned: set[_Place] = set()
 
 
 def watch(lock: BaseLock, decorated: object) -> None:
-    """Call this where a block begins, if `is_enabled`."""
+    """Register `lock` and the place of its block. Call it as the block begins, if `is_enabled`."""
     # Permits and shared locks protect no update.
     is_permit = lock._limit is not None
     if is_permit or lock._shared:
@@ -46,7 +51,7 @@ class Transaction:
     def __init__(self) -> None:
         self.is_fenced = False
         self._has_written = False
-        # A loop can take any number of locks, so only the first of each place is kept.
+        # A loop can take any number of locks, so only the first lock of each place is kept.
         self._locks: dict[_Place, BaseLock] = {}
 
     def record_statement(self, writes: bool) -> None:
@@ -59,7 +64,8 @@ class Transaction:
             if block is None:
                 continue
 
-            # After a commit, merely reading an expired attribute begins another transaction.
+            # After a commit, merely reading an expired attribute begins another transaction. To
+            # avoid a false warning, only writes count once the block has committed.
             if lock.held and (writes or not block.has_committed):
                 self._locks.setdefault(block.place, lock)
 
@@ -80,7 +86,7 @@ def _warn(lock: BaseLock, place: _Place) -> None:
         return
     _warned.add(place)
 
-    # A filter can turn a `RuntimeWarning` into an exception, which would fail the commit.
+    # Log instead of using `warnings`, whose filters could raise an exception and fail the commit.
     logging.getLogger("fairlock").warning(
         "lock %s (%s:%d) was released before SQLAlchemy committed, which can lose updates; "
         "commit inside the lock, or use fairlock.sqlalchemy.fenced",

@@ -1,4 +1,13 @@
-"""Runs the core's SQL for the `fenced` helpers, which provide the transactions."""
+"""Runs the core's SQL for the `fenced` helpers, which provide the transactions.
+
+The statements come from `FenceSql` in the Rust core, and run in this order:
+
+1. `claim` records the grant's tokens in the fence table. It runs once, and commits on its own.
+2. `check` starts each transaction. It raises if a later holder has claimed a key, and otherwise
+   locks the keys' rows. For some databases, `mark` then sets a savepoint for `verify`.
+3. `verify` follows the application's block. It raises if the block has ended the transaction.
+4. For MySQL, `reset` restores the connection's idle limit after the commit or rollback.
+"""
 
 import weakref
 from collections.abc import Callable, Iterator
@@ -11,8 +20,9 @@ from ._errors import Error, StaleToken
 
 Execute = Callable[[str], None]
 
-# The rows of each enclosing block. A block empties its set as it ends, because a task that has
-# inherited this variable may outlive the block.
+# The rows of the fence table that each enclosing block has locked. A nested block would wait for
+# them, so it is rejected. A block empties its set as it ends, because a task that has inherited
+# this variable may outlive the block.
 _enclosing: ContextVar[tuple[set[bytes], ...]] = ContextVar("fairlock.fenced", default=())
 
 
@@ -37,7 +47,9 @@ class Statements:
     def once(self, target: object, action: Callable[[], None]) -> None:
         """Call `action` unless it has succeeded for this grant and `target`."""
         done = self._lock._fenced
-        with suppress(TypeError):  # A long-lived lock must not keep connections alive.
+        # A long-lived lock must not keep connections alive, so remember a weak reference, which
+        # removes itself from `done`. A target that allows none, such as a string, is kept as it is.
+        with suppress(TypeError):
             target = weakref.ref(target, done.discard)
 
         if target not in done:
@@ -49,7 +61,10 @@ class Statements:
 
     @contextmanager
     def checked(self, execute: Execute) -> Iterator[None]:
-        """Enclose the application's block, inside a new transaction."""
+        """Run `check` before the application's block and `verify` after it.
+
+        The caller must have begun a new transaction.
+        """
         self.needs_reset = self._sql["reset"] is not None
         self._run(execute, self._sql["check"])
         if self._sql["mark"]:
@@ -65,13 +80,14 @@ class Statements:
         self._run(execute, self._sql["verify"])
 
     def reset(self, execute: Execute) -> None:
-        """Call this after the commit or rollback. Idempotent."""
+        """Restore MySQL's idle limit. Call this after the commit or rollback. Idempotent."""
         if self._sql["reset"] and self.needs_reset:
             self.needs_reset = False
             execute(self._sql["reset"])
 
     def ended_early(self) -> Error:
         """Return the error for a block that has committed or rolled back by itself."""
+        # The core recognizes a failed `verify` by this name. Pass it to get the same explanation.
         message = self._lock._handle.explain_fence_error(self._dialect, "fairlock_transaction")
         return Error(message)
 
@@ -90,7 +106,9 @@ class Statements:
 
 
 def _describe(error: BaseException) -> str:
-    while error.__cause__:  # An ORM's wrapper quotes the statement.
+    """Return the driver's SQLSTATE and message, in which the core looks for known phrases."""
+    # An ORM's wrapper quotes the statement, which contains those phrases too, so unwrap the error.
+    while error.__cause__:
         error = error.__cause__
     sqlstate = getattr(error, "sqlstate", None) or getattr(error, "pgcode", "")
     return " ".join(map(str, (sqlstate, *error.args)))
@@ -98,7 +116,11 @@ def _describe(error: BaseException) -> str:
 
 @contextmanager
 def disabled(driver: object, attribute: str) -> Iterator[None]:
-    """Turn off a driver's cache of prepared statements, because each grant has its own SQL."""
+    """Set an attribute of `driver` to `None` during the block, if the driver has it.
+
+    This turns off a cache of prepared statements, which is useless because each grant has its own
+    SQL.
+    """
     original = getattr(driver, attribute, None)
     if original is not None:
         setattr(driver, attribute, None)

@@ -81,7 +81,9 @@ async def _trace_async(
 
 
 def _fail(span: Span, handle: Lock | None, error: BaseException) -> None:
-    # An exception from `span.end` would leak the lock, because the traceback references it.
+    """End the span of an acquire that raises `error`."""
+    # There is a lock if the exception came after the grant, for example from `span.end`. The caller
+    # never receives that lock, but the traceback keeps it alive, so undo the grant.
     if handle is not None:
         handle.discard()
     span.end(error)

@@ -1,4 +1,8 @@
-"""Type aliases and query results. The field names match those in `src/records.rs`."""
+"""Type aliases and query results.
+
+`_convert` builds the results from the records of `src/records.rs`, mostly by passing their fields
+by name. `KeyState` has a different shape: its record nests the holder, whose fields are flat here.
+"""
 
 import os
 from collections.abc import Callable, Iterable
@@ -20,9 +24,10 @@ StrPath = str | os.PathLike[str]
 
 
 class _LossyText(str):
-    """Decoded bytes that are not valid UTF-8.
+    """Text that was decoded from invalid UTF-8, and that remembers the exact bytes.
 
-    The text carries the exact bytes, because `json` rejects a result that has a `bytes` field.
+    A result keeps the bytes here instead of in a field of its own, because `json` would reject a
+    `bytes` field.
     """
 
     exact: bytes

@@ -54,6 +54,8 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
     connection = db.connections[alias]
 
     statements = _sql.Statements(lock, connection.vendor)
+    # A transaction can be open because autocommit is off, or because of `atomic()`. The block in
+    # which `TestCase` wraps each test has `_from_testcase` set, and is allowed.
     is_manual = not connection.in_atomic_block and not connection.get_autocommit()
     is_atomic = any(not block._from_testcase for block in connection.atomic_blocks)
     if is_manual or is_atomic:
@@ -71,7 +73,8 @@ def fenced(using: str | _Connection, lock: "Lock | AsyncLock") -> Iterator[None]
     try:
         with transaction.atomic(alias, durable=True), statements.checked(execute):
             if statements.needs_reset:
-                connection.on_commit(reset)  # Precedes the block's callbacks.
+                # Register this first, so that the block's own callbacks see a reset connection.
+                connection.on_commit(reset)
             yield
             connection.validate_no_broken_transaction()
     finally:

@@ -101,7 +101,8 @@ class Cluster:
             return None
         if secret := self._settings.get("secret"):
             return secret
-        # `None` selects the login in the environment, which only a `users_file` needs.
+        # `None` selects the login in the environment, which only a `users_file` needs. Otherwise a
+        # placeholder keeps the client from reading that login.
         return None if self._settings.get("users_file") else "unused"
 
     def _wait(self, standbys: int, timeout: float) -> str:

@@ -18,7 +18,7 @@ const SPLIT_BRAIN_S = 900
 
 /** The number of characters above which a key is elided. */
 const MAX_KEY_LENGTH = 100
-/** The same for a client's name or a lock's value. */
+/** The number of characters above which a client's name or a lock's value is elided. */
 const MAX_TEXT_LENGTH = 60
 /** The number of characters that an elided text keeps at its end. */
 const ELIDED_TAIL_LENGTH = 20
@@ -156,6 +156,7 @@ function updateCell(target, cell, header) {
   if (barPercent !== undefined) target.style.setProperty('--bar-width', `${barPercent}%`)
   if (target.title !== tooltip) target.title = tooltip
 
+  // Replacing the content would clear the user's selection, so do it only if the content changed.
   const signature = JSON.stringify([cell.text, cell.small, cell.pill, cell.href])
   if (target.dataset.signature === signature) return
   target.dataset.signature = signature
@@ -295,7 +296,10 @@ function addSample(status) {
   if (samples.length > POINTS) samples.shift()
 }
 
-/** Returns false after a restart of the server, or after a gap that would fill the chart. */
+/**
+ * Returns whether `status` belongs in the same charts as the earlier samples. It does not after a
+ * restart of the server, or after a gap as long as a whole chart.
+ */
 function continuesSamples(status) {
   const previous = last(samples)
   if (previous === null || previous.version !== status.version) return false
@@ -326,10 +330,16 @@ function averageRate(counter) {
   return (counter(end) - counter(start)) / (end.uptime - start.uptime)
 }
 
-/** Only the first bucket, which starts at zero and ends at 2 µs, ends before this time. */
+/**
+ * Identifies a histogram's first bucket, which covers 0 to 2 µs. The value lies between that
+ * bucket's end and the next one's, so that the comparison tolerates rounding.
+ */
 const FIRST_BUCKET_LIMIT_S = 3e-6
 
-/** Estimates a quantile between two histogram snapshots by linear interpolation. */
+/**
+ * Estimates a quantile of the durations that were recorded between two snapshots of a histogram.
+ * Returns `null` if there were none. A bucket is `[end, count]`, with its upper bound in seconds.
+ */
 function quantile(before, after, fraction) {
   const counts = new Map(after.buckets)
   for (const [end, count] of before.buckets) counts.set(end, counts.get(end) - count)
@@ -338,6 +348,7 @@ function quantile(before, after, fraction) {
   const total = buckets.reduce((sum, [, count]) => sum + count, 0)
   if (total <= 0) return null
 
+  // Find the bucket that contains the quantile, and interpolate linearly within it.
   let rank = fraction * total
   for (const [end, count] of buckets) {
     if (rank <= count && count > 0) {
@@ -588,7 +599,7 @@ function showBanners(status) {
     unreachableBanner(status),
   ].filter((banner) => banner !== null)
 
-  // Screen readers announce every replacement, so unchanged banners must stay.
+  // Screen readers announce every replacement, so replace the banners only if they have changed.
   const container = byId('banners')
   const updated = container.cloneNode()
   updated.append(...banners)
@@ -711,7 +722,8 @@ function portOf(address) {
  * The current view. The URL's fragment selects it: #key=KEY, #key_hex=HEX, #prefix=PREFIX, or else
  * the overview.
  *
- * A response for an earlier view or page is discarded, so changing either replaces this object.
+ * Navigating or turning a page replaces this object instead of modifying it. A request remembers
+ * the object for which it was sent, and discards its response if `view` has changed since.
  */
 let view
 
@@ -773,6 +785,7 @@ function refreshView() {
   return Promise.all([refreshKey(view), refreshIncidents(view)])
 }
 
+/** Shows another page. `cursors` has the new value of `holdersAfter` or `incidentsBefore`. */
 function turnPage(cursors) {
   view = { ...view, ...cursors }
   refreshView().catch(showError)
@@ -788,7 +801,7 @@ function updatePager(button, { cursor, next, nextLabel, firstLabel }) {
 function submitSearch(event) {
   event.preventDefault()
 
-  // An unchanged fragment would cause no `hashchange` event.
+  // An unchanged fragment would cause no `hashchange` event, so repeat that search directly.
   const hash = `#prefix=${encodeURIComponent(byId('prefix').value)}`
   if (location.hash === hash) navigate()
   else location.hash = hash
@@ -801,7 +814,8 @@ const keyCollator = new Intl.Collator('en', { numeric: true })
  * can scan the whole table, so it is not repeated automatically.
  */
 async function searchLocks(after) {
-  // Turning a page of incidents replaces `view`, so the array identifies this search instead.
+  // The response must be discarded if the user has navigated meanwhile. `view` cannot show that,
+  // because turning a page of incidents also replaces it, so compare `searchResults` instead.
   const { prefix, searchResults } = view
   byId('more').hidden = true
 
@@ -927,6 +941,7 @@ let lastUpdated = null
 let pollTimer = null
 let isPolling = false
 
+/** Updates the page and schedules the next poll. Polling pauses while the page is hidden. */
 async function poll() {
   clearTimeout(pollTimer)
   if (isPolling || document.hidden) return
