@@ -141,19 +141,7 @@ impl ResendOnFailure {
         router: &mut Router,
         now: Timestamp,
     ) -> Delivery {
-        if exchange.accepted {
-            exchange.accepted = false;
-            match trigger {
-                // The node cannot have queued it, so it has only deferred it.
-                Trigger::Declined if !self.may_wait => {}
-                Trigger::Declined => self.outage = None,
-                _ => self.reset(),
-            }
-        }
-        if self.failovers != router.pool.nodes.failovers {
-            self.failovers = router.pool.nodes.failovers;
-            self.reset();
-        }
+        self.reset_if_progressed(&trigger, exchange, &router.pool);
 
         match (trigger, exchange.state) {
             (Trigger::Ready | Trigger::Superseded, _) => self.route(exchange, router, now),
@@ -179,6 +167,23 @@ impl ResendOnFailure {
         }
     }
 
+    fn reset_if_progressed(&mut self, trigger: &Trigger, exchange: &mut Exchange, pool: &Pool) {
+        if exchange.accepted {
+            exchange.accepted = false;
+            match trigger {
+                // The node cannot have queued it, so it has only deferred it.
+                Trigger::Declined if !self.may_wait => {}
+                Trigger::Declined => self.outage = None,
+                _ => self.reset(),
+            }
+        }
+
+        if self.failovers != pool.nodes.failovers {
+            self.failovers = pool.nodes.failovers;
+            self.reset();
+        }
+    }
+
     /// Decides from the first failed dial of a waiting call when its `retry_for` starts.
     fn record_failed_dial(&mut self, now: Timestamp) {
         if self.may_wait
@@ -200,7 +205,7 @@ impl ResendOnFailure {
         now: Timestamp,
     ) -> Delivery {
         exchange.redirects = 0;
-        let outage = self.outage(now);
+        let outage = self.ensure_outage(now);
         outage.failed_attempts = outage.failed_attempts.saturating_add(1);
 
         let connections = router.pool.connection_count();
@@ -243,7 +248,7 @@ impl ResendOnFailure {
     }
 
     /// Returns the current outage, which starts at `now` if there is none.
-    fn outage(&mut self, now: Timestamp) -> &mut Outage {
+    fn ensure_outage(&mut self, now: Timestamp) -> &mut Outage {
         self.outage.get_or_insert(Outage {
             since: now,
             detected_at: None,
@@ -296,7 +301,7 @@ impl ResendOnFailure {
             return Delivery::Wait;
         }
 
-        let stalled_at = match pool[sent.connection.slot].blocking_since() {
+        let count_from = match pool[sent.connection.slot].blocking_since() {
             // An early ping makes a connection stall sooner, which must not shorten a call's time.
             Some(at) if at > sent.sent_at => {
                 at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY)
@@ -305,7 +310,7 @@ impl ResendOnFailure {
             None => now,
         };
 
-        let limit = stalled_at + self.stall_limit();
+        let limit = count_from + self.stall_limit();
         if now >= limit {
             return Delivery::Fail(errors::connection_failed(pool, sent.sent_at));
         }
@@ -317,7 +322,7 @@ impl ResendOnFailure {
     /// Waits for a connection, or fails the call once every seed has failed and `retry_for` has
     /// passed. Failed dials count as its attempts.
     fn await_connection(&mut self, pool: &mut Pool, now: Timestamp) -> Delivery {
-        let since = self.outage(now).since;
+        let since = self.ensure_outage(now).since;
         if pool.all_failed_since(since) {
             if pool.seeds().iter().all(Connection::is_rejected)
                 && let Some(error) = errors::rejected_by_all(pool)
@@ -346,7 +351,7 @@ impl ResendOnFailure {
             return Some(errors::rejected_by_all(pool).unwrap_or(error));
         }
 
-        let outage = self.outage(now);
+        let outage = self.ensure_outage(now);
         if !outage.logged {
             outage.logged = true;
             let message = format!("{error}; still retrying");

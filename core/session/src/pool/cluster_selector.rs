@@ -85,7 +85,7 @@ pub(crate) struct Selector {
     /// Whether the client has received a grant.
     has_granted: bool,
     /// Set while the first choice waits, to the end of the wait.
-    waiting: Option<Timestamp>,
+    wait_until: Option<Timestamp>,
 }
 
 impl Selector {
@@ -95,7 +95,7 @@ impl Selector {
 
     /// Returns when to call [`update`](Self::update), even if no server has changed.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        self.waiting
+        self.wait_until
     }
 
     pub(crate) fn record_grant(&mut self) {
@@ -104,14 +104,14 @@ impl Selector {
 
     /// Revises the choice. Must follow every change to `servers`.
     pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
-        self.waiting = None;
+        self.wait_until = None;
 
-        let addresses = count_addresses(servers, |server| server.is_seed);
+        let seed_count = count_addresses(servers, |server| server.is_seed);
         match &self.current {
             // A cluster that is too small for the configured addresses may be one of several
             // independent servers that has started first. Only a grant commits the client to it.
-            Some(current) if self.has_granted || current.peers.len() >= addresses => {
-                if let Some(next) = revise(current, self.address.as_ref(), servers, addresses) {
+            Some(current) if self.has_granted || current.peers.len() >= seed_count => {
+                if let Some(next) = revise(current, self.address.as_ref(), servers, seed_count) {
                     self.current = Some(next.clone());
                 }
             }
@@ -138,13 +138,13 @@ impl Selector {
             return;
         };
 
-        let rivals = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
-        let runner_up = rivals.map(|rival| reports_of(rival, &reporters)).max();
+        let others = clusters(&reporters).filter(|other| !other.is_or_will_merge_with(favourite));
+        let runner_up = others.map(|other| reports_of(other, &reporters)).max();
         let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
 
         // Later dials do not count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
-        let pending = count_addresses(&reporters, |server| {
+        let pending_votes = count_addresses(&reporters, |server| {
             let has_answered = |other: &ServerReport| {
                 other.address == server.address && answered_at(other).is_some()
             };
@@ -154,10 +154,11 @@ impl Selector {
 
         let deadline = first_answer + BRIEF_WAIT;
         // The first request must not go to the newer of two active nodes (Clients 16).
-        let needs_all = favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
-        let may_change = pending > 0 && (pending >= lead || needs_all);
+        let may_be_split =
+            favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
+        let may_change = pending_votes > 0 && (pending_votes >= lead || may_be_split);
         if may_change && now < deadline {
-            self.waiting = Some(deadline);
+            self.wait_until = Some(deadline);
         } else {
             self.current = (lead > 0).then(|| favourite.clone());
         }
@@ -184,7 +185,7 @@ impl Selector {
 
         match &self.current {
             Some(current) if includes(current) => ClusterVerdict::Use,
-            _ if self.waiting.is_some() => ClusterVerdict::Wait,
+            _ if self.wait_until.is_some() => ClusterVerdict::Wait,
             Some(_) => ClusterVerdict::Foreign,
             None => ClusterVerdict::Tie,
         }
@@ -198,11 +199,11 @@ fn revise<'a>(
     current: &ClusterReport,
     address: Option<&Address>,
     servers: &[ServerReport<'a>],
-    addresses: usize,
+    seed_count: usize,
 ) -> Option<&'a ClusterReport> {
     let seeds: Vec<_> = servers.iter().filter(|s| s.is_seed).copied().collect();
     let majority =
-        most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > addresses);
+        most_reported(&seeds).filter(|favourite| reports_of(favourite, &seeds) * 2 > seed_count);
 
     let reports = servers
         .iter()
@@ -221,10 +222,10 @@ fn revise<'a>(
 
     // A client that started while only a stray server was up must join the other clients. One
     // that finds its cluster only at discovered addresses knows better than its configuration.
-    let own = reports_of(current, &seeds);
+    let current_votes = reports_of(current, &seeds);
     if let Some(other) = majority
-        && own > 0
-        && reports_of(other, &seeds) > own
+        && current_votes > 0
+        && reports_of(other, &seeds) > current_votes
         && !other.is_or_will_merge_with(current)
     {
         return Some(other);
@@ -256,7 +257,7 @@ fn reports_of(cluster: &ClusterReport, reporters: &[ServerReport<'_>]) -> usize 
     count_addresses(reporters, |reporter| {
         reporter
             .cluster
-            .is_some_and(|own| own.is_or_will_merge_with(cluster))
+            .is_some_and(|reported| reported.is_or_will_merge_with(cluster))
     })
 }
 

@@ -87,11 +87,11 @@ impl Pool {
         // An announced node may have come up just after the last attempt, so shorten the backoff.
         if reachability == Reachability::Unreachable
             && self.nodes.announced().is_some()
-            && let Some(own) = self.connections.iter_mut().find(|c| c.leads_to(node))
-            && let Some(failed_at) = own.failed_at()
+            && let Some(target) = self.connections.iter_mut().find(|c| c.leads_to(node))
+            && let Some(failed_at) = target.failed_at()
         {
             let until = failed_at + MIN_RECONNECT_DELAY;
-            own.state = ConnectionState::Backoff { until };
+            target.state = ConnectionState::Backoff { until };
         }
 
         reachability

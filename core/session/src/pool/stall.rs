@@ -30,9 +30,9 @@ impl Pool {
                 self[slot].send_ping(tags.allocate(), now);
             }
 
-            let is_attempt = |c: &Connection| !c.is_seed || c.is_connecting();
+            let is_spare_or_dial = |c: &Connection| !c.is_seed || c.is_connecting();
             if self.needs_spare(&self[slot])
-                && !self[slot].siblings(&self.connections).any(is_attempt)
+                && !self[slot].siblings(&self.connections).any(is_spare_or_dial)
                 && let Some(spare) = self.add_discovered(&self[slot].address.clone())
             {
                 self.connect(spare, now);
