@@ -97,14 +97,15 @@ pub struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// Applies the environment and the defaults, and validates the result. If the driver has no
-    /// TLS, a request for it is an error rather than a fallback to plain TCP.
+    /// Applies the environment and the defaults, and validates the result. Unless the driver
+    /// `supports_tls`, asking for TLS is an error rather than a fallback to plain TCP.
     pub fn resolve(mut self, env: Env<'_>, supports_tls: bool) -> Result<ClientConfig, Error> {
         let servers = match self.servers {
             Some(servers) => servers,
             None => vec![default_servers(env)?],
         };
         let servers = parse_servers(&servers)?;
+        // The URL's credentials apply only if neither secret option is set.
         if self.secret_file.is_none() {
             self.secret = self.secret.or(servers.secret);
         }
@@ -147,7 +148,7 @@ impl ClientOptions {
 fn default_servers(env: Env<'_>) -> Result<String, Error> {
     match env.string("FAIRLOCK_SERVERS")? {
         Some(servers) => Ok(servers),
-        // Falling back to localhost would hide this typo.
+        // Report this likely typo, which falling back to localhost would hide.
         None if env.get("FAIRLOCK_SERVER").is_some() => Err(Error::invalid_argument(
             "unknown environment variable FAIRLOCK_SERVER; did you mean FAIRLOCK_SERVERS?",
         )),
@@ -164,6 +165,8 @@ fn resolve_tls(
     env: Env<'_>,
 ) -> Result<Option<TlsOptions>, Error> {
     if url_tls == Some(true) {
+        // `fairlocks://` enables TLS, unless the option disables it or the driver lacks it. TLS
+        // then stays disabled, which is reported below as a conflict with the scheme.
         options.enabled.get_or_insert(supports_tls);
     }
     let Some(tls) = options.resolve(env)? else {
@@ -214,6 +217,7 @@ fn resolve_secret(
 
     if secret.is_none() && file.is_none() {
         let text = env.string("FAIRLOCK_SECRET")?;
+        // The variable may list several secrets, like a file. A client sends the first.
         secret = text.map(|text| secret_lines(&text).next().unwrap_or_default().into());
         file = env.path("FAIRLOCK_SECRET_FILE");
     }
@@ -249,6 +253,7 @@ impl TlsOptions {
         };
 
         self.ca_file = self.ca_file.or_else(|| env.path("FAIRLOCK_CA_FILE"));
+        // A certificate and its key belong together, so take both or neither from the environment.
         if self.cert_file.is_none() && self.key_file.is_none() {
             self.cert_file = env.path("FAIRLOCK_CERT_FILE");
             self.key_file = env.path("FAIRLOCK_KEY_FILE");

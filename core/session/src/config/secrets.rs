@@ -6,7 +6,7 @@ use fairlock_protocol::limits::SECRET_BYTES;
 /// handshake is checked against each of them.
 pub const MAX_SECRETS: usize = 4;
 
-/// A shorter line of a file must be set apart by blank lines.
+/// A line that is shorter than this must be set apart by blank lines. See [`has_fragment`].
 const SHORT_LINE_BYTES: usize = 16;
 
 /// Returns the secrets in the text of a file or a variable: the lines that are not blank.
@@ -40,8 +40,9 @@ pub fn parse_secrets(text: &str) -> Result<Vec<String>, String> {
     Ok(lines.into_iter().map(str::to_owned).collect())
 }
 
-/// Returns whether a short line touches another line. It may be the end of a wrapped value, such as
-/// `Qw==`, or syntax, such as `---` or `{`, and would become a secret that anyone can guess.
+/// Returns whether a short line is next to another line that is not blank. The short line may be
+/// the end of a wrapped value, such as `Qw==`, or syntax, such as `---` or `{`. Accepting it would
+/// create a secret that anyone can guess.
 fn has_fragment(text: &str) -> bool {
     let lengths = text.lines().map(|line| line.trim().len());
     let mut pairs = lengths.clone().zip(lengths.skip(1));

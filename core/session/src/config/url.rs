@@ -49,7 +49,7 @@ pub fn parse_servers(entries: &[String]) -> Result<ServerList, Error> {
     let (credentials, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
     // As in Redis URLs, `:secret` is a secret without a user.
     let secret = credentials.strip_prefix(':').unwrap_or(credentials);
-    // The address parser's error could quote part of a password.
+    // Replace the address parser's error, which could quote part of a password.
     let addresses = Address::parse_list(&[hosts.to_owned()])
         .map_err(|_| invalid("expected fairlock://[user:password@]host[:port][,host[:port]]"))?;
 

@@ -88,13 +88,15 @@ pub(crate) fn rejected_by_all(pool: &Pool) -> Option<Error> {
     Some(error.with_server_failure(Some(failure.to_string())))
 }
 
-/// Lists each address with its last failure since `since`, or else with its state.
+/// Builds a `ConnectionFailed` error. Its message lists each address with its last failure since
+/// `since`, or else with its state, and may end with a hint at the likely cause.
 pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
     let failure_of = |connection: &'a Connection| last_error(pool, connection, since);
     let detail = |connection: &'a Connection| match failure_of(connection) {
         Some(failure) => Some(failure.to_string()),
         None if connection.is_connecting() => Some("still connecting".to_owned()),
-        // An open socket does not show that its host is still reachable.
+        // An open socket does not show that its host is still reachable, so blame the role only if
+        // the connection is not stalled.
         None if connection.is_responsive() && !pool.is_own(connection.id.slot) => {
             Some("not the active node".to_owned())
         }
@@ -110,7 +112,8 @@ pub(crate) fn connection_failed<'a>(pool: &'a Pool, since: Timestamp) -> Error {
     if pool.iter().any(is_wrong_cluster) {
         message += " (check the addresses with `fairlock status`)";
     } else if !pool.is_any_up() && !pool.iter().filter_map(cause).any(ConnectionError::is_tls) {
-        // A connection or a TLS error would show that a server is listening.
+        // An established connection or a TLS error would show that a server is listening. With
+        // neither, the server may be down or the address wrong.
         message += " (check that the server is running and the address is correct";
         let remote = pool.seeds().iter().filter(|c| !c.address.is_loopback());
         let mut failures = remote.filter_map(cause);
@@ -150,8 +153,9 @@ pub(crate) fn release_unconfirmed(
     with_last_cause(error, pool, |c| transport_error(c.failure()))
 }
 
-/// Returns the error to report for a connection. If the connection works, this prefers a rejection
-/// by another node behind its address, which may be the active one.
+/// Returns the error to report for a connection. Unless the connection itself has failed, this
+/// prefers a rejection by another node behind the same load balancer, because that node may be the
+/// active one.
 fn last_error<'a>(
     pool: &'a Pool,
     connection: &'a Connection,
@@ -187,7 +191,7 @@ fn transport_error(failure: Option<&AttemptError>) -> Option<&ConnectionError> {
     }
 }
 
-/// Sets the most recent transport error as the source of `error`.
+/// Sets the source of `error` to the `cause` of the connection that has failed most recently.
 fn with_last_cause<'a>(
     error: Error,
     pool: &'a Pool,

@@ -1,7 +1,9 @@
 //! The delivery of one request to the active node.
 //!
 //! Every operation has an [`exchange`], which asks the [`router`] for a connection and tracks the
-//! replies. One of two policies decides when the request is sent again:
+//! replies. Timeouts, redirects and changes of connections become a [`Trigger`](exchange::Trigger).
+//! The operation passes the trigger to its policy, which answers with a
+//! [`Delivery`](exchange::Delivery): send the request, wait, or fail. There are two policies:
 //!
 //! | Policy | Resends | Requests |
 //! |---|---|---|

@@ -5,15 +5,21 @@
 //! (Clients 5). An attempt fails if its connection breaks, if the node replies `unavailable`, or if
 //! its redirects loop or lead to an unreachable node. Without a connection, the failed dials count.
 //!
-//! Both counts restart after a failover, and when the active node answers a ping that follows a
-//! retry. The backoff continues if that node then declines the request, because it also answers
-//! pings while it defers requests. For a call that may not wait, both counts then continue too.
+//! The number of failed attempts and the time since the first failure make up the call's
+//! [`Outage`]. The outage and the backoff both end after a failover, and when the active node has
+//! [accepted](Pool::has_accepted) a retry. A queued request gets no reply, so each retry is
+//! followed by a ping, whose pong shows the acceptance.
+//!
+//! A node also answers pings while it only defers requests. So if it declines an accepted request
+//! after all, the backoff continues. For a call that may not wait, the outage continues too.
 //!
 //! A call that may wait is more patient in two ways:
 //!
 //! - A stalled connection may only be slow, and the call has a place in a queue to lose. It stays
-//!   until the connection answers, fails or is overtaken. Other calls stay for `retry_for`.
-//! - The time that a silent dial takes to fail does not count towards `retry_for`.
+//!   until the connection answers or fails, or another connection proves faster. A call that may
+//!   not wait fails once the stall has lasted for `retry_for`.
+//! - A *silent* dial, which gets no answer for [`SILENT_DIAL`], is slow to fail. That time does not
+//!   count towards `retry_for`.
 
 use crate::delivery::errors;
 use crate::delivery::exchange::{Delivery, Exchange, RouteState, Trigger};
@@ -48,8 +54,8 @@ impl RetryConfig {
 #[derive(Clone, Copy)]
 struct Outage {
     since: Timestamp,
-    /// For a waiting call that had no connection to start with, when its first dial timed out, or
-    /// `since` if that dial failed promptly.
+    /// When `retry_for` starts, for a call that may wait and had no connection to start with. This
+    /// is the time at which its first dial failed if that dial was silent, and otherwise `since`.
     detected_at: Option<Timestamp>,
     failed_attempts: u32,
     /// Whether a call that retries forever has logged this outage.
@@ -59,13 +65,15 @@ struct Outage {
 /// The retry state of one call.
 pub(crate) struct ResendOnFailure {
     config: RetryConfig,
+    /// Whether the server may queue the request instead of answering at once.
     may_wait: bool,
     /// The end of the call's wait, which also ends `retry_for`.
     wait_deadline: Option<Timestamp>,
     /// For a call that may not wait, when to check whether its connection has stalled for too long.
     stall_check_at: Option<Timestamp>,
     outage: Option<Outage>,
-    /// The failed attempts that determine the backoff. Unlike the outage, they can outlast a pong.
+    /// The failed attempts that determine the backoff. Unlike [`Outage::failed_attempts`], this
+    /// count continues if the active node accepts a request and then declines it.
     failures: u32,
     /// The pool's failover count when it was last checked.
     failovers: u64,
@@ -102,7 +110,8 @@ impl ResendOnFailure {
         self.wait_deadline.map_or(end, |deadline| end.min(deadline))
     }
 
-    /// Returns when the policy needs a [`Trigger::Timeout`].
+    /// Returns when the policy needs a [`Trigger::Timeout`]: to check for a stall, to end a
+    /// backoff, or to redial while the call has no connection.
     pub(crate) fn deadline(&self, exchange: &Exchange, now: Timestamp) -> Option<Timestamp> {
         if exchange.current().is_some() {
             return self.stall_check_at;
@@ -111,8 +120,9 @@ impl ResendOnFailure {
             return exchange.backoff_deadline();
         }
 
-        // Reconnect less often as the outage continues, but more often again towards its deadline,
-        // so that the call does not fail on the basis of an old attempt.
+        // Redial after a quarter of the outage so far, and thus less often as it continues. Towards
+        // the end of `retry_for`, wait at most half the remaining time, so that the call does not
+        // fail on the basis of an old dial.
         let since = self.outage?.since;
         let mut delay = (now - since) / 4;
         let until_end = self.ends_at(now) - now;
@@ -157,7 +167,9 @@ impl ResendOnFailure {
                 self.await_connection(&mut router.pool, now)
             }
             (Trigger::Timeout | Trigger::ConnectFailed, _) => Delivery::Wait,
-            // Detecting a dead connection takes seconds, in which the server may have recovered.
+            // Detecting a dead connection takes seconds, in which the server may have recovered. So
+            // date the failure to the transmission, which gives the call another attempt if
+            // `retry_for` has ended only since.
             (Trigger::Disconnected { sent_at }, _) => {
                 self.fail_attempt(sent_at, exchange, router, now)
             }
@@ -167,12 +179,17 @@ impl ResendOnFailure {
         }
     }
 
+    /// Ends the outage if the active node has accepted the request or a failover has occurred since
+    /// the last trigger. Clears [`Exchange::accepted`].
     fn reset_if_progressed(&mut self, trigger: &Trigger, exchange: &mut Exchange, pool: &Pool) {
         if exchange.accepted {
             exchange.accepted = false;
             match trigger {
-                // The node cannot have queued it, so it has only deferred it.
+                // A request that may not wait is never queued. The node has only deferred it before
+                // declining it, which is no progress.
                 Trigger::Declined if !self.may_wait => {}
+                // The request may have been queued, which ends the outage. It may also have been
+                // deferred, so keep the backoff.
                 Trigger::Declined => self.outage = None,
                 _ => self.reset(),
             }
@@ -196,7 +213,9 @@ impl ResendOnFailure {
         }
     }
 
-    /// Counts an attempt which shows that no node was active at `observed_at`, and starts the next.
+    /// Counts a failed attempt, which shows that no node was active at `observed_at`. Then fails
+    /// the call if its attempts and `retry_for` are used up, or else retries at once or after a
+    /// backoff.
     pub(crate) fn fail_attempt(
         &mut self,
         observed_at: Timestamp,
@@ -235,7 +254,8 @@ impl ResendOnFailure {
         errors::connection_failed(pool, self.outage.map_or(now, |outage| outage.since))
     }
 
-    /// Names the option that ended a call, for a caller who expected it to wait longer.
+    /// Adds a remark about `retry_for` to a `ConnectionFailed` error, for a caller who expected the
+    /// call to wait longer. Returns other errors unchanged.
     pub(crate) fn explain(&self, error: Error) -> Error {
         if *error.kind() != ErrorKind::ConnectionFailed {
             return error;
@@ -257,6 +277,8 @@ impl ResendOnFailure {
         })
     }
 
+    /// Chooses a connection for the next attempt, or puts the exchange into the state of waiting
+    /// for a connection.
     fn route(&mut self, exchange: &mut Exchange, router: &mut Router, now: Timestamp) -> Delivery {
         match exchange.route(router) {
             Route::Ready(slot) => {
@@ -270,7 +292,8 @@ impl ResendOnFailure {
 
                 self.stall_check_at = (!self.may_wait).then(|| now + self.stall_limit());
                 if self.outage.is_some() {
-                    // A queued request gets no reply, so only a pong can end the outage.
+                    // A queued request gets no reply. Follow it with a ping, whose pong shows that
+                    // the node has accepted the request and that the outage is over.
                     router.pool[slot].stream.liveness.request_ping();
                 }
                 Delivery::Send(slot)
@@ -287,12 +310,14 @@ impl ResendOnFailure {
     }
 
     /// Returns how long a call that may not wait stays on a stalled connection. Meanwhile the pool
-    /// makes the attempts on the other connections, which need time to answer their pings.
+    /// pings the other connections to find a faster one. They need time to answer, so the limit is
+    /// at least [`STALL_DELAY`].
     fn stall_limit(&self) -> Micros {
         self.config.retry_for.max(STALL_DELAY)
     }
 
-    /// Fails a call that may not wait once its connection has been stalled for too long.
+    /// Fails a call that may not wait once its connection has been stalled for too long. Otherwise
+    /// schedules the next check.
     fn check_stall(&mut self, exchange: &Exchange, pool: &Pool, now: Timestamp) -> Delivery {
         let Some(sent) = exchange.current() else {
             return Delivery::Wait;
@@ -302,11 +327,15 @@ impl ResendOnFailure {
         }
 
         let count_from = match pool[sent.connection.slot].blocking_since() {
-            // An early ping makes a connection stall sooner, which must not shorten a call's time.
+            // A ping for another purpose can make the connection stall early, which must not
+            // shorten the call's time. Count from no sooner than this request alone would have
+            // stalled it.
             Some(at) if at > sent.sent_at => {
                 at.max(sent.sent_at + BUSY_PING_INTERVAL + STALL_DELAY)
             }
+            // The connection was already stalled when the request was sent.
             Some(_) => sent.sent_at,
+            // The connection is not stalled, so check again after a whole limit.
             None => now,
         };
 
@@ -319,8 +348,9 @@ impl ResendOnFailure {
         Delivery::Wait
     }
 
-    /// Waits for a connection, or fails the call once every seed has failed and `retry_for` has
-    /// passed. Failed dials count as its attempts.
+    /// Redials and waits for a connection. Failed dials count as the call's attempts, so it fails
+    /// once every seed has failed and `retry_for` has passed, or at once if every seed rejects the
+    /// client.
     fn await_connection(&mut self, pool: &mut Pool, now: Timestamp) -> Delivery {
         let since = self.ensure_outage(now).since;
         if pool.all_failed_since(since) {
@@ -336,7 +366,7 @@ impl ResendOnFailure {
             }
         }
 
-        // The pool's regular reconnect interval could outlast the call.
+        // The pool's regular reconnect interval could outlast the call, so redial now.
         pool.reconnect_early(MIN_RECONNECT_DELAY, now);
         if now >= since + SILENT_DIAL {
             pool.replace_silent_dial(now);
@@ -344,7 +374,8 @@ impl ResendOnFailure {
         Delivery::Wait
     }
 
-    /// Returns the error to fail with. A call that retries forever logs it instead, once.
+    /// Returns the error to fail with. For a call that retries forever, logs the error once per
+    /// outage and returns `None`.
     fn give_up(&mut self, pool: &mut Pool, now: Timestamp) -> Option<Error> {
         let error = self.connection_failed(pool, now);
         if !self.config.forever {

@@ -21,9 +21,10 @@ pub(crate) enum Route {
 /// The pool, with the tags and connections of the unanswered requests.
 pub(crate) struct Router {
     pub(crate) pool: Pool,
-    /// The connection of each unanswered request, by key and then in call order. Later requests
-    /// for the key use the same connection, so that they cannot overtake it. Keys whose hashes
-    /// collide share a connection in the same way.
+    /// The connection of each unanswered request, by key and then in call order. Such an entry
+    /// *pins* the key: later requests for it use the same connection, so that they cannot overtake
+    /// the earlier request (Clients 14). Keys whose hashes collide share a connection in the same
+    /// way.
     pins: BTreeMap<(KeyHash, OperationId), PoolSlot>,
     /// The operation that each tag number belongs to.
     owners: FxHashMap<u64, OperationId>,
@@ -47,7 +48,9 @@ impl Router {
     ) -> Route {
         let pinned = key.and_then(|key| self.pinned_slot(key, id));
 
-        // A new request follows even to a standby, which redirects requests in order.
+        // A first transmission follows the pin even if a better connection exists. A standby
+        // redirects requests in order, so the call order survives. For a retry, or if the pinned
+        // node is suspect, the pin is only a preference that `choose` weighs.
         let is_usable =
             |slot: &PoolSlot| self.pool[*slot].is_up() && self.pool.rank(*slot) < Rank::Suspect;
         let followed = pinned.filter(|slot| previous.is_none() && is_usable(slot));
@@ -59,9 +62,13 @@ impl Router {
         }
     }
 
-    /// Returns the connection of the preceding request for `key` or, if there is none, of a later
-    /// one at the active node. An acquire that restarts thus follows the release of its own grant.
+    /// Returns the connection of the request for `key` that precedes the operation `id`.
+    ///
+    /// If there are only later requests, returns the connection of the last, provided that it leads
+    /// to the own node. An acquire that restarts is older than the release of its own grant, but
+    /// must not overtake that release.
     fn pinned_slot(&self, key: KeyHash, id: OperationId) -> Option<PoolSlot> {
+        // Look up the key's last request first. Usually there is none, or it precedes `id`.
         let (last, slot) = self.pin_before(key, OperationId(u64::MAX))?;
         if last < id {
             return Some(slot);

@@ -50,8 +50,9 @@ impl ConnectionError {
         }
     }
 
-    /// The server is reachable, but TLS failed. As in rustls, `source` has the kind `InvalidData`
-    /// unless the handshake was only interrupted.
+    /// The server is reachable, but TLS failed. As in rustls, `source` must have the kind
+    /// `InvalidData` unless the handshake was only interrupted. [`Self::is_tls_mismatch`] relies on
+    /// that.
     pub fn tls(message: impl Into<String>, source: io::Error) -> Self {
         Self {
             layer: Layer::Tls,
@@ -80,8 +81,10 @@ impl ConnectionError {
         self.layer == Layer::Dns
     }
 
-    /// Returns whether any IP address of the server refused the connection. This is only for hints,
-    /// because it also reads the message: Go passes no kind, and `merge` keeps only one.
+    /// Returns whether any IP address of the server refused the connection.
+    ///
+    /// The error kind does not suffice, because the Go driver passes none, and [`Self::merge`]
+    /// keeps only one. So this also searches the message, which makes it fit only for hints.
     pub(crate) fn mentions_refusal(&self) -> bool {
         self.layer == Layer::Tcp
             && (self.source.kind() == io::ErrorKind::ConnectionRefused
@@ -99,11 +102,13 @@ impl ConnectionError {
         self
     }
 
-    /// Combines the failures of two IP addresses of one server.
+    /// Combines the failures of two IP addresses of one server. The result has both messages, but
+    /// the layer and the source of only one failure.
     pub fn merge(self, other: Self) -> Self {
         let message = format!("{self}, {other}");
 
-        // After a timeout the server may be running, even if another address refuses.
+        // Prefer a TLS error, which shows that the server is running. Next prefer a timeout, after
+        // which the server may be running even if another address refuses.
         let timed_out = self.source.kind() == io::ErrorKind::TimedOut && !other.is_tls();
         let primary = if self.is_tls() || timed_out {
             self

@@ -35,10 +35,11 @@ pub trait ErrorExt: Sized {
     /// Sets the source.
     fn with_source(self, source: impl std::error::Error + Send + Sync + 'static) -> Self;
 
-    /// Returns the `outcome` in the record and the span of an acquire that ended with this error.
+    /// Returns the `outcome` field for the log record and the tracing span of an acquire that ended
+    /// with this error.
     fn acquire_outcome(&self) -> &'static str;
 
-    /// If the client could use no server, returns the first one's failure, without its address.
+    /// If the client could use no server, returns the first server's failure, without its address.
     fn server_failure(&self) -> Option<&str>;
 
     /// Returns the duration that is out of range, if that is the error.
@@ -52,7 +53,8 @@ impl ErrorExt for Error {
     fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self(Box::new(ErrorDetails {
             kind,
-            // A message may quote a server, and applications print it.
+            // A message may quote a server, and applications print it, so escape control
+            // characters.
             message: escape_line(&message.into()),
             key: None,
             wire_code: None,

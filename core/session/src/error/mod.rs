@@ -150,9 +150,11 @@ struct ErrorDetails {
     kind: ErrorKind,
     message: String,
     key: Option<Vec<u8>>,
+    /// The code as the server sent it, which `kind` cannot represent if it is unknown.
     wire_code: Option<String>,
     holder: Option<HeldLock>,
     position: Option<u64>,
+    /// See [`ErrorExt::server_failure`].
     server_failure: Option<String>,
     invalid_duration: Option<InvalidDuration>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
@@ -234,6 +236,8 @@ impl Error {
         self
     }
 
+    /// Sets the [`holder`](Self::holder) and the [`position`](Self::position) of a wait that timed
+    /// out.
     pub(crate) fn with_wait(mut self, holder: Option<HeldLock>, position: Option<u64>) -> Self {
         self.0.holder = holder;
         self.0.position = position;
@@ -252,7 +256,7 @@ impl Error {
             .chain(holder.as_mut().map(|holder| &mut holder.key_bytes))
     }
 
-    /// Converts an `E` reply.
+    /// Converts a server's error reply (`E`) with the given `code`.
     pub(crate) fn from_wire(code: &str, message: impl Into<String>) -> Self {
         let mut error = Self::new(ErrorKind::from_wire_code(code), message);
         error.0.wire_code = Some(escape_line(code));
@@ -264,6 +268,8 @@ impl Error {
         Self::invalid_argument(format!("key must be 1 to {max} bytes long, got {len}"))
     }
 
+    /// Creates an [`ErrorKind::InvalidArgument`] that reads "`option` must be `expected`, got
+    /// `value`".
     pub(crate) fn invalid_duration(
         option: &'static str,
         value: Duration,

@@ -4,6 +4,14 @@
 //! [`Selector`] compares what each connection reports, and the pool carries out its verdicts. A
 //! wrong refusal is an outage, so servers that are down or have no ID never count against a
 //! cluster.
+//!
+//! Each configured address has one *vote*, for the cluster that its server reports. The selector
+//! works in two phases:
+//!
+//! 1. [`Selector::choose`] takes the cluster with the most votes, after a brief wait for the dials
+//!    that could change the result.
+//! 2. Once the choice is final, [`revise`] keeps it, unless a majority outvotes it, or no server
+//!    reports it any more and another cluster has replaced it.
 
 use crate::Address;
 use crate::durations::BRIEF_WAIT;
@@ -27,16 +35,18 @@ impl ClusterReport {
         self.id == other.id && self.peers_hash.is_some() == other.peers_hash.is_some()
     }
 
-    /// Like [`Self::is`], but also true for priority nodes with the same `peers`. If those start in
-    /// a partition, they choose different IDs, and must stay available until they merge.
+    /// Like [`Self::is`], but also true for priority nodes with the same `peers`. Such nodes choose
+    /// different IDs if they start in a partition, and clients must be able to use them until they
+    /// merge.
     fn is_or_will_merge_with(&self, other: &ClusterReport) -> bool {
         self.is(other) || (self.peers_hash.is_some() && self.peers_hash == other.peers_hash)
     }
 
     /// Returns whether this is `old` after it lost its state, or gained or lost its `peers`.
     ///
-    /// A single node lists the local address of its socket, which servers in different containers
-    /// can share, so it must also be at the `same_address` as seen from the client.
+    /// Equal `peers` do not identify a single node, because it lists the local address of its
+    /// socket, which servers in different containers can share. So for a single node,
+    /// `same_address` must also be true: the client has reached both reports through one address.
     fn succeeds(&self, old: &ClusterReport, same_address: bool) -> bool {
         let same_peers = self.peers == old.peers && (self.peers.len() > 1 || same_address);
         self.id == old.id || same_peers || self.is_or_will_merge_with(old)
@@ -84,7 +94,7 @@ pub(crate) struct Selector {
     address: Option<Address>,
     /// Whether the client has received a grant.
     has_granted: bool,
-    /// Set while the first choice waits, to the end of the wait.
+    /// When the wait for more votes ends. `None` unless [`Self::choose`] is waiting.
     wait_until: Option<Timestamp>,
 }
 
@@ -98,18 +108,20 @@ impl Selector {
         self.wait_until
     }
 
+    /// Records that the client has received a grant, which makes the choice final.
     pub(crate) fn record_grant(&mut self) {
         self.has_granted = true;
     }
 
-    /// Revises the choice. Must follow every change to `servers`.
+    /// Makes or revises the choice. The caller must call this after every change to `servers`.
     pub(crate) fn update(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
         self.wait_until = None;
 
         let seed_count = count_addresses(servers, |server| server.is_seed);
         match &self.current {
-            // A cluster that is too small for the configured addresses may be one of several
-            // independent servers that has started first. Only a grant commits the client to it.
+            // The choice is final after a grant, or if the cluster has a node for each configured
+            // address. A smaller cluster may be just the first of several independent servers to
+            // start, so until a grant the vote is repeated.
             Some(current) if self.has_granted || current.peers.len() >= seed_count => {
                 if let Some(next) = revise(current, self.address.as_ref(), servers, seed_count) {
                     self.current = Some(next.clone());
@@ -118,6 +130,7 @@ impl Selector {
             _ => self.choose(servers, now),
         }
 
+        // Remember where the cluster is, to recognize a single node after it has lost its state.
         if let Some(current) = &self.current
             && let Some(server) = servers
                 .iter()
@@ -127,9 +140,11 @@ impl Selector {
         }
     }
 
-    /// Makes the first choice: the cluster that most configured servers report.
+    /// Chooses the cluster with the most votes, or none in a tie. If unanswered dials could change
+    /// the result, this sets `wait_until` instead.
     fn choose(&mut self, servers: &[ServerReport<'_>], now: Timestamp) {
-        // Configured nodes without an ID can still lead the client to their peers.
+        // Only the configured servers vote. If none of them has an ID yet, the peers that they have
+        // led the client to vote instead.
         let seeds_report = servers.iter().any(|s| s.is_seed && s.cluster.is_some());
         let reporters = servers.iter().filter(|s| s.is_seed || !seeds_report);
         let reporters: Vec<_> = reporters.copied().collect();
@@ -142,7 +157,8 @@ impl Selector {
         let runner_up = others.map(|other| reports_of(other, &reporters)).max();
         let lead = reports_of(favourite, &reporters) - runner_up.unwrap_or(0);
 
-        // Later dials do not count, or dead addresses could take turns to extend the wait.
+        // Count the addresses that may still vote. Dials that started after the first answer do not
+        // count, or dead addresses could take turns to extend the wait.
         let first_answer = servers.iter().filter_map(answered_at).min().unwrap_or(now);
         let pending_votes = count_addresses(&reporters, |server| {
             let has_answered = |other: &ServerReport| {
@@ -153,7 +169,9 @@ impl Selector {
         });
 
         let deadline = first_answer + BRIEF_WAIT;
-        // The first request must not go to the newer of two active nodes (Clients 16).
+        // If a priority cluster may have two active nodes, wait even though the vote is decided.
+        // The first request must go to the node that has been active longer (Clients 16), which may
+        // not have answered yet.
         let may_be_split =
             favourite.peers_hash.is_some() && !servers.iter().any(|s| s.is_undisputed);
         let may_change = pending_votes > 0 && (pending_votes >= lead || may_be_split);
@@ -170,13 +188,15 @@ impl Selector {
         reported: Option<&ClusterReport>,
         servers: &[ServerReport<'_>],
     ) -> ClusterVerdict {
-        // A node reports its ID before its first result, so it is safe to send it requests.
+        // A server without an ID is safe to use. It repeats its hello with an ID before its first
+        // result, and is judged again then.
         let Some(reported) = reported else {
             return ClusterVerdict::Use;
         };
 
-        // Only a configured node can vouch for a second ID. The target of a redirect might be in
-        // another environment that has the same `peers`.
+        // Accept a second ID that will merge with the current cluster only if a configured server
+        // reports that ID. The target of a redirect might be in another environment that has the
+        // same `peers`.
         let includes = |current: &ClusterReport| {
             let mut seeds = clusters(servers.iter().filter(|server| server.is_seed));
             current.is(reported)
@@ -192,9 +212,10 @@ impl Selector {
     }
 }
 
-/// Returns the cluster to use after `current`, or `None` if no server reports it or a replacement.
+/// Returns the cluster to use from now on, which may be a newer report of `current`. Returns `None`
+/// if no server reports `current` or a replacement, in which case the choice stays.
 ///
-/// `address` has reported `current`, and `addresses` is the number of configured addresses.
+/// `address` has reported `current`, and `seed_count` is the number of configured addresses.
 fn revise<'a>(
     current: &ClusterReport,
     address: Option<&Address>,
@@ -208,9 +229,10 @@ fn revise<'a>(
     let reports = servers
         .iter()
         .filter_map(|s| Some((answered_at(s), s.cluster?)));
-    // The latest report has the current `peers`.
+    // Find the latest report of the current cluster, because its `peers` may have changed.
     let reports = reports.filter(|(_, cluster)| cluster.is(current));
     let Some((_, latest)) = reports.max_by_key(|(at, _)| *at) else {
+        // No server reports the current cluster any more, so look for a replacement.
         let successor = servers.iter().find_map(|server| {
             let same_address = Some(server.address) == address;
             server
@@ -220,8 +242,10 @@ fn revise<'a>(
         return majority.or(successor);
     };
 
-    // A client that started while only a stray server was up must join the other clients. One
-    // that finds its cluster only at discovered addresses knows better than its configuration.
+    // A client that started while only a stray server was up must join the other clients, so a
+    // majority outvotes the current cluster. The exception is a cluster without any vote. It still
+    // answers at discovered addresses, so the configured addresses may have been reused by other
+    // servers, and the client stays.
     let current_votes = reports_of(current, &seeds);
     if let Some(other) = majority
         && current_votes > 0

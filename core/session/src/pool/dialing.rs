@@ -12,6 +12,9 @@
 //! down. Further dials have a backoff, which a redirect or a waiting call can shorten. A connection
 //! that is not needed [may close](Pool::may_close) instead of sending its next ping, unless a
 //! [search](super::search) would then dial its node again.
+//!
+//! [`node_selector`](super::node_selector) defines the *own node*, and when that node is *named*. A
+//! seed is *healthy* if it is established, and neither stalled nor suspect.
 
 use crate::Address;
 use crate::durations::{MAX_RECONNECT_INTERVAL, MIN_RECONNECT_DELAY, RECONNECT_INTERVAL};
@@ -28,39 +31,48 @@ impl Pool {
     /// Returns whether `slot` should be kept open, or reconnected if it is down.
     pub(super) fn is_needed(&self, slot: PoolSlot) -> bool {
         let connection = &self[slot];
+        // A spare stays until a sibling, which is another connection to its address, can replace
+        // it. It is also needed while a stalled sibling has no other way to its node.
         if connection.is_spare(&self.connections) {
             let siblings = || connection.siblings(&self.connections);
             let is_redundant = siblings().any(|c| self.can_replace(c, connection));
-            // The seeds of a load balancer may all lead to standbys.
+            // The seeds of a load balancer may all lead to standbys. So a spare that has reached
+            // the own node through the balancer is redialed if it breaks.
             let has_found_own = connection.node != connection.address && self.is_own(slot);
             return ((connection.is_up() || has_found_own) && !is_redundant)
                 || siblings().any(|c| self.needs_spare(c));
         }
 
-        // An advertised address may never work, whereas a load balancer reaches the same node.
+        // The own node's advertised address may be unreachable from this client, which can still
+        // reach the node through a load balancer. So give up after one failed dial, unless a server
+        // has named the node.
         let reaches_own = self.is_own(slot) && connection.consecutive_failures == 0;
         if connection.is_seed || reaches_own || self.nodes.is_named(connection) {
             return true;
         }
 
+        // Any other connection is needed only as a connection to a peer.
         let mut peers = self.nodes.peers.iter();
         peers.any(|peer| connection.leads_to(peer)) && self.needs_peer(Some(slot))
     }
 
     /// Returns whether an established connection should close instead of sending a ping.
     pub(super) fn may_close(&self, slot: PoolSlot) -> bool {
-        // After a close, a lock with `release_after_disconnect` is lost unless it is verified
-        // in time, which a slow path may not allow.
+        // Keep a socket that has enabled `release_after_disconnect`. Closing it would lose those
+        // locks unless they are verified in time, which a slow path may not allow.
         let stream = &self[slot].stream;
         let is_unused = stream.liveness.is_idle() && !stream.uses_disconnect_timer;
         is_unused && self.is_seed_healthy() && !self.search.is_running() && !self.is_needed(slot)
     }
 
-    /// Returns whether the client needs a connection to a peer, if it did not have `except`.
+    /// Returns whether the client needs another connection to a peer, not counting the connection
+    /// in the slot `except`. It does while no seed is healthy, or no connection may lead to a
+    /// standby.
     ///
-    /// A standby announces a failover immediately. Without one, the client would only notice a
-    /// paused active node through a ping timeout.
+    /// A standby announces a failover immediately. Without a standby, the client would only notice
+    /// a paused active node through a ping timeout.
     fn needs_peer(&self, except: Option<PoolSlot>) -> bool {
+        // A dial counts in advance if it is a seed's first dial, or a dial to a discovered peer.
         let may_reach_standby = |c: &Connection| {
             if c.is_up() {
                 !self.nodes.is_own(c)
@@ -80,11 +92,12 @@ impl Pool {
         (0..self.seed_count).any(|slot| matches!(self.rank(slot), Rank::Own | Rank::Other))
     }
 
-    /// Connects to a node that a server has named.
+    /// Connects to a node that a server has named, and returns whether requests can be sent to it.
     pub(super) fn reach(&mut self, node: &Address, now: Timestamp) -> Reachability {
         let reachability = self.ensure_connection(node, now);
 
-        // An announced node may have come up just after the last attempt, so shorten the backoff.
+        // An announced node may have come up just after its last dial failed, so shorten the
+        // backoff to the minimum.
         if reachability == Reachability::Unreachable
             && self.nodes.announced().is_some()
             && let Some(target) = self.connections.iter_mut().find(|c| c.leads_to(node))
@@ -104,7 +117,8 @@ impl Pool {
         }
 
         let seed_healthy = self.is_seed_healthy();
-        // An extended backoff is only acceptable while a seed is healthy.
+        // Skip the peers that are connected, or will be dialed soon enough. A backoff that has
+        // grown is acceptable only while a seed is healthy. Otherwise the peer is dialed now.
         let normal_backoff = RECONNECT_INTERVAL + max_jitter(RECONNECT_INTERVAL);
         let is_maintained = |c: &Connection| match c.state {
             ConnectionState::Unused => false,
@@ -126,7 +140,8 @@ impl Pool {
         }
     }
 
-    /// Connects to `address` unless a connection exists or has just failed.
+    /// Dials `address` unless a connection or a dial leads there already. Returns `Unreachable`
+    /// without dialing if its connection has just failed, or the pool is full.
     fn ensure_connection(&mut self, address: &Address, now: Timestamp) -> Reachability {
         let known = || self.iter().filter(|c| c.leads_to(address));
         if known().any(Connection::is_up) {
@@ -162,8 +177,9 @@ impl Pool {
         Some(slot)
     }
 
-    /// Ends the backoff of the addresses that failed at least `delay` ago, unless they rejected the
-    /// client. Discovered addresses count only while no connection is established.
+    /// Redials the connections in a backoff that failed at least `delay` ago, unless their servers
+    /// rejected the client. This applies to the seeds and, while no connection is established, to
+    /// the discovered connections other than spares.
     pub(crate) fn reconnect_early(&mut self, delay: Micros, now: Timestamp) {
         let is_cut_off = !self.is_any_up();
         for slot in 0..self.connections.len() {
@@ -180,7 +196,8 @@ impl Pool {
         }
     }
 
-    /// Returns the time between two dials of `slot`. It grows only if no request depends on them.
+    /// Returns the time between two dials of `slot`. It grows with each failure only if requests
+    /// can do without the connection.
     pub(super) fn backoff(&self, slot: PoolSlot) -> Micros {
         let connection = &self[slot];
         if connection.is_seed || !self.is_seed_healthy() || self.nodes.is_named(connection) {

@@ -8,7 +8,8 @@ pub(crate) struct HelloIdentity {
     id: ClientId,
     encoded_name: Vec<u8>,
     encoded_secret: Option<Vec<u8>>,
-    /// Reported so that a server that has lost its state still issues higher tokens.
+    /// The highest fencing token that this client has received. The hello reports it, so that a
+    /// server that has lost its state still issues higher tokens.
     highest_token: Option<Token>,
 }
 

@@ -20,7 +20,8 @@ pub(super) fn disconnected(
     error: &AttemptError,
     now: Timestamp,
 ) -> LogRecord {
-    // A server is expected to close the idle connections of a paused process.
+    // A server is expected to close the idle connections of a paused process, so that is no cause
+    // for a warning.
     let level = if connection.stream.liveness.has_slept(now) {
         LogLevel::Debug
     } else {
@@ -31,8 +32,9 @@ pub(super) fn disconnected(
     about(&connection.address, level, "disconnected", &message)
 }
 
-/// Warns of the first misconfiguration at an address. While another node serves, no call reports
-/// it before the failover that it breaks.
+/// Returns the record of a failed dial. The first misconfiguration at an address is a warning:
+/// while another node serves, no call fails, so the problem would stay hidden until a failover
+/// needs this address.
 pub(super) fn connect_failed(
     address: &Address,
     error: &AttemptError,

@@ -1,11 +1,15 @@
 //! Finds a way around a stalled connection that has requests in flight (Clients 4).
 //!
-//! 1. Its rank is lower, so new requests avoid it unless it is the only way to the own node, or has
-//!    an earlier request for their key.
+//! A connection is *stalled* if the response to its ping is late (see [`super::liveness`]). Then:
+//!
+//! 1. The stalled connection ranks lower. New requests avoid it, unless it is the only way to the
+//!    own node or carries an earlier request for their key.
 //! 2. The client pings its responsive connections, and asks the other nodes for their status.
-//! 3. If no responsive connection leads to the same node, it dials a *spare* to the same address.
+//! 3. If no responsive connection leads to the same node, the client dials a *spare*: another
+//!    connection to the same address.
 //! 4. Once a connection that [can replace](Pool::can_replace) the stalled one has answered its
-//!    ping, the requests are resent. The stalled connection stays open, and may still answer first.
+//!    ping, it has *overtaken* the stalled connection, whose requests are resent. The stalled
+//!    connection stays open, and may still answer first.
 
 use crate::io::PoolConnectionId;
 use crate::pool::Pool;
@@ -15,7 +19,8 @@ use crate::time::Timestamp;
 use fairlock_protocol::Request;
 
 impl Pool {
-    /// Takes steps 2 and 3, once for each stall.
+    /// Takes steps 2 and 3 of the module's description. The session calls this after every input,
+    /// but each connection is pinged only once for each stall.
     pub(crate) fn probe(&mut self, tags: &mut Tags, now: Timestamp) {
         let Some(since) = self.iter().filter_map(Connection::blocking_since).max() else {
             return;
@@ -23,13 +28,15 @@ impl Pool {
 
         for slot in 0..self.connections.len() {
             if self[slot].is_responsive() && self[slot].stream.liveness.last_ping() < since {
-                // After a split brain, another node can be active without having announced it.
+                // After a split brain, another node can be active without having announced it. Its
+                // status reveals that.
                 if !self.is_own(slot) {
                     self[slot].send(&Request::Status, tags.allocate(), now);
                 }
                 self[slot].send_ping(tags.allocate(), now);
             }
 
+            // Dial a spare unless the address already has a spare or a dial in progress.
             let is_spare_or_dial = |c: &Connection| !c.is_seed || c.is_connecting();
             if self.needs_spare(&self[slot])
                 && !self[slot].siblings(&self.connections).any(is_spare_or_dial)
@@ -41,8 +48,9 @@ impl Pool {
         }
     }
 
-    /// Returns whether the node of `connection` is cut off, because all its connections are
-    /// stalled. That matters only while a request waits for this or another node that is cut off.
+    /// Returns whether `connection` needs a spare. It does if it is *cut off*, that is, stalled
+    /// with no responsive connection to the same node, and requests are waiting on any connection
+    /// that is cut off.
     pub(super) fn needs_spare(&self, connection: &Connection) -> bool {
         let is_cut_off = |stalled: &Connection| {
             let is_alternative = |c: &Connection| c.is_responsive() && c.node == stalled.node;
@@ -65,8 +73,9 @@ impl Pool {
         self.iter().filter(is_overtaken).map(|c| c.id).collect()
     }
 
-    /// Returns whether `other` is responsive and ranks at least as high as `connection`. It must
-    /// not take requests away from the own node, even if that is suspect.
+    /// Returns whether `other` can take the requests of `connection`. It must be responsive and
+    /// rank at least as high. If `connection` leads to the own node, so must `other`, even if that
+    /// node is suspect.
     pub(super) fn can_replace(&self, other: &Connection, connection: &Connection) -> bool {
         other.is_responsive()
             && self.nodes.rank(other) <= self.nodes.rank(connection)
