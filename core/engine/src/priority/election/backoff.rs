@@ -7,15 +7,21 @@ use fairlock_protocol::Millis;
 /// How long one peer must be synced before it may preempt this node.
 #[derive(Clone, Hash, Debug, Default)]
 pub(super) struct PreemptBackoff {
-    /// The increased delay, and when it is reset.
-    penalty: Option<(Millis, Time)>,
+    penalty: Option<Penalty>,
+}
+
+/// An increased delay, which replaces `preempt_delay` until `reset_at`.
+#[derive(Clone, Copy, Hash, Debug)]
+struct Penalty {
+    delay: Millis,
+    reset_at: Time,
 }
 
 impl PreemptBackoff {
     /// Returns the delay that applies at `now`.
     pub(super) fn delay(&self, now: Time, timing: &Timing) -> Millis {
         match self.penalty {
-            Some((delay, reset_at)) if now < reset_at => delay,
+            Some(Penalty { delay, reset_at }) if now < reset_at => delay,
             _ => timing.preempt_delay,
         }
     }
@@ -25,7 +31,7 @@ impl PreemptBackoff {
         let doubled = Millis(self.delay(now, timing).0.saturating_mul(2));
         let delay = doubled.min(timing.preempt_delay_max);
         let reset_at = now.after(timing.backoff_reset_after);
-        self.penalty = Some((delay, reset_at));
+        self.penalty = Some(Penalty { delay, reset_at });
     }
 }
 
@@ -36,7 +42,7 @@ mod normalize {
 
     impl Normalize for PreemptBackoff {
         fn normalize(&mut self, n: &Normalizer<'_>) {
-            n.deadlines(self.penalty.as_mut().map(|(_, reset_at)| reset_at));
+            n.deadlines(self.penalty.as_mut().map(|penalty| &mut penalty.reset_at));
         }
     }
 }

@@ -64,7 +64,11 @@ impl Normalize for PriorityElection {
     fn normalize(&mut self, n: &Normalizer<'_>) {
         self.cx.normalize(n);
         n.deadlines([&mut self.next_heartbeat]);
-        n.deadlines(self.probation.as_mut().map(|(_, until)| until));
+        n.deadlines(
+            self.probation
+                .as_mut()
+                .map(|probation| &mut probation.until),
+        );
         if let Some(handoff) = &mut self.incoming {
             n.round(handoff.from, &mut handoff.round);
         }

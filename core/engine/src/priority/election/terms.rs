@@ -79,10 +79,19 @@ impl Terms {
         self.used_anywhere = self.used_anywhere.max(term);
     }
 
-    /// Records the term of a peer. It is `foreign` if the peer follows another active node.
-    pub(super) fn record_peer(&mut self, term: u32, foreign: bool) {
+    /// Makes this node leave `term`, in which it is active, by recording the next term as used.
+    ///
+    /// An active node that knows of a higher used term freezes until it has advanced past it. Its
+    /// new tokens then exceed all that any node has issued in `term`.
+    pub(super) fn force_advance_past(&mut self, term: u32) {
+        self.record_used(term.saturating_add(1));
+    }
+
+    /// Records the term in a peer's heartbeat. If the peer follows a different active node than
+    /// this node does, the term counts only for `used_anywhere`.
+    pub(super) fn record_peer(&mut self, term: u32, follows_other_active: bool) {
         self.used_anywhere = self.used_anywhere.max(term);
-        if !foreign {
+        if !follows_other_active {
             self.record_used(term);
         }
     }
@@ -96,11 +105,18 @@ impl Terms {
     }
 }
 
+/// A write of `term` that counts as failed if it is still in flight at `deadline`.
+#[derive(Clone, Copy, Hash, Debug)]
+struct PendingWrite {
+    term: u32,
+    deadline: Time,
+}
+
 /// Tracks whether terms can be persisted. A write that hangs counts as failed until it completes.
 #[derive(Clone, Hash, Debug, Default)]
 pub(super) struct DiskHealth {
-    /// The term and the deadline of the oldest write in flight.
-    writing: Option<(u32, Time)>,
+    /// The oldest write in flight that has a deadline.
+    writing: Option<PendingWrite>,
     /// Set while term writes fail.
     retry_at: Option<Time>,
     /// The journal rejects grants, which also makes the disk unhealthy (Durability 6).
@@ -113,7 +129,7 @@ impl DiskHealth {
     }
 
     pub(super) fn start_write(&mut self, term: u32, deadline: Time) {
-        self.writing.get_or_insert((term, deadline));
+        self.writing.get_or_insert(PendingWrite { term, deadline });
     }
 
     pub(super) fn finish_write(&mut self) {
@@ -130,7 +146,7 @@ impl DiskHealth {
 
     /// Returns the term of a write that has timed out on a disk still marked healthy.
     pub(super) fn overdue_write(&self, now: Time) -> Option<u32> {
-        let (term, deadline) = self.writing?;
+        let PendingWrite { term, deadline } = self.writing?;
         (self.is_healthy() && now >= deadline).then_some(term)
     }
 
@@ -144,7 +160,7 @@ impl DiskHealth {
     }
 
     pub(super) fn deadlines(&self) -> [Option<Time>; 2] {
-        [self.retry_at, self.writing.map(|(_, deadline)| deadline)]
+        [self.retry_at, self.writing.map(|write| write.deadline)]
     }
 }
 
@@ -155,7 +171,7 @@ mod normalize {
 
     impl Normalize for DiskHealth {
         fn normalize(&mut self, n: &Normalizer<'_>) {
-            n.deadlines(self.writing.as_mut().map(|(_, deadline)| deadline));
+            n.deadlines(self.writing.as_mut().map(|write| &mut write.deadline));
             n.deadlines(&mut self.retry_at);
         }
     }
